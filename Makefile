@@ -15,6 +15,9 @@ unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.
 export WEFT_FLOORS := $(CURDIR)/$(BUILD)/floor
 
+# The Python tests test the other two.
+TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload
+
 PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
@@ -41,11 +44,11 @@ $(BUILD)/installed: $(BUILD)/venv pyproject.toml Cargo.toml Cargo.lock $(shell f
 	@echo "weft: building the Rust core (two minutes the first time)"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
 	    'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"])') & packages=$$!; \
-	  $(MATURIN) develop --release --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
+	  $(MATURIN) develop --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
 	  wait $$packages
-	@cargo build --release --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
-	@install -m 755 $(CARGO_TARGET_DIR)/release/libweft_preload.so $(PRELOAD)
-	@$(MATURIN) develop --release >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+	@cargo build --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+	@install -m 755 $(CARGO_TARGET_DIR)/debug/libweft_preload.so $(PRELOAD)
+	@$(MATURIN) develop >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
 	@touch $@
 
 # What `make check`, `make test` and the benchmarks need besides Weft.
@@ -154,8 +157,8 @@ $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 
 test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/guests  ## everything: Rust, then Python, then a part of it with the lowest versions
 	@echo "weft: Rust tests"
-	@cargo test --quiet --workspace --no-run
-	@timeout --kill-after=10 600 cargo test --quiet --workspace || { status=$$?; \
+	@cargo test --quiet $(TESTED_CRATES) --no-run
+	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
 	  test $$status != 124 || echo "weft: a Rust test did not end; each has deadlines, so this is a defect"; exit $$status; }
 	@echo "weft: Python tests"
 	@$(PYTHON) -m pytest --numprocesses $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder --ignore tests/house  # `check` ran these.

@@ -128,6 +128,7 @@ def test_array_of_python_objects_is_refused(pair: Pair) -> None:
         for objects in (np.array([None], dtype=object), np.zeros(1, dtype=[("a", "i4"), ("O", "i4"), ("b", object)])):
             with pytest.raises(BadArgument, match="Python objects"):
                 pair.to_owner.read_now(memory.advertise(), objects)
+        pair.to_owner.read_now(memory.advertise(), np.zeros(1, dtype=[("One", "i4"), ("O", "i4")]))
 
 
 def test_vector_transfer_moves_every_part(pair: Pair) -> None:

@@ -150,14 +150,3 @@ fn holds_objects(format: &[u8]) -> bool {
         letters => letters.split(|letter| *letter == b':').step_by(2).any(|types| types.contains(&OBJECT)),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::holds_objects;
-
-    #[test]
-    fn object_formats_are_detected() {
-        assert!([b"O".as_slice(), b"<O", b"T{<i:a:O:b:}"].into_iter().all(holds_objects));
-        assert!(![b"".as_slice(), b"B", b"<d", b"T{<i:One:<d:O:}"].into_iter().any(holds_objects));
-    }
-}

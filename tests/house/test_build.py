@@ -1,0 +1,30 @@
+"""What keeps the first build short."""
+
+import subprocess
+import tomllib
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+def features(*selection: str) -> set[str]:
+    """Each dependency of these packages, with the features that Cargo compiles it with."""
+    command = ["cargo", "tree", "--frozen", "--prefix=none", "--format={p} {f}", *selection]
+    listed = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
+    return {line.removesuffix(" (*)") for line in listed.splitlines() if line}
+
+
+@pytest.mark.parametrize("package", ["weft-native", "weft-preload", "weft-capi"])
+def test_dependencies_are_compiled_once(package: str) -> None:
+    everywhere = features("--workspace", "--edges=normal,build,dev")
+    fewer = features("--package", package, "--edges=normal,build") - everywhere
+    assert not fewer, "other packages ask for more features of these; add them to rust/features/Cargo.toml"
+
+
+def test_rust_tests_run_with_assertions() -> None:
+    workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())
+    crates = {f"weft-{Path(member).name}" for member in workspace["workspace"]["members"]}
+    without_tests = {"weft-features", "weft-native", "weft-preload"}
+    assert crates - without_tests == set(workspace["profile"]["test"]["package"])
