@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 from weft.model.version import VERSION
 
 if TYPE_CHECKING:
-    from weft.client.attachment import Attachment
-    from weft.client.client import AsyncClient, Client
     from weft.client.cluster import Cluster, connect
-    from weft.client.endpoint import Endpoint
-    from weft.client.member import Member
-    from weft.client.region import Region
+    from weft.client.regions.attachment import Attachment
+    from weft.client.regions.region import Region
     from weft.client.start_pager import PagerHandle, start_pager
+    from weft.client.transfers.endpoint import Endpoint
+    from weft.client.transfers.member import Member
+    from weft.coordinator_client.client import AsyncClient, Client
     from weft.dataplane.endpoint import Advert, Notification, Peer, Registration
     from weft.dataplane.pager import Local, Remote, Unknown
     from weft.dataplane.stats import FaultStats
@@ -58,18 +58,18 @@ __all__ = [
 
 _MODULES: Final = {
     "Advert": "weft.dataplane.endpoint",
-    "AsyncClient": "weft.client.client",
-    "Attachment": "weft.client.attachment",
-    "Client": "weft.client.client",
+    "AsyncClient": "weft.coordinator_client.client",
+    "Attachment": "weft.client.regions.attachment",
+    "Client": "weft.coordinator_client.client",
     "Cluster": "weft.client.cluster",
-    "Endpoint": "weft.client.endpoint",
+    "Endpoint": "weft.client.transfers.endpoint",
     "FaultStats": "weft.dataplane.stats",
     "Local": "weft.dataplane.pager",
-    "Member": "weft.client.member",
+    "Member": "weft.client.transfers.member",
     "Notification": "weft.dataplane.endpoint",
     "PagerHandle": "weft.client.start_pager",
     "Peer": "weft.dataplane.endpoint",
-    "Region": "weft.client.region",
+    "Region": "weft.client.regions.region",
     "Registration": "weft.dataplane.endpoint",
     "Remote": "weft.dataplane.pager",
     "Transfer": "weft.dataplane.transfer",

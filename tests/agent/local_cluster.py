@@ -22,12 +22,12 @@ from weft.agent.node import Agent
 from weft.agent.objects.service import Stock
 from weft.agent.settings import NodeSettings
 from weft.agent.status_log import StatusLog
-from weft.client.coordinator_api import CoordinatorApi as Questions
-from weft.client.flow import Flow, run_async
-from weft.client.http import AsyncHttpxHttp
-from weft.client.interfaces import Request, Response
-from weft.client.system_clock import AsyncSystemClock
 from weft.coordinator.app import Coordinator
+from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
+from weft.coordinator_client.flow import Flow, run_async
+from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.coordinator_client.interfaces import Request, Response
+from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
 from weft.journal import MemoryJournal
 from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable

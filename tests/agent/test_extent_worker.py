@@ -6,7 +6,7 @@ from tests.agent.local_cluster import MIB, FakeMemory, until
 from weft.agent.extent_plan import Holdings, WantedExtent
 from weft.agent.extent_worker import ReservationWorker
 from weft.agent.status_log import StatusLog
-from weft.client.system_clock import AsyncSystemClock
+from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.model.ids import Generation, RegionId
 
 

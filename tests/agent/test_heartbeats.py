@@ -10,7 +10,7 @@ from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, until, wait
 from tests.agent.test_node import run
 from weft.agent.load import Load
 from weft.api.heartbeat import PEERS_REPORTED_MAX
-from weft.client.interfaces import Request, Response
+from weft.coordinator_client.interfaces import Request, Response
 from weft.dataplane import PeerDistance, TransportReport
 
 LOAD = Load(cpu_free=0.5, ram_free_mb=1_024.0, io_pressure=0.25)

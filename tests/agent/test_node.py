@@ -23,10 +23,10 @@ from tests.agent.local_cluster import (
 from weft.agent.node import Agent
 from weft.agent.status_log import StatusLog
 from weft.api.cluster import ClusterDestroyedBody
-from weft.client.call import ApiCall
-from weft.client.flow import Flow
-from weft.client.retry import perform
-from weft.client.system_clock import AsyncSystemClock
+from weft.coordinator_client.call import ApiCall
+from weft.coordinator_client.flow import Flow
+from weft.coordinator_client.retry import perform
+from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord
 from weft.model.endpoint import parse_gid
 from weft.model.errors import CapacityExceeded, ClusterNotFound, IncarnationRetired, RegionNotReady, Unreachable

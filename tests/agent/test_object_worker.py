@@ -11,7 +11,7 @@ from weft.agent.objects.service import Pace, no_pace
 from weft.agent.objects.worker import ObjectWorker
 from weft.agent.status_log import StatusLog
 from weft.api.heartbeat import CopyOrder, StoreTarget
-from weft.client.system_clock import AsyncSystemClock
+from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.model.errors import (
     Disconnected,
     ObjectCorrupt,

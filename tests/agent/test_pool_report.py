@@ -11,7 +11,7 @@ from tests.agent.test_cloud_settings import DEADLINE_S, cloud, nodes, run, wait_
 from weft.agent.pool_report import BEAT_POOLS_BYTES_MAX, PoolReport, PoolReporter
 from weft.api.engine_nodes import PoolBody, PoolNodeInfo
 from weft.api.route import BODY_BYTES_MAX
-from weft.client.interfaces import Request, Response
+from weft.coordinator_client.interfaces import Request, Response
 from weft.engine_files import FILE_BYTES_MAX, Handoff, write_handoff
 
 COUNT = 22

@@ -9,9 +9,9 @@ from weft import __version__
 from weft.api.errors import NO_SUCH_FIELD, Family, envelope
 from weft.api.route import LONG_REQUEST_MS_MAX
 from weft.client import Client
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.flow import run
-from weft.client.interfaces import Response
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.flow import run
+from weft.coordinator_client.interfaces import Response
 from weft.model.errors import (
     CapacityExceeded,
     ClusterNotFound,

@@ -15,10 +15,10 @@ from tests.api_client import running_coordinator
 from tests.client.fakes import FakeClock, ScriptedHttp, answer
 from weft.api.routes import ROUTES
 from weft.client import AsyncClient, Client
-from weft.client.call import build_call
-from weft.client.event_stream import EventStream
-from weft.client.http import AsyncHttpxHttp
-from weft.client.interfaces import AsyncStreamed, Request, Streamed
+from weft.coordinator_client.call import build_call
+from weft.coordinator_client.event_stream import EventStream
+from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.coordinator_client.interfaces import AsyncStreamed, Request, Streamed
 from weft.model.errors import (
     BadArgument,
     Disconnected,

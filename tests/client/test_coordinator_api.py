@@ -4,8 +4,8 @@ import pytest
 
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, perform, refusal, region_body
 from weft.api.errors import NO_SUCH_FIELD
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.interfaces import Request, Response
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.interfaces import Request, Response
 from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady, RegionSealed, TimedOut
 
 ABSENT = refusal("REGION_NOT_FOUND", "no region scratch", 404)

@@ -6,8 +6,8 @@ from typing import Any
 from msgspec import structs
 
 from weft.api.endpoints import EndpointInfo, EndpointList
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.endpoint_list import Directory
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.endpoint_list import Directory
 
 
 def endpoint_at(port: int) -> EndpointInfo:

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from weft.client.file_target import fetch_into_path, stream_into_path, write_all
-from weft.client.temporary_files import ScratchFile
+from weft.client.objects.file_target import fetch_into_path, stream_into_path, write_all
+from weft.client.objects.temporary_files import ScratchFile
 from weft.model.errors import BadArgument, ObjectUnavailable
 
 
@@ -50,7 +50,9 @@ def test_file_can_have_longest_name(tmp_path: Path) -> None:
 
 def test_folder_is_synced_after_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[list[Path]] = []
-    monkeypatch.setattr("weft.client.file_target.sync_directory", lambda folder: synced.append(list(folder.iterdir())))
+    monkeypatch.setattr(
+        "weft.client.objects.file_target.sync_directory", lambda folder: synced.append(list(folder.iterdir()))
+    )
     fetch_into_path(write(b"new"), tmp_path / "target")
     assert synced == [[tmp_path / "target"]]
 
@@ -105,7 +107,7 @@ def test_full_device_is_reported() -> None:
 
 
 def test_full_disk_for_temporary_files_names_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.client.temporary_files.tempfile.TemporaryFile", partial(open, "/dev/full", "r+b"))
+    monkeypatch.setattr("weft.client.objects.temporary_files.tempfile.TemporaryFile", partial(open, "/dev/full", "r+b"))
     with ScratchFile() as file, pytest.raises(OSError, match="set TMPDIR to a directory with more room"):
         file.write(b"content")
 

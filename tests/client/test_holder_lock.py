@@ -4,13 +4,13 @@ import secrets
 import subprocess
 import sys
 
-from weft.client import holder_lock
-from weft.client.holder_lock import HolderLock, all_abandoned, forget, is_abandoned
+from weft.client.regions import holder_lock
+from weft.client.regions.holder_lock import HolderLock, all_abandoned, forget, is_abandoned
 
 HOLD = """
 import sys
-from weft.client import holder_lock
-from weft.client.holder_lock import HolderLock
+from weft.client.regions import holder_lock
+from weft.client.regions.holder_lock import HolderLock
 lock = HolderLock(sys.argv[1])
 print("held", flush=True)
 sys.stdin.readline()

@@ -15,9 +15,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from weft.client import http as http_module
-from weft.client.http import AsyncHttpxHttp, SyncHttpxHttp
-from weft.client.interfaces import Request
+from weft.coordinator_client import http as http_module
+from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.coordinator_client.interfaces import Request
 from weft.model.errors import Disconnected, Unreachable, WeftError
 
 ASK = Request(method="GET", target="/health", headers={}, body=None)

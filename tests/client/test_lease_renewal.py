@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from weft.client.lease_renewal import flush_with_failover
+from weft.client.regions.lease_renewal import flush_with_failover
 from weft.model.errors import ExtentLost, Unreachable
 
 

@@ -10,8 +10,8 @@ import msgspec
 
 from tests.client.fakes import region_body
 from weft.api.regions import FaultsBody, RegionInfo
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.region_layout import LayoutFollower
+from weft.client.regions.region_layout import LayoutFollower
+from weft.coordinator_client.coordinator_api import CoordinatorApi
 
 DEADLINE_S = 10
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from weft.client import region_transports as module
-from weft.client.region_transports import LenderTransports
+from weft.client.regions import region_transports as module
+from weft.client.regions.region_transports import LenderTransports
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import RegisteredEndpoint
 

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from weft.client import undetached_attachments
-from weft.client.undetached_attachments import RELEASE_PATIENCE_S, finish
+from weft.client.regions import undetached_attachments
+from weft.client.regions.undetached_attachments import RELEASE_PATIENCE_S, finish
 from weft.model.errors import Unreachable
 
 

@@ -10,7 +10,7 @@ import pytest
 from tests.api_client import running_coordinator
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, refusal
 from weft.client import AsyncClient, Client
-from weft.client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
 from weft.journal import MemoryJournal
 from weft.model.errors import Disconnected, NotTheWriter, Unavailable, Unreachable
 

@@ -11,9 +11,9 @@ import pytest
 
 from tests.api_client import ApiClient, FakeLender, node_body, run_with_coordinator, running_coordinator
 from weft.api.events import WATCH_QUIET_MS, encode_event
-from weft.client.event_stream import EventStream
 from weft.coordinator.handlers import events
 from weft.coordinator.handlers.events import WATCH_BATCHES_MAX, Cursor, parse_cursor
+from weft.coordinator_client.event_stream import EventStream
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX

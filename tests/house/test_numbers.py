@@ -1,7 +1,7 @@
 """Numbers fit together where the import rules keep their files apart. Others are asserted beside their rules."""
 
 from weft.api.heartbeat import BEAT_WAIT_MS
-from weft.client.lease_renewal import LEASE_RENEW_MS
+from weft.client.regions.lease_renewal import LEASE_RENEW_MS
 from weft.coordinator.liveness.leases import LEASE_MS
 from weft.core.silent_nodes import NODE_SILENT_MS
 

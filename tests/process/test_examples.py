@@ -18,7 +18,7 @@ from tests.process.conftest import DEADLINE_S, Pool, content_of
 from weft.cli.__main__ import weft
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
-from weft.client.transfer_benchmark import measure_transfers
+from weft.client.transfers.transfer_benchmark import measure_transfers
 from weft.model.errors import AttachmentConflict
 
 pytestmark = pytest.mark.process
@@ -155,7 +155,7 @@ def command(
 
 def test_transfer_bench_measures_every_size(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     # A thousand rounds of each size would take too long on a CPU that other tests use too.
-    monkeypatch.setattr("weft.client.transfer_benchmark._ROUNDS_MAX", 8)
+    monkeypatch.setattr("weft.client.transfers.transfer_benchmark._ROUNDS_MAX", 8)
     monkeypatch.setenv("WEFT_SECRET", pool.secret)
     done = CliRunner().invoke(weft, ["bench", "transfer", "--to", "b", "--json", "--coordinator", pool.url])
     assert done.exit_code == 0, done.output

@@ -13,7 +13,7 @@ import pytest
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from tests.process.test_replicas import holders
 from tests.waiting import wait_until
-from weft.client.attachment import Attachment
+from weft.client.regions.attachment import Attachment
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of, first_offset_at, stopped
-from weft.client.attachment import Attachment
+from weft.client.regions.attachment import Attachment
 from weft.dataplane.endpoint import Advert, Peer
 from weft.model.errors import PageUnavailable, TimedOut, WeftError
 

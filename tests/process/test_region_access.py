@@ -10,7 +10,7 @@ import pytest
 import weft
 from tests.process.conftest import MIB, Pool, content_of
 from weft.api.regions import AttachmentOpenedBody
-from weft.client.region_layout import bands_of
+from weft.client.regions.region_layout import bands_of
 from weft.dataplane import RegionMemory
 from weft.model.errors import PageUnavailable, WeftError
 from weft.model.grant import grant_key, mint, verify

@@ -11,7 +11,7 @@ import msgspec
 
 from tests.simulation.dispatch import Dispatches
 from weft.api.placement import JobPlaced
-from weft.client.interfaces import Response
+from weft.coordinator_client.interfaces import Response
 from weft.core.holdings import target_extents
 from weft.model.ids import AttachmentId, NodeId
 from weft.model.node import NodeStatus

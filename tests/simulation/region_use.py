@@ -1,7 +1,7 @@
 """A simulated program's use of an attached region: it writes, flushes and reads pages, and follows the layout.
 
-It does what `weft.client.region_layout` and `rust/transport` do, one page at a time. `Contents` knows every flush that
-was acknowledged, so that a read of older or of abandoned content is a broken promise.
+It does what `weft.client.regions.region_layout` and `rust/transport` do, one page at a time. `Contents` knows every
+flush that was acknowledged, so that a read of older or of abandoned content is a broken promise.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from tests.simulation.observer import ObservedCluster
 from weft.api.regions import AttachmentOpenedBody, ExtentInfo, FaultsBody, RegionInfo, ReplicaInfo
-from weft.client.flow import Flow
+from weft.coordinator_client.flow import Flow
 from weft.model.errors import GrantExpired, WeftError
 from weft.testing.cluster import questions
 from weft.testing.extent import PAGES, FlushStep

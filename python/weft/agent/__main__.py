@@ -28,11 +28,11 @@ from weft.agent.objects.store import Store
 from weft.agent.settings import NodeSettings, read_settings
 from weft.agent.status_log import StatusLog
 from weft.client.announced_address import find_host
-from weft.client.holder_lock import all_abandoned
-from weft.client.http import AsyncHttpxHttp
 from weft.client.local_nodes import mark_local_node
+from weft.client.regions.holder_lock import all_abandoned
 from weft.client.security import configure_tls
-from weft.client.system_clock import AsyncSystemClock
+from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import Lender, RdmaRecord, measure_memory, prepare_rdma
 from weft.model.constants import DRAIN_MS_MAX
 from weft.model.default_ports import PORT_FIRST, PORT_LAST

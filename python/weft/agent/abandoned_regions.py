@@ -1,8 +1,8 @@
 """Ends the attachments of programs that were killed on this machine, and with them their temporary regions.
 
 The coordinator learns of a killed program only when its lease ends. But the kernel shows at once that its locks are
-free (`client/holder_lock.py`). Programs of other clusters leave the same files, so a file may stay without a region of
-this cluster; those are looked up less and less often.
+free (`client/regions/holder_lock.py`). Programs of other clusters leave the same files, so a file may stay without a
+region of this cluster; those are looked up less and less often.
 """
 
 import contextlib
@@ -10,9 +10,9 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from weft.agent.heartbeats import FlowRunner
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.interfaces import AsyncClock
-from weft.client.temporary_regions import end_abandoned
+from weft.client.regions.temporary_regions import end_abandoned
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.errors import WeftError
 
 _LOOK_S: Final = 2.0

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from weft.client.interfaces import Chance
+from weft.coordinator_client.interfaces import Chance
 
 PAUSE_FIRST_S: Final = 0.1
 """Short, in case the coordinator only restarts."""

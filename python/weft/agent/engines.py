@@ -10,7 +10,7 @@ from weft.agent.cloud_settings import CloudSettings
 from weft.agent.gpu_meter import GpuReading
 from weft.agent.pool_report import PoolReport, PoolReporter
 from weft.api.engine_nodes import pool_to_body
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.engine_files import EnginePools, HandoffDirectory, HandoffFile, process_is_alive
 from weft.model.engine_pool import PoolSnapshot
 

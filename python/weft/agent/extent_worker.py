@@ -11,7 +11,7 @@ import contextlib
 from weft.agent.extent_plan import ExtentKey, Fence, Fill, Holdings, RaiseGeneration, Reserve
 from weft.agent.memory_server import Memory
 from weft.agent.status_log import StatusLog
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import ExtentLost, UnknownHandle, WeftError
 from weft.model.ids import RegionId

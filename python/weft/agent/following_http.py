@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from weft.client.interfaces import AsyncHttp, Request, Response
+from weft.coordinator_client.interfaces import AsyncHttp, Request, Response
 from weft.model.errors import TimedOut, Unreachable
 
 

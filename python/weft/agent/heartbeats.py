@@ -35,11 +35,11 @@ from weft.api.heartbeat import (
     UnreachablePeer,
 )
 from weft.api.nodes import StatsBody
-from weft.client.coordinator_api import CoordinatorApi, addresses, endpoint_records
-from weft.client.endpoint_list import Directory
-from weft.client.flow import Flow, run_async
-from weft.client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.config import join_address
+from weft.coordinator_client.coordinator_api import CoordinatorApi, addresses, endpoint_records
+from weft.coordinator_client.endpoint_list import Directory
+from weft.coordinator_client.flow import Flow, run_async
+from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import TransportReport
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import InvalidField

@@ -13,8 +13,8 @@ from weft.api.cluster import ClusterInfo
 from weft.api.engine_nodes import CapabilitiesBody, GpuBody, RegistrationBody
 from weft.api.heartbeat import BeatBody, Observations
 from weft.api.nodes import NodeBody
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.flow import Flow
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.flow import Flow
 from weft.dataplane import RdmaRecord
 from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists
 from weft.model.ids import Incarnation, spell_incarnation

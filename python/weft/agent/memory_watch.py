@@ -7,7 +7,7 @@ from typing import Final, Protocol
 from weft.agent.extent_plan import Holdings
 from weft.agent.memory_offer import MemoryOffer, MemoryReading
 from weft.agent.status_log import StatusLog
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.dataplane.machine import measure_memory
 from weft.model.sizes import format_size
 

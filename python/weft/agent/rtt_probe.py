@@ -8,7 +8,7 @@ from typing import Final
 from weft.agent.memory_server import Memory
 from weft.agent.rtt_schedule import PeerAddress, Peers
 from weft.agent.status_log import StatusLog
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import WeftError
 from weft.model.ids import NodeId

@@ -5,7 +5,7 @@ from rich.table import Table
 
 from weft.cli.connection import connect, coordinator_option, json_option
 from weft.cli.output import console, print_json
-from weft.client.transfer_benchmark import measure_transfers
+from weft.client.transfers.transfer_benchmark import measure_transfers
 from weft.model.sizes import format_size
 
 

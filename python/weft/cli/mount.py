@@ -13,8 +13,8 @@ import click
 
 from weft.cli.connection import connect, coordinator_option
 from weft.cli.failure import CommandFailed
-from weft.client.coordinator_api import PATIENCE_S
 from weft.client.mount import mount as show_files
+from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.runtime.privileges import may_administer
 
 _LOOKED_S = 0.5

@@ -15,7 +15,7 @@ from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client import Cluster, ObjectInfo, ObjectList
-from weft.client.file_target import Write, own_descriptor, stream_into_path, stream_to_standard_output
+from weft.client.objects.file_target import Write, own_descriptor, stream_into_path, stream_to_standard_output
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import format_size, parse_size
 from weft.runtime.progress import transfer_bar

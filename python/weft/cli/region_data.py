@@ -10,7 +10,7 @@ from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
 from weft.cli.region import region, replicas_option
 from weft.client import Attachment, Cluster, Region
-from weft.client.file_target import Write, own_descriptor, stream_into_path
+from weft.client.objects.file_target import Write, own_descriptor, stream_into_path
 from weft.model.sizes import format_size
 from weft.runtime.progress import progress_bar
 

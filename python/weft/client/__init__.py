@@ -11,12 +11,12 @@ from weft.api.objects import ObjectInfo, ObjectList
 from weft.api.overview import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
 from weft.api.receipts import CommitteeInfo
 from weft.api.regions import AttachmentInfo, ExtentInfo, LayoutInfo, RegionInfo, RegionList
-from weft.client.attachment import Attachment
-from weft.client.client import AsyncClient, Client
 from weft.client.cluster import Cluster, connect
-from weft.client.member import Member
-from weft.client.region import Region
+from weft.client.regions.attachment import Attachment
+from weft.client.regions.region import Region
 from weft.client.start_pager import PagerHandle, start_pager
+from weft.client.transfers.member import Member
+from weft.coordinator_client.client import AsyncClient, Client
 
 __all__ = [
     "AsyncClient",

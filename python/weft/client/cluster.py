@@ -15,15 +15,15 @@ from weft.api.cluster import ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
-from weft.client.coordinator_api import PATIENCE_S
-from weft.client.http import SyncHttpxHttp
-from weft.client.member import Member, join
-from weft.client.object_transfers import Objects
+from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
-from weft.client.region import Region
+from weft.client.regions.region import Region
+from weft.client.regions.temporary_regions import with_room
 from weft.client.security import configure_tls, secret_bytes
 from weft.client.session import Session
-from weft.client.temporary_regions import with_room
+from weft.client.transfers.member import Member, join
+from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.coordinator_client.http import SyncHttpxHttp
 from weft.model.grant import http_token
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size

@@ -29,7 +29,7 @@ from fsspec.utils import isfilelike
 
 from weft.api.names import NameInfo
 from weft.client.cluster import Cluster, connect
-from weft.client.temporary_files import ScratchFile
+from weft.client.objects.temporary_files import ScratchFile
 from weft.model.errors import InvalidField, ObjectNotFound
 from weft.model.object_name import parse_object_name
 

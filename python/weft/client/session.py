@@ -6,15 +6,15 @@ import weakref
 from typing import TypeVar
 
 from weft import config
-from weft.client import forked_children
-from weft.client.attachment import Attachment
-from weft.client.coordinator_api import PATIENCE_S, CoordinatorApi, endpoint_records
-from weft.client.endpoint import client_endpoint
-from weft.client.endpoint_list import Directory
-from weft.client.flow import Flow, run
-from weft.client.interfaces import Chance, SyncClock, SyncHttp
 from weft.client.local_nodes import prefer_loopback
-from weft.client.system_clock import SyncSystemClock, system_chance
+from weft.client.regions import forked_children
+from weft.client.regions.attachment import Attachment
+from weft.client.transfers.endpoint import client_endpoint
+from weft.coordinator_client.coordinator_api import PATIENCE_S, CoordinatorApi, endpoint_records
+from weft.coordinator_client.endpoint_list import Directory
+from weft.coordinator_client.flow import Flow, run
+from weft.coordinator_client.interfaces import Chance, SyncClock, SyncHttp
+from weft.coordinator_client.system_clock import SyncSystemClock, system_chance
 from weft.dataplane.connector import Connector
 from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.transport_selection import RegisteredEndpoint

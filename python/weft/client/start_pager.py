@@ -12,8 +12,8 @@ from typing import Self
 
 from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations
 from weft.client.cluster import Cluster, connect
-from weft.client.coordinator_api import addresses
 from weft.client.periodic import PeriodicTasks
+from weft.coordinator_client.coordinator_api import addresses
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager
 from weft.model.default_ports import PORT_FIRST, PORT_LAST
 from weft.model.errors import BadArgument, IncarnationRetired, WeftError

@@ -22,11 +22,11 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from weft.client import endpoint as own
-from weft.client.uccl_descriptors import XferDesc, address_and_size, deserialize, serialize
-from weft.client.uccl_item import ITEM_BYTES, advert_of, is_part, pack_item
-from weft.client.uccl_item import update_item as update_item
-from weft.client.uccl_vectors import (
+from weft.client.transfers import endpoint as own
+from weft.client.transfers.uccl_descriptors import XferDesc, address_and_size, deserialize, serialize
+from weft.client.transfers.uccl_item import ITEM_BYTES, advert_of, is_part, pack_item
+from weft.client.transfers.uccl_item import update_item as update_item
+from weft.client.transfers.uccl_vectors import (
     ManyTransfers,
     all_or_none,
     last_arguments,

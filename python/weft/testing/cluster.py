@@ -15,12 +15,12 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Final, TextIO, TypeVar
 
-from weft.client.call import build_call
-from weft.client.coordinator_api import PATIENCE_S
-from weft.client.coordinator_api import CoordinatorApi as Questions
-from weft.client.flow import Flow, now, run_async
-from weft.client.retry import perform
 from weft.coordinator.app import Limits
+from weft.coordinator_client.call import build_call
+from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
+from weft.coordinator_client.flow import Flow, now, run_async
+from weft.coordinator_client.retry import perform
 from weft.model.node import NodeStatus
 from weft.model.object import ObjectHash
 from weft.model.stripes import STRIPE_BYTES

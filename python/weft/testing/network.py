@@ -23,7 +23,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from weft.client.interfaces import AsyncStreamed, Request, Response
+from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response
 from weft.model.errors import Disconnected, TimedOut, Unreachable, WeftError
 from weft.runtime.interfaces import Answer
 from weft.serve.asgi import ASGIApp

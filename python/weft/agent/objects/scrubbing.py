@@ -11,7 +11,7 @@ from typing import Final
 
 from weft.agent.objects.plan import ReplicaFinding
 from weft.agent.objects.service import Pace, Stock
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import MIB
 from weft.model.object import ObjectHash
 

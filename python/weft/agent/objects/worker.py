@@ -21,7 +21,7 @@ from weft.agent.objects.scrubbing import Scrubber
 from weft.agent.objects.service import Pace, Stock, no_pace
 from weft.agent.status_log import StatusLog
 from weft.api.heartbeat import FindingReport, StoreReport, StoreTarget
-from weft.client.interfaces import AsyncClock
+from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import ObjectCorrupt, ObjectNotFound, StoreFailed, StoreFull, StoreUnreadable, WeftError
 from weft.model.ids import Generation, NodeId

@@ -18,7 +18,7 @@ from weft.client import connect as connect_to
 from weft.client.guest.memory import GUEST_LOCAL_BYTES_MIN
 from weft.client.guest.qemu import PROGRAM as QEMU
 from weft.client.guest.regions import holder_of
-from weft.client.lenders_elsewhere import describe_lack
+from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import measure_memory
 from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size

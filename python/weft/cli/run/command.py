@@ -15,7 +15,7 @@ from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import plan_sizes
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
 from weft.cli.run.unservable_programs import find_obstacle
-from weft.client.lenders_elsewhere import describe_lack
+from weft.client.regions.lenders_elsewhere import describe_lack
 
 
 @click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})

@@ -26,7 +26,7 @@ from weft.cli.run.sizes import Sizes
 from weft.cli.run.unserved_memory import find_unserved
 from weft.cli.run.waiting_time import WINDOW_S, WaitingTime, describe_waiting
 from weft.client import Cluster
-from weft.client.region_of_other_process import RemotePlace
+from weft.client.regions.region_of_other_process import RemotePlace
 from weft.dataplane import end_child, measure_memory
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import CapacityExceeded, WeftError

@@ -16,7 +16,7 @@ from weft.client.guest.firecracker_message import VmmMemory
 from weft.client.guest.memory import GuestMemory, passing_bytes
 from weft.client.guest.regions import new_region, region_of
 from weft.client.guest.running import RunningGuest
-from weft.client.region import Region
+from weft.client.regions.region import Region
 from weft.model.errors import BadArgument
 
 _MESSAGE_S: Final = 10.0

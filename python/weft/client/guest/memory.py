@@ -6,9 +6,9 @@ from typing import Final
 
 import msgspec
 
-from weft.client.attachment import Attachment
 from weft.client.guest.firecracker_message import VmmMemory
 from weft.client.guest.memory_file import MemoryFile
+from weft.client.regions.attachment import Attachment
 from weft.dataplane import FaultStats, GuestContent
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import BadArgument, WeftError

@@ -7,7 +7,6 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from typing import Final
 
-from weft.client.attachment import Attachment
 from weft.client.cluster import Cluster
 from weft.client.guest.control_socket import ControlSocket
 from weft.client.guest.memory import GuestMemory, passing_bytes
@@ -25,7 +24,8 @@ from weft.client.guest.regions import (
 from weft.client.guest.running import RunningGuest
 from weft.client.guest.saved_guest import STATE_BYTES_MAX, find_state, forget_state
 from weft.client.guest.sending import Steps
-from weft.client.region import Mode, Region
+from weft.client.regions.attachment import Attachment
+from weft.client.regions.region import Mode, Region
 from weft.model.errors import AttachmentConflict, BadArgument, RegionNotReady
 
 # How long the process that has sent a guest may take to end, if it is on this machine.

@@ -8,7 +8,7 @@ from typing import Final
 
 from weft.client.cluster import Cluster
 from weft.client.guest.saved_guest import STATE_BYTES_MAX
-from weft.client.region import Region
+from weft.client.regions.region import Region
 from weft.model.errors import BadArgument, RegionInUse, RegionNotFound, TimedOut, WeftError
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_sizes

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from weft.client.attachment import Attachment
+from weft.client.regions.attachment import Attachment
 from weft.model.errors import BadArgument
 from weft.model.sizes import format_size
 

@@ -18,7 +18,7 @@ from typing import Protocol
 import msgspec
 
 from weft.client.mount.errors_and_attributes import Changes, Entry, entry_of, errors_as_numbers, identity_of
-from weft.client.temporary_files import ScratchFile, full_disk_explained
+from weft.client.objects.temporary_files import ScratchFile, full_disk_explained
 from weft.model.object_name import FileAttributes
 
 _PART_BYTES = 1 << 20

@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import Final
 
 from weft.api.regions import RegionInfo
-from weft.client.attachment import Attachment
 from weft.client.cluster import Cluster
 from weft.client.mount.errors_and_attributes import (
     Changes,
@@ -33,7 +32,8 @@ from weft.client.mount.errors_and_attributes import (
     no_such_file,
 )
 from weft.client.mount.open_files import OpenFiles, SharedFile
-from weft.client.region import Region
+from weft.client.regions.attachment import Attachment
+from weft.client.regions.region import Region
 from weft.dataplane import RegionFile
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import BadArgument, CapacityExceeded, RegionInUse, RegionNotFound

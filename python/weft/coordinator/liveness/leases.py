@@ -16,7 +16,7 @@ from weft.runtime.interfaces import Clock
 
 LEASE_MS: Final = 3_600_000
 """How long an attachment is its holder's alone without a renewal. Programs renew theirs every ten minutes
-(`client/lease_renewal.py`), so five renewals may be lost."""
+(`client/regions/lease_renewal.py`), so five renewals may be lost."""
 
 
 class Leases:

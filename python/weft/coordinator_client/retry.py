@@ -12,10 +12,10 @@ The id then stays the same until a coordinator has decided.
 
 from typing import TypeVar
 
-from weft.client.call import ApiCall, as_request, parse
-from weft.client.flow import Flow, Mint, Pause, Send, now
-from weft.client.interfaces import Response
 from weft.config import is_web_url
+from weft.coordinator_client.call import ApiCall, as_request, parse
+from weft.coordinator_client.flow import Flow, Mint, Pause, Send, now
+from weft.coordinator_client.interfaces import Response
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
     Disconnected,

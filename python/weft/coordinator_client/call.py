@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from weft.api.errors import INVALID_PARAMS, NO_SUCH_FIELD, VERSION_HEADER
 from weft.api.routes import PATH_HEADER, ROUTES, Route
-from weft.client.interfaces import Request, Response
+from weft.coordinator_client.interfaces import Request, Response
 from weft.model.errors import (
     BadArgument,
     Failed,

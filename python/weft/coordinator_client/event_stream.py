@@ -10,8 +10,8 @@ from typing import Final
 import msgspec
 
 from weft.api.events import WATCH_QUIET_MS, EventInfo, decode_event
-from weft.client.call import ApiCall, as_request, refusal
-from weft.client.interfaces import Request, Response
+from weft.coordinator_client.call import ApiCall, as_request, refusal
+from weft.coordinator_client.interfaces import Request, Response
 from weft.model.errors import Failed, InvalidField
 
 FOLLOW_PAUSE_S: Final = 0.5

@@ -18,14 +18,14 @@ from typing import Any, Self
 
 from weft import config
 from weft.api.events import EventInfo
-from weft.client import coordinator_api
-from weft.client.call import build_call, operations
-from weft.client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream
-from weft.client.flow import Flow, now, run, run_async
-from weft.client.http import AsyncHttpxHttp, SyncHttpxHttp
-from weft.client.interfaces import AsyncClock, AsyncStreamingHttp, Chance, StreamingHttp, SyncClock
-from weft.client.retry import perform
-from weft.client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
+from weft.coordinator_client import coordinator_api
+from weft.coordinator_client.call import build_call, operations
+from weft.coordinator_client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream
+from weft.coordinator_client.flow import Flow, now, run, run_async
+from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.coordinator_client.interfaces import AsyncClock, AsyncStreamingHttp, Chance, StreamingHttp, SyncClock
+from weft.coordinator_client.retry import perform
+from weft.coordinator_client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
 from weft.model.errors import WeftError
 from weft.runtime.closing import Closeable
 

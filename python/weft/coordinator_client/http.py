@@ -11,8 +11,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
-from weft.client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.config import is_loopback, read_authorities
+from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.https import causes_of, common_authorities, refused_certificate

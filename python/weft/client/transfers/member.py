@@ -26,10 +26,10 @@ from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
 from weft.api.nodes import NodeBody
 from weft.client.announced_address import choose_addresses, find_host
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.endpoint import transport_settings
-from weft.client.flow import Flow
 from weft.client.session import Session
+from weft.client.transfers.endpoint import transport_settings
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.flow import Flow
 from weft.dataplane import RdmaRecord, prepare_rdma, tls_names
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport

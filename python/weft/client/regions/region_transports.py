@@ -17,7 +17,7 @@ from weft.dataplane.transport_selection import Choice, Proximity, RegisteredEndp
 Lender = tuple[str, str, int, RdmaRecord | None]
 """A node's name, host and port, and its RDMA record if its pages are read by RDMA."""
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("weft.client.region_transports")  # Programs configure the logger by this name.
 
 _SAME_KERNEL: Final = Proximity(same_machine=True, same_user=True, answers_here=True, answers_there=True)
 _NOT_MAPPED: Final = {"ipc": "its memory cannot be mapped on this machine"}

@@ -10,7 +10,7 @@ import logging
 import threading
 from collections.abc import Callable
 
-from weft.client.attachment import Attachment
+from weft.client.regions.attachment import Attachment
 from weft.dataplane import PrivatePages
 from weft.model.errors import CapacityExceeded, WeftError
 

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from weft.client.interfaces import AsyncClock, AsyncHttp, Chance, Request, SyncClock, SyncHttp
+from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance, Request, SyncClock, SyncHttp
 from weft.model.errors import WeftError
 
 T = TypeVar("T")

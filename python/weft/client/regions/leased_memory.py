@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Protocol
 
-from weft.client.region_transports import Lender
+from weft.client.regions.region_transports import Lender
 from weft.dataplane import RdmaRecord
 
 Extents = Sequence[tuple[int, str, int]]

@@ -9,9 +9,9 @@ import weakref
 from collections.abc import Callable
 from typing import Final, Protocol
 
-from weft.client.leased_memory import FollowedMemory
 from weft.client.periodic import PeriodicTasks
-from weft.client.region_transports import Lender
+from weft.client.regions.leased_memory import FollowedMemory
+from weft.client.regions.region_transports import Lender
 from weft.dataplane import RegionMemory
 from weft.model.errors import AttachmentNotFound, WeftError
 

@@ -7,10 +7,10 @@ not take pages and others have its extents, the region goes on without it.
 import threading
 
 from weft.api.regions import ExtentInfo, FaultsBody, LayoutInfo, RegionInfo, ReplicaInfo
-from weft.client import forked_children
-from weft.client.leased_memory import Bands, Extents, FollowedMemory
-from weft.client.most_read_extents import MostReadExtents
-from weft.client.region_transports import LenderTransports
+from weft.client.regions import forked_children
+from weft.client.regions.leased_memory import Bands, Extents, FollowedMemory
+from weft.client.regions.most_read_extents import MostReadExtents
+from weft.client.regions.region_transports import LenderTransports
 from weft.client.session import Session
 
 

@@ -5,8 +5,8 @@ import threading
 from msgspec import structs
 
 from weft.api.endpoints import EndpointList
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.flow import Flow
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.flow import Flow
 
 
 class Directory:

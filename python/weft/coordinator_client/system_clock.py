@@ -4,7 +4,7 @@ import asyncio
 import random
 import time
 
-from weft.client.interfaces import Chance
+from weft.coordinator_client.interfaces import Chance
 
 
 class SyncSystemClock:

@@ -12,18 +12,18 @@ from typing import Any, Final
 
 from weft import config
 from weft.api.regions import AttachmentOpenedBody, FaultsBody, RegionInfo
-from weft.client.coordinator_api import endpoint_records
-from weft.client.coordinator_lease import CoordinatorLease
-from weft.client.endpoint import transport_settings
-from weft.client.holder_lock import HolderLock, region_key
-from weft.client.lease_renewal import start_renewal
-from weft.client.leased_memory import Bands, Extents
 from weft.client.local_nodes import prefer_loopback
-from weft.client.region_layout import bands_of, copies_of, replicas_of
-from weft.client.region_transports import Lender
+from weft.client.regions.coordinator_lease import CoordinatorLease
+from weft.client.regions.holder_lock import HolderLock, region_key
+from weft.client.regions.lease_renewal import start_renewal
+from weft.client.regions.leased_memory import Bands, Extents
+from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
+from weft.client.regions.region_transports import Lender
+from weft.client.regions.temporary_regions import with_room
+from weft.client.regions.undetached_attachments import release_lease
 from weft.client.session import Session
-from weft.client.temporary_regions import with_room
-from weft.client.undetached_attachments import release_lease
+from weft.client.transfers.endpoint import transport_settings
+from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord
 from weft.model.errors import CapacityExceeded
 from weft.model.grant import hello_key

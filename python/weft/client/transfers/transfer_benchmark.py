@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from weft.client.cluster import Cluster
-from weft.client.coordinator_api import addresses
+from weft.coordinator_client.coordinator_api import addresses
 from weft.dataplane.endpoint import Advert, Peer
 from weft.dataplane.tls import tls_names
 from weft.dataplane.transport_selection import spell

@@ -14,11 +14,11 @@ from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex
 
-from weft.client import forked_children
-from weft.client.holder_lock import HolderLock
-from weft.client.lease_renewal import Lease, flush_and_refuse_writes, flush_with_failover, start_renewal
-from weft.client.region_transports import Lender
-from weft.client.undetached_attachments import (
+from weft.client.regions import forked_children
+from weft.client.regions.holder_lock import HolderLock
+from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes, flush_with_failover, start_renewal
+from weft.client.regions.region_transports import Lender
+from weft.client.regions.undetached_attachments import (
     RELEASE_PATIENCE_S,
     finish,
     release_lease,

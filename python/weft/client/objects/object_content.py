@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO
 
-from weft.client.temporary_files import full_disk_explained, temporary_file
+from weft.client.objects.temporary_files import full_disk_explained, temporary_file
 from weft.dataplane import Sink, Source
 from weft.dataplane.buffers import memory_of
 from weft.model.errors import BadArgument

@@ -11,11 +11,11 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from weft import config
-from weft.client.coordinator_api import CoordinatorApi
-from weft.client.flow import Flow
-from weft.client.holder_lock import all_abandoned, forget, region_key
-from weft.client.region_layout import is_moving
+from weft.client.regions.holder_lock import all_abandoned, forget, region_key
+from weft.client.regions.region_layout import is_moving
 from weft.client.session import Session
+from weft.coordinator_client.coordinator_api import CoordinatorApi
+from weft.coordinator_client.flow import Flow
 from weft.model.errors import AttachmentNotFound, CapacityExceeded, RegionNotFound, TimedOut
 
 Answer = TypeVar("Answer")

@@ -12,9 +12,9 @@ import os
 import sys
 import time
 
-from weft.client.holder_lock import HolderLock
-from weft.client.lease_renewal import Lease, flush_and_refuse_writes
 from weft.client.periodic import PeriodicTasks
+from weft.client.regions.holder_lock import HolderLock
+from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes
 from weft.dataplane import RegionMemory, fail_at_exit
 from weft.model.constants import TRANSFER_BYTES_PER_S_MIN
 from weft.model.errors import WeftError

@@ -20,7 +20,7 @@ from typing import Any, BinaryIO
 
 from typing_extensions import Buffer
 
-from weft.client.temporary_files import full_disk_explained, temporary_file
+from weft.client.objects.temporary_files import full_disk_explained, temporary_file
 from weft.model.errors import BadArgument, WeftError
 from weft.model.object import CHUNK_BYTES
 from weft.runtime.files import sync_directory

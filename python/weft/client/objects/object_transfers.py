@@ -25,9 +25,8 @@ from msgspec import Struct
 
 from weft.api.names import NameInfo
 from weft.api.objects import ObjectInfo
-from weft.client.file_target import fetch_into_file, fetch_into_path, writable_bytes
-from weft.client.flow import Flow, Pause, now
-from weft.client.object_content import (
+from weft.client.objects.file_target import fetch_into_file, fetch_into_path, writable_bytes
+from weft.client.objects.object_content import (
     BufferSink,
     BytesSource,
     CountedSink,
@@ -38,9 +37,10 @@ from weft.client.object_content import (
     ProgressCounter,
     open_content,
 )
-from weft.client.object_names import BEGINNING_MIN, HASH_DIGITS, find_object, no_object, whole_hash
-from weft.client.object_reader import ObjectReader, StoredFile
+from weft.client.objects.object_names import BEGINNING_MIN, HASH_DIGITS, find_object, no_object, whole_hash
+from weft.client.objects.object_reader import ObjectReader, StoredFile
 from weft.client.session import Session
+from weft.coordinator_client.flow import Flow, Pause, now
 from weft.dataplane import Holder, Sink, Source, retry_transfer
 from weft.dataplane.buffers import memory_of
 from weft.dataplane.connector import Connector

@@ -4,12 +4,12 @@ import contextlib
 from collections.abc import Callable
 
 from weft.api.regions import AttachmentOpenedBody, FaultCounts, FaultsBody
-from weft.client.coordinator_api import ATTACH_PATIENCE_S, endpoint_records
-from weft.client.leased_memory import FollowedMemory
 from weft.client.local_nodes import prefer_loopback
-from weft.client.region_layout import LayoutFollower, lenders_of
-from weft.client.region_transports import Lender, LenderTransports
+from weft.client.regions.leased_memory import FollowedMemory
+from weft.client.regions.region_layout import LayoutFollower, lenders_of
+from weft.client.regions.region_transports import Lender, LenderTransports
 from weft.client.session import Session
+from weft.coordinator_client.coordinator_api import ATTACH_PATIENCE_S, endpoint_records
 from weft.model.errors import AttachmentNotFound, RegionNotFound, WeftError
 
 

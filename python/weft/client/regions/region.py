@@ -12,16 +12,16 @@ from typing import Final, Literal, Self, TypeVar, get_args
 from msgspec import Struct
 
 from weft.api.regions import FaultsBody, LayoutInfo, RegionInfo
-from weft.client.attachment import Attachment, kept_by_arrays
-from weft.client.coordinator_api import endpoint_records
-from weft.client.coordinator_lease import CoordinatorLease, release_quietly
-from weft.client.endpoint import transport_settings
-from weft.client.holder_lock import forget, is_abandoned
 from weft.client.local_nodes import prefer_loopback
-from weft.client.private_page_storage import serve_places
-from weft.client.region_layout import bands_of, copies_of, lenders_of, replicas_of
+from weft.client.regions.attachment import Attachment, kept_by_arrays
+from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
+from weft.client.regions.holder_lock import forget, is_abandoned
+from weft.client.regions.private_page_storage import serve_places
+from weft.client.regions.region_layout import bands_of, copies_of, lenders_of, replicas_of
+from weft.client.regions.temporary_regions import end_abandoned_regions
 from weft.client.session import Session
-from weft.client.temporary_regions import end_abandoned_regions
+from weft.client.transfers.endpoint import transport_settings
+from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RegionMemory
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import (

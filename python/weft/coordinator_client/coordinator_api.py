@@ -1,5 +1,5 @@
-"""Every request that clients send to the coordinator, as flows. `weft.client.flow` runs them; this module does no I/O.
-`weft.client.retry` sends each request and retries it.
+"""Every request that clients send to the coordinator, as flows. `weft.coordinator_client.flow` runs them; this module
+does no I/O. `weft.coordinator_client.retry` sends each request and retries it.
 
 `patience_s` is how long a request may take, with all its retries. If the coordinator is asked to wait before it
 answers, that time is added.
@@ -34,9 +34,9 @@ from weft.api.regions import (
     RegionInfo,
     RegionList,
 )
-from weft.client.call import ApiCall
-from weft.client.flow import Flow, Pause, now
-from weft.client.retry import perform
+from weft.coordinator_client.call import ApiCall
+from weft.coordinator_client.flow import Flow, Pause, now
+from weft.coordinator_client.retry import perform
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.constants import REQUEST_MS_MAX

@@ -1,0 +1,1 @@
+"""Objects as programs use them: putting, getting, and reading parts of them."""

@@ -1,0 +1,1 @@
+"""Regions as programs use them: attaching, leases, layouts, and what ends an attachment."""
