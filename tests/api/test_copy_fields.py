@@ -5,12 +5,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from weft.api.copy_fields import copy_fields
 from weft.api.engine_nodes import GpuBody
+from weft.api.fields import copy_fields
 from weft.api.nodes import StatsBody
 from weft.api.placement import WeightsBody, WorkloadBody
-from weft.model.node import Gpu
-from weft.model.node_load import NodeStats
+from weft.model.node import Gpu, NodeStats
 from weft.model.scheduling import Weights, Workload
 
 PAIRS = [

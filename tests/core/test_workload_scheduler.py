@@ -10,7 +10,7 @@ from weft.core.workload_scheduler import NodeScore, choose, judge, scheduler_con
 from weft.model.commands import ConfigureScheduler, DestroyCluster
 from weft.model.errors import NoSuitableNode
 from weft.model.ids import NodeId
-from weft.model.node_load import UNKNOWN_STATS, NodeStats
+from weft.model.node import UNKNOWN_STATS, NodeStats
 from weft.model.scheduling import BOOT_CONFIG, Weights, Workload
 
 BOOT = BOOT_CONFIG.weights

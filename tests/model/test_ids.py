@@ -9,11 +9,11 @@ from weft.model.ids import (
     parse_attachment_id,
     parse_incarnation,
     parse_node_id,
+    parse_region_name,
     parse_request_id,
     spell_incarnation,
     spell_node_id,
 )
-from weft.model.region_name import parse_region_name
 
 
 @pytest.mark.parametrize(

@@ -34,8 +34,7 @@ from weft.client.security import configure_tls
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import Lender, RdmaRecord, measure_memory, prepare_rdma
-from weft.model.constants import DRAIN_MS_MAX
-from weft.model.default_ports import PORT_FIRST, PORT_LAST
+from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors

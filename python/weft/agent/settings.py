@@ -11,8 +11,7 @@ from weft.agent.gpu_meter import GpuReading
 from weft.agent.objects.scrubbing import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
 from weft.client.announced_address import choose_addresses
 from weft.dataplane import MachineMemory
-from weft.model.constants import DRAIN_MS_MAX
-from weft.model.default_ports import PORT_FIRST, PORT_LAST
+from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import InvalidField, Misconfigured
 from weft.model.ids import NodeId, parse_node_id
 from weft.model.sizes import format_size, parse_size

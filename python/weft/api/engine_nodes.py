@@ -10,9 +10,8 @@ from urllib.parse import urlsplit
 import msgspec
 from msgspec import Meta
 
-from weft.api.copy_fields import copy_fields
 from weft.api.errors import Family
-from weft.api.fields import Count, Name, NodeIdText, PositiveCount, Text, exact
+from weft.api.fields import Count, Name, NodeIdText, PositiveCount, Text, copy_fields, exact
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.commands import DescribeNode

@@ -1,8 +1,9 @@
 """The field types of all bodies, with their limits, so that invalid values are refused while decoding."""
 
 from datetime import UTC, datetime
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, TypeVar
 
+import msgspec
 from msgspec import Meta
 
 from weft.model.constants import COUNT_MAX, ERROR_LENGTH_MAX, WAIT_MS_MAX
@@ -12,6 +13,7 @@ TEXT_LENGTH_MAX: Final = 256
 """Letters in a name or an address. DNS names have at most 253 characters."""
 
 _WORDS: Final[dict[str, str]] = {}
+Kind = TypeVar("Kind", bound=msgspec.Struct)
 
 
 def described(pattern: str, words: str) -> str:
@@ -72,3 +74,13 @@ Port = Annotated[int, Meta(ge=1, le=65_535)]
 def iso_time(at_ms: int) -> str:
     """Format a time as ISO 8601 in UTC, with milliseconds."""
     return datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def copy_fields(source: msgspec.Struct, kind: type[Kind], **others: Any) -> Kind:
+    """Make a struct of type `kind` from the fields of `source`. `others` are fields that the source does not have.
+
+    A field that is in neither raises an error, even if it has a default, so that no given value is silently replaced by
+    a default.
+    """
+    given = {name: getattr(source, name) for name in kind.__struct_fields__ if name not in others}
+    return kind(**given, **others)

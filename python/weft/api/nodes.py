@@ -14,7 +14,6 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from weft.api.copy_fields import copy_fields
 from weft.api.endpoints import EndpointBody, to_half
 from weft.api.errors import Family
 from weft.api.fields import (
@@ -27,6 +26,7 @@ from weft.api.fields import (
     Quantity,
     Share,
     Text,
+    copy_fields,
     described,
     exact,
 )
@@ -37,8 +37,7 @@ from weft.model.commands import DescribeNode, RegisterNode
 from weft.model.endpoint import Endpoint
 from weft.model.errors import InvalidField
 from weft.model.ids import parse_node_id
-from weft.model.node import Machine, Node, NodeDescription, NodeStatus, StorageHost
-from weft.model.node_load import NodeStats
+from weft.model.node import Machine, Node, NodeDescription, NodeStats, NodeStatus, StorageHost
 
 MemberStatus = Literal["joining", "active", "leaving", "failed"]
 

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple, NewType, Protocol
 
 from weft.model.digest_encoding import sha3_hex
-from weft.model.errors import BlobPruned, BlobTooLarge
+from weft.model.errors import BlobPruned, BlobTooLarge, LayerRefused
 
 LAYER_PROBE_MS_MAX: Final = 2_000
 """Less than half the default interval between two checks of a layer."""
@@ -29,6 +29,7 @@ Commitment = NewType("Commitment", str)
 
 Cursor = NewType("Cursor", str)
 """A position in a layer's order. Opaque; `""` is the start."""
+_DIGITS_MAX: Final = 20
 
 
 def commit_to(blob: bytes) -> Commitment:
@@ -163,3 +164,15 @@ def check_size(blob: bytes, layer: str, blob_bytes_max: int) -> None:
             size_bytes=len(blob),
             limit_bytes=blob_bytes_max,
         )
+
+
+def parse_count(cursor: Cursor, layer: str) -> int:
+    """The number of blobs before a cursor; 0 for `""`. Raises `LayerRefused`."""
+    return 0 if cursor == "" else whole_number(cursor, cursor, layer)
+
+
+def whole_number(text: str, cursor: str, layer: str) -> int:
+    """Parse a number inside a cursor."""
+    if not text.isascii() or not text.isdigit() or len(text) > _DIGITS_MAX:
+        raise LayerRefused(f"{cursor!r} is not a cursor of the {layer} layer; start with an empty one", layer=layer)
+    return int(text)

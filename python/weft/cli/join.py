@@ -14,7 +14,7 @@ from weft import config
 from weft.cli.connection import connect, coordinator_option
 from weft.cli.up.messages import invitation_lines, tls_lines
 from weft.dataplane.own_address import own_address
-from weft.model.default_ports import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT
 
 
 @click.command()

@@ -15,7 +15,7 @@ from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
 from weft.coordinator_client.coordinator_api import addresses
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager
-from weft.model.default_ports import PORT_FIRST, PORT_LAST
+from weft.model.constants import PORT_FIRST, PORT_LAST
 from weft.model.errors import BadArgument, IncarnationRetired, WeftError
 from weft.model.ids import Incarnation, spell_incarnation
 

@@ -30,6 +30,7 @@ from weft.config.coordinator import (
     check_tokens,
     read_coordinator_settings,
     read_profile,
+    unused_settings,
 )
 from weft.config.credentials import (
     SECRET_FILE,
@@ -60,7 +61,6 @@ from weft.config.service_environment import settings_of, with_whole_paths
 from weft.config.tls import TlsSettings, is_tls_set, read_tls
 from weft.config.trusted_authorities import read_authorities
 from weft.config.unmounted_disk import check_disk, ends_with_container
-from weft.config.unused import unused_settings
 from weft.config.values import choice_of, count_of, is_set
 from weft.config.witness import WitnessSettings, read_witness_settings
 

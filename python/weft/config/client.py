@@ -15,7 +15,7 @@ from weft.config.credentials import joined_directory
 from weft.config.machine import MachineSettings, read_machine
 from weft.config.reading import text_of
 from weft.config.tls import is_tls_set
-from weft.model.default_ports import COORDINATOR_HOST, COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 
 

@@ -35,7 +35,7 @@ from weft.config.credentials import (
 )
 from weft.config.reading import clean, parse_path, path_of, port_text_of, text_of
 from weft.config.values import choice_of, count_of, is_set
-from weft.model.default_ports import COORDINATOR_HOST, COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
 from weft.model.journal_address import JournalPlace, parse_journal
@@ -48,6 +48,8 @@ ADMISSION_POLICIES: Final = ("reject", "drop-lru")
 RUNTIME_DIR: Final = ".runtime/engines"
 WATCH_INTERVAL_MS: Final = 1_000
 HEARTBEAT_S: Final = 10
+_UNUSED_REASON: Final = "the coordinator calls no pool manager: nodes register and send heartbeats"
+_UNUSED: Final = ("ORCHD_POOLS_CONFIG", "POOL_MANAGERD_URL")
 
 
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
@@ -219,3 +221,8 @@ def listen_address(env: Mapping[str, str]) -> tuple[str | None, int | None]:
         )
         raise Misconfigured(f"{said} and ORCHD_ADDR={address} disagree; set one of them", variable="ORCHD_ADDR")
     return other_host, other_port
+
+
+def unused_settings(env: Mapping[str, str]) -> dict[str, str]:
+    """The node API's variables that are set although they have no effect, each with the reason."""
+    return {name: _UNUSED_REASON for name in _UNUSED if text_of(env, name)}

@@ -14,7 +14,7 @@ from weft.config.addresses import join_address, parse_web_address
 from weft.config.credentials import SECRET_FILE
 from weft.config.machine import replace_private_file
 from weft.config.reading import clean
-from weft.model.default_ports import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 
 _JOURNAL = "journal.sqlite"

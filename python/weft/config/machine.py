@@ -16,7 +16,7 @@ import msgspec
 from weft.config.closed_directory import closed_directory
 from weft.config.reading import text_of
 from weft.config.unmounted_disk import check_disk
-from weft.model.default_ports import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.remedy import with_remedy
 

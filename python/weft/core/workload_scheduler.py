@@ -21,7 +21,7 @@ from weft.model.commands import ConfigureScheduler
 from weft.model.errors import NoSuitableNode
 from weft.model.events import Event, SchedulerConfigured
 from weft.model.ids import NodeId
-from weft.model.node_load import UNKNOWN_STATS, NodeStats
+from weft.model.node import UNKNOWN_STATS, NodeStats
 from weft.model.scheduling import BOOT_CONFIG, SchedulerConfig, Weights, Workload
 
 LATENCY_MS_MIN: Final = 0.1

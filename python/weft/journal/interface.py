@@ -31,6 +31,8 @@ JOURNAL_APPEND_MS_MAX: Final = 4_000
 assert JOURNAL_APPEND_MS_MAX < REQUEST_MS_MAX, "an append ends before the request that waits for it"
 JOURNAL_READ_BYTES_MAX: Final = 4 * MIB
 """The most that one read from an engine returns, except a single larger batch. Decoded events take ten times that."""
+JOURNAL_CONNECT_MS_MAX: Final = 10_000
+"""For reaching an engine at the start: enough for one that was just started to elect a leader and listen."""
 
 
 class Journal(Protocol):

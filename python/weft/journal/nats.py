@@ -37,6 +37,7 @@ from weft.journal.batch_verification import StoredBatch, damaged, not_empty, too
 from weft.journal.interface import (
     BATCH_BYTES_MAX,
     JOURNAL_APPEND_MS_MAX,
+    JOURNAL_CONNECT_MS_MAX,
     JOURNAL_READ_BYTES_MAX,
 )
 from weft.journal.nats_client import (
@@ -49,7 +50,6 @@ from weft.journal.nats_client import (
     connect,
 )
 from weft.journal.nats_streams import StreamNames, bounded, largest_first, needs_bound, wanted_streams, why_unfit
-from weft.journal.waiting_for_server import JOURNAL_CONNECT_MS_MAX
 from weft.model.batch import SealedBatch, unseal
 from weft.model.constants import CONNECT_MS_MAX, KIB, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest

@@ -31,10 +31,10 @@ from weft.journal.batch_verification import StoredBatch, damaged, not_empty, too
 from weft.journal.interface import (
     BATCH_BYTES_MAX,
     JOURNAL_APPEND_MS_MAX,
+    JOURNAL_CONNECT_MS_MAX,
     JOURNAL_READ_BYTES_MAX,
 )
 from weft.journal.postgres_hosts import PostgresHosts
-from weft.journal.waiting_for_server import JOURNAL_CONNECT_MS_MAX
 from weft.model.batch import SealedBatch
 from weft.model.constants import CONNECT_MS_MAX, REQUEST_MS_MAX
 from weft.model.digest_encoding import NO_DIGEST, Digest

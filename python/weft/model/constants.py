@@ -19,6 +19,16 @@ PAGE_BYTES: Final = 4 * KIB
 """The page size of every machine that Weft runs on."""
 assert STRIPE_BYTES % PAGE_BYTES == 0, "a stripe holds whole pages"
 
+# Addresses.
+COORDINATOR_HOST: Final = "127.0.0.1"
+"""Where a coordinator listens by default. Only programs of this machine reach it there."""
+COORDINATOR_PORT: Final = 8_080
+"""The default port of the HTTP API."""
+PORT_FIRST: Final = 50_051
+"""The first port that endpoints try to listen on if none is given."""
+PORT_LAST: Final = 50_100
+"""The last port that they try."""
+
 # Deadlines.
 CONNECT_MS_MAX: Final = 2_000
 """For connecting. A live machine answers in one round trip."""

@@ -31,6 +31,7 @@ _ATTACHMENT_ID = re.compile(r"a[0-9a-f]{16}")
 _PLACEMENT_ID = re.compile(r"p[0-9a-f]{16}")
 _INCARNATION = re.compile(r"[0-9a-f]{16}")
 _CANONICAL_INTEGER = re.compile(r"0|[1-9][0-9]{0,18}")
+_REGION_NAME = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*")
 
 
 def parse_node_id(value: str | int, field: str = "node_id") -> NodeId:
@@ -99,3 +100,13 @@ def mint_placement_id(chance: int) -> PlacementId:
 def mint_attachment_id(chance: int) -> AttachmentId:
     """An attachment id from 64 random bits."""
     return AttachmentId(f"a{chance:016x}")
+
+
+def parse_region_name(value: str, field: str = "name") -> RegionName:
+    """Parse the name of a region."""
+    if _REGION_NAME.fullmatch(value) is None:
+        raise InvalidField(
+            "a region name is 1 to 128 letters, digits, dots, dashes or underscores, with slashes between parts",
+            field=field,
+        )
+    return RegionName(value)

@@ -146,3 +146,20 @@ class Node(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def capacity_gb(self) -> int:
         """How much the node can store: what it reported to the storage API, else the size of its memory."""
         return self.storage.capacity_gb if self.storage is not None else self.memory_mb >> 10
+
+
+class NodeStats(msgspec.Struct, frozen=True, kw_only=True):
+    """The storage API's five figures, with its names and units.
+
+    `cpu_free` and `io_pressure` are shares from 0 to 1.
+    """
+
+    cpu_free: float
+    ram_free_mb: float
+    gpu_free: float = 0.0
+    latency_ms: float = 10.0
+    io_pressure: float = 0.0
+
+
+UNKNOWN_STATS: Final = NodeStats(cpu_free=0.0, ram_free_mb=0.0, gpu_free=0.0, latency_ms=9_999.0, io_pressure=1.0)
+"""The load of a node that has not reported any. It ranks behind all that have."""

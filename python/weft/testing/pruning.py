@@ -12,8 +12,8 @@ from weft.availability.layer import (
     Scan,
     check_size,
     commit_to,
+    parse_count,
 )
-from weft.availability.layers.cursor import parse_count
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.errors import BlobMissing, BlobPruned, LayerFailed
 from weft.runtime.interfaces import Clock

@@ -19,9 +19,9 @@ from weft.availability.layer import (
     Scan,
     check_size,
     commit_to,
+    parse_count,
 )
 from weft.availability.layers.concurrent_fetches import Listed, fetch_listed
-from weft.availability.layers.cursor import parse_count
 from weft.availability.layers.witness_client import BlobServer
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.runtime.interfaces import Clock, Http

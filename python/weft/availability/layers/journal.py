@@ -15,8 +15,8 @@ from weft.availability.layer import (
     Receipt,
     Scan,
     commit_to,
+    parse_count,
 )
-from weft.availability.layers.cursor import parse_count
 from weft.journal import Journal
 from weft.journal.envelope import Kind, wrap
 from weft.model.availability import LAYER_BLOB_BYTES_MAX

@@ -20,8 +20,8 @@ from weft.availability.layer import (
     Scan,
     check_size,
     commit_to,
+    parse_count,
 )
-from weft.availability.layers.cursor import parse_count
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.errors import BlobDamaged, BlobMissing, Closed, LayerFailed, LayerUnknown
 from weft.runtime.interfaces import Clock, Random

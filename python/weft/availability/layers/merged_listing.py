@@ -10,8 +10,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from weft.availability.layer import Commitment, Cursor
-from weft.availability.layers.cursor import whole_number
+from weft.availability.layer import Commitment, Cursor, whole_number
 from weft.availability.layers.witness_client import Page
 from weft.model.errors import LayerRefused
 from weft.receipts import PublicKey

@@ -28,7 +28,7 @@ from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.output import console, print_json
 from weft.client import connect
 from weft.dataplane import measure_memory, report_machine
-from weft.model.default_ports import PORT_FIRST, PORT_LAST
+from weft.model.constants import PORT_FIRST, PORT_LAST
 from weft.model.errors import WeftError
 
 _ROOT = Path("/")

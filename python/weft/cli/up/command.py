@@ -37,7 +37,7 @@ from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.dataplane import measure_memory
-from weft.model.default_ports import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed

@@ -12,7 +12,7 @@ from weft import config
 from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_address
-from weft.model.default_ports import COORDINATOR_PORT
+from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured, WeftError
 
 _LOOK_S = 1.0

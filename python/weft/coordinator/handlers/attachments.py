@@ -36,9 +36,8 @@ from weft.model.commands import CloseAttachment, DropReplica, OpenAttachment
 from weft.model.errors import LenderSilent, Rejected
 from weft.model.events import AttachmentOpened
 from weft.model.grant import Grant, mint
-from weft.model.ids import AttachmentId, NodeId, RegionName, parse_attachment_id
+from weft.model.ids import AttachmentId, NodeId, RegionName, parse_attachment_id, parse_region_name
 from weft.model.region import Region
-from weft.model.region_name import parse_region_name
 from weft.serve import Call, Handler
 
 

@@ -18,8 +18,7 @@ from weft.model.batch import Batch
 from weft.model.endpoint import Endpoint
 from weft.model.events import Event
 from weft.model.ids import NodeId, RegionId
-from weft.model.node import Node, NodeStatus
-from weft.model.node_load import NodeStats
+from weft.model.node import Node, NodeStats, NodeStatus
 from weft.model.object import ObjectHash, is_content_hash
 from weft.model.region import Region, RegionState
 from weft.runtime.interfaces import Clock

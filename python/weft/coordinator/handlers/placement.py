@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from weft.api.copy_fields import copy_fields
+from weft.api.fields import copy_fields
 from weft.api.placement import (
     Availability,
     JobBody,

@@ -21,9 +21,8 @@ from weft.core.state import View
 from weft.model.commands import DeleteRegion, PlanRegion, SealRegion, UnsealRegion
 from weft.model.errors import CapacityExceeded
 from weft.model.events import RegionPlanned
-from weft.model.ids import NodeId, RegionName, parse_node_id, spell_node_id
+from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, spell_node_id
 from weft.model.region import ExtentHeat, Region, RegionState, locate
-from weft.model.region_name import parse_region_name
 from weft.model.stripes import STRIPE_BYTES
 from weft.serve import Call, Handler
 

@@ -22,8 +22,7 @@ from weft.core.state import Draft
 from weft.model.engine_pool import PoolSnapshot, Seat
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeRemoved
 from weft.model.ids import NodeId
-from weft.model.node import Node
-from weft.model.node_load import NodeStats
+from weft.model.node import Node, NodeStats
 
 POOLS_PER_NODE_MAX: Final = 256
 """Pool replicas that one node may describe. A machine has a few devices and a few engines on each."""

@@ -30,6 +30,7 @@ from weft.availability.layer import (
     Scan,
     check_size,
     commit_to,
+    whole_number,
 )
 from weft.availability.layers.celestia.chain import LAYER, Chain, failure
 from weft.availability.layers.celestia.deadline import Deadline
@@ -39,7 +40,6 @@ from weft.availability.layers.celestia.rpc import Rpc
 from weft.availability.layers.celestia.submitting import CELESTIA_GROUP_BLOBS_MAX, Submitter
 from weft.availability.layers.celestia.unavailability import FailedPuts
 from weft.availability.layers.concurrent_fetches import end_all
-from weft.availability.layers.cursor import whole_number
 from weft.availability.wrapped_layer import WrappedLayer
 from weft.journal.envelope import Publisher
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
