@@ -271,7 +271,7 @@ def test_failed_reconciliation_is_500_with_report() -> None:
         async def broken(*_: object, **__: object) -> None:
             raise PendingFailed("the disk is gone", path="x")
 
-        setup.availability.pending.read = broken
+        setup.availability.posted.pending = broken
         answer = await setup.client("POST", "/fallback/reconcile")
         body = answer.json()
         assert (answer.status_code, body["error"]) == (500, "reconciliation_failed")
@@ -283,7 +283,7 @@ def test_failed_reconciliation_is_500_with_report() -> None:
 
 def test_write_without_layer_times_out_with_position() -> None:
     async def scenario(setup: LayeredCoordinator) -> None:
-        setup.availability.shipper._available_ms_max = 50
+        setup.availability.shipping.available_ms_max = 50
         await setup.client.ok("POST", "/cluster", {"name": "c"})
         setup.layers[P].is_down = True
         answer = await setup.client("POST", "/register", {"id": "n", "zone": "a", "addr": "10.0.0.1:1"})

@@ -3,7 +3,7 @@
 import asyncio
 import io
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +11,7 @@ from tests.core_harness import register_node
 from tests.fakes import SECRET
 from weft.availability.layer import Commitment
 from weft.availability.layers import MemoryLayer
-from weft.availability.router import choose_active
+from weft.availability.notes import Notes
 from weft.availability.service import LogAvailability
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.writer.idempotency import Cause, CommandResult
@@ -52,7 +52,7 @@ class KeptJournal(MemoryJournal):
 
 
 class Lab:
-    """A clock, layers, a journal, and a directory for the pending list."""
+    """A clock, layers, a journal, and a directory for the cursors."""
 
     def __init__(
         self,
@@ -121,7 +121,7 @@ class Lab:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        self.availability.pending._connection.close()
+        self.availability.notes._connection.close()
         self.coordinator = None  # type: ignore[assignment]
 
     async def create_cluster(self) -> None:
@@ -135,7 +135,7 @@ class Lab:
 
     async def post(self, blob: bytes) -> Role:
         """Store a blob as `POST /da/post` does."""
-        placed = await self.availability.router.store(blob, choose_active, within_ms=25_000)
+        placed = await self.availability.posted.post(blob, within_ms=25_000)
         return placed.role
 
     async def tick(self, signs: str) -> list[LayerStanding]:
@@ -149,7 +149,7 @@ class Lab:
 
     def wrapped(self, sealed: SealedBatch) -> bytes:
         """Return a small batch as layers keep it."""
-        (blob,) = self.availability._wrap(sealed)
+        (blob,) = self.availability.shipping.wrap(sealed)
         return blob
 
     def kept(self, role: Role) -> list[Commitment]:
@@ -187,6 +187,16 @@ async def _run(scenario: Callable[[Lab], Awaitable[Any]], lab: Lab) -> None:
             await lab.coordinator.stop()
         elif lab.availability is not None:
             await lab.availability.stop()
+
+
+async def list_as_earlier_version(directory: Path, batches: Mapping[int, str], shipped: str = "") -> None:
+    """Write the rows with which versions up to format 7 listed pending batches, by position and commitment."""
+    notes = Notes(directory)
+    row = (
+        "INSERT INTO pending (position, commitment, source, stored_at_ms, size_bytes) VALUES (?, ?, 'emergency', 0, 1)"
+    )
+    await notes.put({"shipped": shipped}, *((row, batch) for batch in batches.items()))
+    await notes.close()
 
 
 def blobs(count: int) -> list[bytes]:

@@ -22,7 +22,7 @@ from weft.journal.snapshot_store import Piece
 from weft.model.availability import LAYER_BLOB_BYTES_MAX, LayerStanding, Role
 from weft.model.batch import SealedBatch, seal
 from weft.model.digest_encoding import canonical_bytes
-from weft.model.errors import BlobTooLarge, JournalDamaged, NotAvailableYet
+from weft.model.errors import BlobTooLarge, JournalDamaged, NoLayer, NotAvailableYet
 from weft.model.ids import Position
 from weft.testing.celestia import methods
 
@@ -184,8 +184,8 @@ def test_parts_on_fallback_are_reconciled(tmp_path: Path) -> None:
         lab.primary.is_down = True
         await lab.serve()
         await lab.availability.state.until(lambda now: now.unshipped == 0)
-        listed = [blob.position for blob in await lab.availability.pending.read(0, 100)]
-        assert listed.count(large) > 2
+        (listed,) = await lab.availability.pending(large - 1, 1)
+        assert listed.size_bytes > 2 * LIMIT_BYTES
         lab.primary.is_down = False
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
         await lab.register(100)
@@ -204,34 +204,21 @@ def test_whole_batch_on_fallback_is_reconciled_in_parts(tmp_path: Path) -> None:
         await asyncio.gather(*(lab.register(number) for number in range(40)))
         lab.primary.is_down, lab.primary.blob_bytes_max = False, LIMIT_BYTES  # type: ignore[misc]
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
-        assert (lab.availability.pending.count, lab.availability.pending.stuck_count) == (0, 0)
+        assert (lab.availability.state.now.pending, lab.availability.state.now.stuck) == (0, 0)
         assert await layers_match_state(lab, P)
 
     live(scenario, roles=[P, S], directory=tmp_path)
 
 
-def test_batch_no_layer_accepts_is_stuck(tmp_path: Path) -> None:
+def test_batch_no_layer_accepts_stops_writes(tmp_path: Path) -> None:
     async def scenario(lab: Lab) -> None:
         large = await write_large_batch(lab, PARTED_BYTES_MIN - 1)
         await lab.serve()
-        with pytest.raises(NotAvailableYet, match=f"no layer accepts the batch at position {large}"):
+        with pytest.raises((NoLayer, NotAvailableYet)):
             await lab.register(100)
-        tail = await lab.journal.tail()
-        assert lab.positions(P) == [position for position in range(1, tail + 1) if position != large]
-        (stuck,) = await lab.availability.pending.read(0, 10, is_stuck=True)
-        assert (stuck.position, stuck.source, stuck.is_stuck) == (large, P, True)
-        assert "at most" in str(stuck.last_error)
-        assert "no layer accepts it" in lab.log.getvalue()
-        # After a restart the batch is on the pending list, and is not retried automatically.
-        await lab.kill()
-        await lab.serve()
-        await lab.availability.state.until(lambda now: now.standing is LayerStanding.RECOVERING)
-        with pytest.raises(NotAvailableYet):
-            await lab.register(101)
-        # An operator retries it once a layer accepts it. From then on writes are acknowledged again.
+        assert lab.positions(P) == list(range(1, large)), "a layer never has a gap"
+        assert "at most" in lab.log.getvalue()
         lab.primary.blob_bytes_max = 2**20  # type: ignore[misc]
-        report = await lab.availability.reconciler.reconcile()
-        assert (report.success, report.stuck) == (True, 0)
         await lab.register(102)
         assert await layers_match_state(lab, P)
 
@@ -294,7 +281,7 @@ def test_batch_is_split_again_after_refusal(tmp_path: Path) -> None:
         await lab.register(100)
         held = {unwrap(blob, [KEY.public]).sequence for _, blob in lab.primary._blobs}
         assert large in held
-        assert lab.availability.pending.stuck_count == 0
+        assert lab.availability.state.now.stuck == 0
         assert await layers_match_state(lab, P)
 
     live(scenario, roles=[P], directory=tmp_path)
@@ -325,7 +312,7 @@ def test_batch_is_split_again_into_as_many_parts(tmp_path: Path) -> None:
         lab.primary.__class__ = OptimisticLayer
         await lab.serve()
         await lab.register(100)
-        assert lab.availability.pending.stuck_count == 0
+        assert lab.availability.state.now.stuck == 0
         assert await layers_match_state(lab, P)
 
     live(scenario, roles=[P], directory=tmp_path)

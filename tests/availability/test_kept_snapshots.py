@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.availability.stages import CelestiaStage, run_on_stage
 from tests.core_harness import CoreHarness, register_node
 from weft.availability.layer import Cursor, commit_to, without_archive
-from weft.availability.pending_blobs import PendingList
+from weft.availability.notes import Notes
 from weft.availability.snapshots import SNAPSHOT_AGE_MS, LayerSnapshots
 from weft.journal import MemoryJournal
 from weft.journal.envelope import Kind, wrap
@@ -46,7 +46,7 @@ async def ship_log(stage: CelestiaStage) -> tuple[LayerSnapshots, ShiftedClock, 
     for blob in blobs:
         await stage.layer.put(blob)
     clock = ShiftedClock(core.log[-1].batch.at_ms)
-    return LayerSnapshots(stage.layer, stage.layer.put, PendingList(None), journal, envelopes, clock), clock, blobs
+    return LayerSnapshots(stage.layer, stage.layer.put, Notes(None), journal, envelopes, clock), clock, blobs
 
 
 def test_old_snapshot_is_replaced(tmp_path: Path) -> None:

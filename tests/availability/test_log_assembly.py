@@ -11,7 +11,8 @@ import pytest
 
 from tests.core_harness import CoreHarness, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
-from weft.availability.layer import Cursor, Scan
+from weft.availability.catalogue import Catalogue
+from weft.availability.layer import Cursor, Kept, Scan
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import (
     JournalTarget,
@@ -24,7 +25,7 @@ from weft.availability.log_assembly import (
 from weft.core.snapshot import describe, snapshot_bytes
 from weft.core.state import state_digest
 from weft.journal import MemoryJournal
-from weft.journal.envelope import Kind, unwrap, wrap
+from weft.journal.envelope import Kind, wrap
 from weft.journal.snapshot_store import seal_snapshot
 from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm
@@ -160,12 +161,13 @@ def test_passed_snapshots_are_not_kept_in_memory() -> None:
     async def main() -> None:
         target = Target()
         assembly = _Assembly(target, None, {}, Position(0))
-        pieces = [unwrap(piece, (KEY.public,)) for piece in seal_snapshot(describe(HALF.state), KEY)]
+        catalogue, layer = Catalogue((KEY.public,)), MemoryLayer(FakeClock(), CountingRandom())
+        pieces = [catalogue.enter(layer, Kept("", 0, blob)) for blob in seal_snapshot(describe(HALF.state), KEY)]
         for piece in pieces:
             assembly.offer(piece)
         assert assembly._pieces
         for sealed in LOG:
-            assembly.offer(unwrap(envelope(sealed), (KEY.public,)))
+            assembly.offer(catalogue.enter(layer, Kept("", 0, envelope(sealed))))
         await assembly.go_on()
         for piece in pieces:
             assembly.offer(piece)

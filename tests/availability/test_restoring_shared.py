@@ -10,13 +10,13 @@ import msgspec
 import pytest
 
 from tests.api_client import running_coordinator
+from tests.availability.lab import list_as_earlier_version
 from tests.availability.test_log_assembly import CORE, HALF, KEY, LOG, blobs_of, forked, make_core
 from tests.coordinator.test_recovering import Server
 from tests.core_harness import register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import JournalTarget
-from weft.availability.pending_blobs import SHIPPED, PendingList
 from weft.config import read_coordinator_settings
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
@@ -104,9 +104,7 @@ def test_snapshots_of_earlier_journal_are_put_aside(place: JournalPlace, tmp_pat
 def test_new_shared_log_starts_on_disk_of_earlier_journal(place: JournalPlace, tmp_path: Path) -> None:
     async def scenario() -> None:
         snapshots = write_later_snapshots(tmp_path)
-        pending = PendingList(tmp_path)
-        await pending.note(SHIPPED, f"{LOG[0].batch.cluster_id.hex()} {len(LOG)}")
-        await pending.close()
+        await list_as_earlier_version(tmp_path, {}, f"{LOG[0].batch.cluster_id.hex()} {len(LOG)}")
         env = {"WEFT_SECRET": SECRET.decode(), "WEFT_JOURNAL": "postgres://host/elsewhere"}
         settings = msgspec.structs.replace(read_coordinator_settings(env, data_dir=str(tmp_path)), journal=place)
         clock = FakeClock()

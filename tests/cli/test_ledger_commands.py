@@ -60,14 +60,13 @@ class RunningCoordinator:
         self.layers[Role.PRIMARY].is_down = True
         for _ in range(3):
             await self.availability.monitor.check(Role.PRIMARY)
-        await self.availability.router.store(b"hello world", lambda now: now.active, within_ms=5_000)
+        await self.availability.posted.post(b"hello world", within_ms=5_000)
 
     async def make_blob_stuck(self) -> None:
         primary = self.layers[Role.PRIMARY]
         primary.is_down, primary.fails_before = False, Fault.lasting()
-        (blob,) = await self.availability.pending.read(0, 10)
-        await self.availability.pending.note_failure(blob.commitment, "the layer refused", is_stuck=True)
-        self.availability.state.count_pending(1, 1)
+        await self.availability.notes.put({}, ("UPDATE pending SET is_stuck = 1, last_error = 'the layer refused'", ()))
+        await self.availability.posted.count()
         for _ in range(2):
             await self.availability.monitor.check(Role.PRIMARY)
 

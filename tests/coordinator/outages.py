@@ -1,21 +1,12 @@
 """Shared by the tests of availability layers: roles, policies, short timeouts, and an outage."""
 
-from tests.availability.lab import POLICY, Lab
-from weft.availability.layer import Cursor, Scan
+from tests.availability.lab import POLICY, Lab, until
 from weft.coordinator.app import Limits
 from weft.model.availability import AvailabilityPolicy, LayerStanding, Role
 
 P, S, E = Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY
 NO_TIMER = POLICY.__class__(interval_ms=10**9)
 SHORT_TIMEOUTS = Limits(sweep_ms=3_600_000, available_ms_max=2_000, append_ms_max=1_000)
-
-
-async def empty_scan(after: Cursor, count_max: int) -> Scan:
-    return Scan(kept=[], after=after, is_end=True)
-
-
-async def until(lab: Lab, standing: LayerStanding) -> None:
-    await lab.availability.state.until(lambda now: now.standing is standing)
 
 
 async def outage(lab: Lab, policy: AvailabilityPolicy = POLICY) -> None:

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from tests.api_client import node_body, running_coordinator
-from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab, live
-from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S, until
+from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab, live, until
+from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
 from tests.core_harness import register_node
 from weft.availability.layer import LayerHealth
-from weft.availability.shipping import Shipper
+from weft.availability.shipping import Shipping
 from weft.model.availability import Acknowledgement, LayerStanding
 from weft.model.batch import SealedBatch
 from weft.model.commands import DrainNode
@@ -41,8 +41,8 @@ def test_refused_blob_is_logged_once() -> None:
         await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
         await lab.create_cluster()
         lab.primary.blob_bytes_max = 100  # type: ignore[misc]
-        lab.availability.shipper.__class__ = type("Old", (Shipper,), {"batch_bytes_max": 2**20})
-        with pytest.raises(NotAvailableYet):
+        lab.availability.shipping.__class__ = type("Old", (Shipping,), {"batch_bytes_max": 2**20})
+        with pytest.raises(NotAvailableYet, match="at most 100 bytes"):
             await lab.register(1)
         logged = [line for line in lab.log.getvalue().splitlines() if "did not take a blob" in line]
         assert len(logged) == 1
@@ -98,7 +98,7 @@ def test_committed_write_without_layer_times_out_with_position() -> None:
         with pytest.raises(NotAvailableYet) as refusal:
             await lab.register(1)
         assert refusal.value.position == await lab.journal.tail()
-        assert lab.availability.shipper.shipped == refusal.value.position - 1
+        assert lab.availability.state.now.available == refusal.value.position - 1
         assert [found.node_id for found in lab.coordinator.writer.state.nodes.values()] == ["n1"], "it was committed"
         # A repeated request must not be acknowledged either, although the deduplication window has its answer.
         with pytest.raises(NotAvailableYet):
@@ -210,17 +210,19 @@ def test_committed_mode_acknowledges_without_layer_and_ships_later() -> None:
     live(scenario, roles=[P])
 
 
-def test_unwritable_pending_list_blocks_acknowledgement(tmp_path: Path) -> None:
+def test_cursors_that_cannot_be_stored_lose_nothing(tmp_path: Path) -> None:
     async def scenario(lab: Lab) -> None:
         await lab.serve(POLICY, SHORT_TIMEOUTS)
         await lab.create_cluster()
         lab.primary.is_down = True
         await until(lab, LayerStanding.DEGRADED)
-        lab.availability.pending._connection.execute("PRAGMA query_only = ON")
-        with pytest.raises(NotAvailableYet):
-            await lab.register(1)
-        lab.availability.pending._connection.execute("PRAGMA query_only = OFF")
+        lab.availability.notes._connection.execute("PRAGMA query_only = ON")
         await lab.register(1)
+        await lab.kill()
+        lab.primary.is_down = False
+        await lab.serve()
+        await lab.register(2)
+        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
     live(scenario, directory=tmp_path)
 

@@ -11,13 +11,13 @@ import pytest
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import KEY, Lab, live
 from tests.availability.stages import NAMESPACE, NODE_SECRET, OTHER_NAMESPACE, CelestiaStage, SystemClock, SystemRandom
+from weft.availability.cursors import SYNCED_BATCHES, Cursors
 from weft.availability.layer import Layer
-from weft.availability.layer_identity import update_identities
 from weft.availability.layers import MemoryLayer
 from weft.availability.layers_from_settings import open_layers
 from weft.availability.log_assembly import Target, rebuild_from_layers
-from weft.availability.pending_blobs import PendingList
-from weft.availability.shipping import SHIPPED_NOTE_BATCHES, SHIPPING_CHECKPOINT_MS
+from weft.availability.notes import Notes
+from weft.availability.shipping_checkpoint import CHECKPOINT_MS
 from weft.config import CelestiaSettings, LayerSettings, MockSettings
 from weft.coordinator.recovery.rebuild import restore_from_layers
 from weft.core.state import state_digest
@@ -33,7 +33,7 @@ from weft.telemetry import Log
 from weft.testing.celestia import mint_token
 
 P, S = Role.PRIMARY, Role.SECONDARY
-COUNT = 2 * SHIPPED_NOTE_BATCHES
+COUNT = 2 * SYNCED_BATCHES
 POLICY = AvailabilityPolicy(interval_ms=50, thresholds=Thresholds(), reconcile=ReconcilePolicy())
 DEADLINE_S = 60.0
 
@@ -165,10 +165,10 @@ def test_rebuild_from_new_store_detects_missing_acknowledged_writes(
         layers = layers_of(stage, disk, OTHER_NAMESPACE)
         journal = SqliteJournal(disk)
         (first,) = await journal.read(Position(0), 1)
+        notes = Notes(disk)
+        assert await Cursors(notes).begin(first.batch.cluster_id, journal, KEY, layers, Log(io.StringIO(), lambda: 0))
+        await notes.close()
         await journal.close()
-        pending = PendingList(disk)
-        assert await update_identities(pending, layers, Log(io.StringIO(), lambda: 0))
-        await pending.close()
         await layers[P].put(wrap(KEY, first.batch.cluster_id, Kind.BATCH, first.batch.position, first.body))
         snapshots = SnapshotFolder(disk / "snapshots", KEY)
         place = JournalPlace(kind=JournalKind.SQLITE)
@@ -188,7 +188,7 @@ async def fill_and_lose_machine(lab: Lab, directory: Path) -> int:
     await lab.create_cluster()
     for number in range(COUNT):
         await lab.register(number)
-    await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+    await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     await lab.kill()
     lab.directory = directory / "second"
     lab.directory.mkdir()
@@ -237,21 +237,20 @@ def test_reconciled_batches_are_shipped_to_new_store(tmp_path: Path) -> None:
     live(scenario, roles=[P, S])
 
 
-def test_replaced_fallback_is_read_from_start(tmp_path: Path) -> None:
+def test_replaced_fallback_gets_pending_batches(tmp_path: Path) -> None:
     async def scenario(lab: Lab) -> None:
-        lab.directory = tmp_path
         await lab.serve()
         await lab.create_cluster()
-        await lab.availability.pending.note("cursor secondary", "7")
+        lab.primary.is_down = True
+        await lab.register(1)
         await lab.kill()
+        lab.layers[S] = MemoryLayer(lab.clock, SystemRandom())
         lab.layers[S].identity = "memory:elsewhere"  # type: ignore[misc]
         await lab.serve()
-        assert await lab.availability.pending.noted("cursor secondary") == ""
-        await lab.availability.state.until(lambda now: now.unshipped == 0)
-        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1)), "the primary was not replaced"
-        assert "a layer was replaced" in lab.log.getvalue()
+        await lab.register(2)
+        assert lab.positions(P) + lab.positions(S) == list(range(1, await lab.journal.tail() + 1))
 
-    live(scenario, roles=[P, S])
+    live(scenario, roles=[P, S], directory=tmp_path)
 
 
 def test_note_without_store_identity_applies_to_current_store(tmp_path: Path) -> None:
@@ -260,9 +259,9 @@ def test_note_without_store_identity_applies_to_current_store(tmp_path: Path) ->
         await lab.serve()
         await lab.create_cluster()
         await lab.register(0)
-        await lab.availability.shipper._note()
+
         count = len(lab.kept(P))
-        lab.availability.pending._connection.execute("DELETE FROM notes WHERE name LIKE 'place %'")
+        lab.availability.notes._connection.execute("DELETE FROM notes WHERE name LIKE 'place %'")
         await lab.kill()
         replace_primary(lab, "memory:since-named")
         await lab.serve()

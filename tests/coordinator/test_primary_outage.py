@@ -1,16 +1,21 @@
 """Outages of the primary layer: the fallback takes writes, and afterwards the primary gets them in order."""
 
 import asyncio
+import json
+import tarfile
+from pathlib import Path
 
 import pytest
 
-from tests.availability.lab import INTERVAL_MS, KEY, POLICY, Lab, live
-from tests.coordinator.outages import E, P, S, outage, until
+from tests.availability.lab import INTERVAL_MS, KEY, POLICY, KeptJournal, Lab, live, until
+from tests.coordinator.outages import E, P, S, outage
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
 from weft.core.state import state_digest
+from weft.journal import SqliteJournal
 from weft.model.availability import LayerStanding, ReconcilePolicy
 from weft.model.errors import NoLayer, NotAvailableYet
+from weft.model.ids import Position
 from weft.testing.faults import Fault
 
 
@@ -23,7 +28,7 @@ def test_writes_during_outage_wait_for_fallback() -> None:
         await asyncio.gather(*(lab.register(number) for number in range(50)))
         assert lab.loop.time() - began_s <= 3 * INTERVAL_MS / 1_000 + 1.0
         assert lab.positions(S)
-        assert lab.availability.pending.count == len(lab.positions(S))
+        assert lab.availability.state.now.pending == len(lab.positions(S))
 
     live(scenario)
 
@@ -95,7 +100,7 @@ def test_writes_stay_fast_while_slow_primary_recovers(count: int) -> None:
     live(scenario, roles=[P, S])
 
 
-def test_write_without_fallback_waits_only_for_its_turn() -> None:
+def test_write_without_fallback_waits_until_primary_has_caught_up() -> None:
     async def scenario(lab: Lab) -> None:
         await lab.serve()
         await lab.create_cluster()
@@ -104,16 +109,11 @@ def test_write_without_fallback_waits_only_for_its_turn() -> None:
         for number in range(100):
             await lab.register(number)
         lab.primary.is_down, lab.layers[S].is_down = False, True
-        lab.primary.latency_ms = 200
+        lab.primary.latency_ms, lab.primary.puts_at_once = 500, 64  # type: ignore[attr-defined]
         await until(lab, LayerStanding.RECOVERING)
-        written, waits = 100, []
-        while lab.standing is LayerStanding.RECOVERING:
-            began_s = lab.loop.time()
-            await lab.register(written)
-            waits.append(lab.loop.time() - began_s)
-            written += 1
-        assert written > 130
-        assert max(waits) < 8.0, "all hundred blobs would take a minute"
+        began_s = lab.loop.time()
+        await lab.register(100)
+        assert lab.loop.time() - began_s < 4.0, "one by one, a hundred batches would take 100 s"
         assert sorted(lab.positions(P)) == list(range(1, await lab.journal.tail() + 1))
         target = Target()
         await rebuild_from_layers([lab.primary], (KEY.public,), target, lambda _: None)
@@ -160,10 +160,10 @@ def test_pending_batches_are_restored_from_journal_without_fallback() -> None:
         assert lab.loop.time() - began_s < 1.0
         tail = await lab.journal.tail()
         assert lab.positions(P) == list(range(1, tail + 1))
-        (left,) = await lab.availability.pending.read(0, 10)
+        (left,) = await lab.availability.pending(0, 10)
         assert left.position is None, "the journal does not have this blob, so it waits for the fallback"
         lab.layers[E].is_down = False
-        await lab.availability.reconciler.reconcile()
+        await lab.availability.reconcile()
         await until(lab, LayerStanding.HEALTHY)
 
     live(scenario, roles=[P, E])
@@ -182,8 +182,78 @@ def test_manual_reconciliation_does_not_block_writes(fallback: str) -> None:
         assert lab.loop.time() - began_s < 1.0
         assert (await lab.journal.tail() in lab.positions(P)) is (fallback == "gone")
         lab.layers[E].is_down = False
-        await lab.availability.reconciler.reconcile()
+        await lab.availability.reconcile()
         await until(lab, LayerStanding.HEALTHY)
         assert sorted(lab.positions(P)) == list(range(1, await lab.journal.tail() + 1))
 
     live(scenario, roles=[P, E])
+
+
+def test_stuck_batch_is_listed_and_does_not_delay_writes() -> None:
+    async def scenario(lab: Lab) -> None:
+        await outage(lab)
+        first = len(lab.positions(P)) + 1
+        lab.primary.is_down, lab.primary.fails_before = False, Fault.lasting()
+        await lab.availability.state.until(lambda now: now.stuck == 1)
+        began_s = lab.loop.time()
+        await lab.register(6)
+        assert lab.loop.time() - began_s < 0.1
+        (stuck,) = await lab.availability.pending(0, 100, is_stuck=True)
+        assert (stuck.position, stuck.source, stuck.retry_count) == (first, E, 4)
+        assert "failed as configured" in str(stuck.last_error)
+        pages = await lab.availability.pending(0, 3)
+        pages += await lab.availability.pending(pages[-1].sequence, 100)
+        assert [blob.commitment for blob in pages] == lab.kept(E)
+        report = await lab.availability.reconcile()
+        assert (report.reconciled, report.failed) == (0, 1)
+        lab.primary.fails_before.mend()
+        await until(lab, LayerStanding.HEALTHY)
+        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
+
+    live(scenario, roles=[P, E])
+
+
+def test_report_names_batch_that_fallback_has_lost() -> None:
+    async def scenario(lab: Lab) -> None:
+        await outage(lab)
+        lab.primary.is_down = False
+        await until(lab, LayerStanding.HEALTHY)
+        lab.layers[E].damage(lost := lab.kept(E)[2], b"rot")
+        (detail,) = (await lab.availability.compare()).details
+        assert detail.startswith(f"{lost}: emergency answers")
+
+    live(scenario, roles=[P, E])
+
+
+def test_outage_of_earlier_version_is_finished(tmp_path: Path) -> None:
+    # Commit d762e2e was killed during an outage. `layers.json` has what its layers held.
+    with tarfile.open(Path(__file__).parents[1] / "data" / "outage" / "d762e2e.tar.xz") as stored:
+        stored.extractall(tmp_path, filter="data")
+    held = json.loads((tmp_path / "layers.json").read_text())
+    copied = KeptJournal()
+
+    async def copy_journal() -> None:
+        journal = SqliteJournal(tmp_path)
+        for sealed in await journal.read(Position(0), 100):
+            await copied.append(sealed, Position(sealed.batch.position - 1))
+        await journal.close()
+
+    # SQLite's journal needs real threads, which virtual time has not.
+    asyncio.run(copy_journal())
+
+    async def scenario(lab: Lab) -> None:
+        for role, layer in lab.layers.items():
+            for blob in held[role.value]:
+                await layer.put(bytes.fromhex(blob))
+        lab.journal, lab.primary.is_down = copied, True
+        await lab.serve()
+        await lab.register(100)
+        pending = {(blob.source, blob.commitment) for blob in await lab.availability.pending(0, 100)}
+        assert pending == {(role, commitment) for role in (S, E) for commitment in lab.kept(role)}
+        lab.primary.is_down = False
+        await until(lab, LayerStanding.HEALTHY)
+        assert set(lab.kept(P)) >= {*lab.kept(S), *lab.kept(E)}
+        assert len(lab.kept(P)) == await lab.journal.tail() + 1, "the log and one posted blob"
+        assert (await lab.availability.compare()).details == ()
+
+    live(scenario, directory=tmp_path)

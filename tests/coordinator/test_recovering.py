@@ -12,8 +12,8 @@ import pytest
 
 from tests.core_harness import CoreHarness, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
+from weft.availability.catalogue import survey_layers
 from weft.availability.layers import MemoryLayer
-from weft.availability.survey import survey_layers
 from weft.config import CoordinatorSettings, read_coordinator_settings
 from weft.coordinator.recovery.at_start import LAYERS_AWAITED_MS_MAX, recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger, choose_log

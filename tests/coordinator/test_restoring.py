@@ -10,20 +10,21 @@ from typing import Any
 
 import pytest
 
+from tests.availability.lab import list_as_earlier_version
 from tests.coordinator.test_recovering import Server, settings_of, start
 from tests.core_harness import CoreHarness, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
+from weft.availability.cursors import Cursors
 from weft.availability.layer import commit_to
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import rebuild_from_layers
-from weft.availability.pending_blobs import SHIPPED, PendingList
+from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored, begin_log, restore_from_journal, restore_from_layers
 from weft.core.snapshot import describe
 from weft.core.state import state_digest
 from weft.journal import Journal, SqliteJournal
 from weft.journal.envelope import Kind, wrap
 from weft.journal.snapshot_store import SnapshotFolder, seal_snapshot
-from weft.model.availability import Role
 from weft.model.batch import SealedBatch
 from weft.model.commands import OpenTerm
 from weft.model.errors import JournalFailed, SnapshotFailed
@@ -52,17 +53,13 @@ def envelope(sealed: SealedBatch) -> bytes:
 
 
 async def prepare_disk(directory: Path, log: Sequence[SealedBatch], *, shipped: int = 0) -> None:
-    """Write a journal with the whole log, and a pending list with the batches in `log`."""
-    journal, pending = SqliteJournal(directory), PendingList(directory)
+    """Write a journal with the whole log, and record that only a fallback has the batches in `log`."""
+    journal = SqliteJournal(directory)
     for place, sealed in enumerate(LOG):
         await journal.append(sealed, Position(place))
-    for sealed in log:
-        await pending.add(commit_to(envelope(sealed)), Role.EMERGENCY, 0, 1, sealed.batch.position)
-    await pending.add("ab" * 32, Role.EMERGENCY, 0, 1)
-    if shipped:
-        await pending.note(SHIPPED, f"{LOG[0].batch.cluster_id.hex()} {shipped}")
     await journal.close()
-    await pending.close()
+    batches = {sealed.batch.position: commit_to(envelope(sealed)) for sealed in log}
+    await list_as_earlier_version(directory, batches, f"{LOG[0].batch.cluster_id.hex()} {shipped}")
 
 
 async def restore(directory: Path, log: Sequence[SealedBatch], *, forced: bool = False) -> Restored:
@@ -141,7 +138,7 @@ def test_rebuild_with_different_acknowledged_batch_is_refused(tmp_path: Path) ->
     run_with_timeout(scenario)
 
 
-def test_forced_rebuild_sets_aside_only_abandoned_batches(tmp_path: Path) -> None:
+def test_forced_rebuild_sets_cursors_aside(tmp_path: Path) -> None:
     disk, kept = tmp_path, tmp_path / "kept"
     kept.mkdir()
 
@@ -149,14 +146,11 @@ def test_forced_rebuild_sets_aside_only_abandoned_batches(tmp_path: Path) -> Non
         await prepare_disk(disk, LOG[-3:], shipped=END)
         restored = await restore(disk, SHORT, forced=True)
         assert (restored.position, await tail(disk)) == (END - 2, END - 2)
-        pending = PendingList(disk)
-        assert [blob.position for blob in await pending.read(0, 10)] == [END - 2, None]
-        assert (pending.count, await pending.noted(SHIPPED)) == (2, None)
-        await pending.close()
         shutil.copy(restored.list_aside, kept / "availability.sqlite")
-        aside = PendingList(kept)
-        assert [blob.position for blob in await aside.read(0, 10)] == [END - 2, END - 1, END, None]
-        await aside.close()
+        for directory, available in ((disk, 0), (kept, END)):
+            notes = Notes(directory)
+            assert Cursors(notes).available == available
+            await notes.close()
 
     run_with_timeout(scenario)
 

@@ -6,16 +6,16 @@ from pathlib import Path
 import pytest
 
 from tests.availability.lab import Lab, live
+from weft.availability.cursors import SYNCED_BATCHES
 from weft.availability.layers import MemoryLayer
-from weft.availability.shipping import SHIPPED_NOTE_BATCHES, SHIPPING_CHECKPOINT_MS
-from weft.availability.shipping_checkpoint import ShippingCheckpoint
+from weft.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
 from weft.model.availability import LayerStanding, Role
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.telemetry import Log
 
 P, S = Role.PRIMARY, Role.SECONDARY
-COUNT = 2 * SHIPPED_NOTE_BATCHES
+COUNT = 2 * SYNCED_BATCHES
 
 
 def prune(layer: MemoryLayer) -> int:
@@ -34,7 +34,7 @@ async def fill_and_lose_machine(lab: Lab, directory: Path, *, writes_checkpoint:
     for number in range(COUNT):
         await lab.register(number)
     if writes_checkpoint:
-        await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+        await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     await lab.kill()
     lab.directory = directory / "second"
     lab.directory.mkdir()
@@ -54,7 +54,7 @@ def test_takeover_does_not_ship_pruned_batches_again(tmp_path: Path) -> None:
         assert pruned_count > COUNT
         await take_over(lab)
         assert len(lab.kept(P)) == pruned_count + 2, "only the new term and one write"
-        assert lab.availability.shipper.shipped == await lab.journal.tail()
+        assert lab.availability.state.now.available == await lab.journal.tail()
 
     live(scenario, roles=[P], is_shared=True)
 
@@ -84,12 +84,12 @@ def test_checkpoint_excludes_batches_only_on_fallback(tmp_path: Path) -> None:
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
         for number in range(5):
             await lab.register(number)
-        await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+        await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
         note = ShippingCheckpoint(lab.journal, "memory", Log(lab.log, lab.clock.now_ms))
         assert await note.read() == on_primary
         lab.primary.is_down = False
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
-        await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+        await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
         assert await note.read() == await lab.journal.tail()
 
     live(scenario, roles=[P, S], is_shared=True)
@@ -101,13 +101,13 @@ def test_next_writer_ships_batches_left_on_fallback(tmp_path: Path) -> None:
         lab.directory.mkdir()
         await lab.serve()
         await lab.create_cluster()
-        await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+        await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
         on_primary = len(lab.kept(P))
         lab.primary.is_down = True
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
         for number in range(5):
             await lab.register(number)
-        await asyncio.sleep(SHIPPING_CHECKPOINT_MS / 1_000 + 1.0)
+        await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
         await lab.kill()
         lab.primary.is_down = False
         lab.directory = tmp_path / "second"
@@ -151,7 +151,7 @@ def test_unreadable_checkpoint_does_not_prevent_start(tmp_path: Path) -> None:
         lab.journal.last_note = fail_as_leader  # type: ignore[method-assign]
         await take_over(lab)
         assert len(lab.kept(P)) > pruned_count + 2, "batches were shipped again, and none was lost"
-        assert lab.availability.shipper.shipped == Position(await lab.journal.tail())
+        assert lab.availability.state.now.available == Position(await lab.journal.tail())
 
     live(scenario, roles=[P], is_shared=True)
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, live
-from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S, empty_scan, until
+from tests.availability.lab import CLUSTER, KEY, POLICY, Chance, Lab, list_as_earlier_version, live, until
+from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
 from tests.core_harness import register_node
 from weft.availability.layer import commit_to
 from weft.availability.layers import MemoryLayer
@@ -60,7 +60,7 @@ def test_restart_ships_each_batch_once(tmp_path: Path, lost: str) -> None:
         await lab.register(40)
         tail = await lab.journal.tail()
         assert lab.positions(P) == list(range(1, tail + 1)), "whole and in order"
-        assert lab.availability.pending.count == 0
+        assert lab.availability.state.now.pending == 0
         if lost == "nothing":
             assert len(lab.positions(S)) <= puts[S] + 2
             # The layer stores equal blobs once, so count the requests.
@@ -73,12 +73,11 @@ def test_batch_without_quorum_does_not_count_after_restart(tmp_path: Path) -> No
     async def scenario(lab: Lab) -> None:
         await lab.serve()
         await lab.create_cluster()
-        await lab.availability.shipper._note()
+
         lab.primary.is_down = True
         await until(lab, LayerStanding.DEGRADED)
         # A quorum layer does this when one of four validators has the batch: it can be read, but the put failed.
         lab.layers[S].fails_after, lab.layers[S].latency_ms = Fault.lasting(), 10
-        lab.layers[S].scan = empty_scan  # type: ignore[method-assign]
         with pytest.raises(NotAvailableYet):
             await lab.register(1)
         tail = await lab.journal.tail()
@@ -87,11 +86,11 @@ def test_batch_without_quorum_does_not_count_after_restart(tmp_path: Path) -> No
         await lab.serve(POLICY, SHORT_TIMEOUTS)
         with pytest.raises((NotAvailableYet, NoLayer)):
             await lab.register(1)
-        assert lab.availability.shipper.shipped < tail
+        assert lab.availability.state.now.available < tail
         lab.layers[S].fails_after = None
         await until(lab, LayerStanding.DEGRADED)
         await lab.register(1)
-        assert tail in {one.position for one in await lab.availability.pending.read(0, 100)}
+        assert tail in {one.position for one in await lab.availability.pending(0, 100)}
 
     live(scenario, roles=[P, S], directory=tmp_path)
 
@@ -126,7 +125,7 @@ def test_shutdown_ships_committed_batches(tmp_path: Path) -> None:
         coordinator, lab.coordinator = lab.coordinator, None  # type: ignore[assignment]
         lab.availability, availability = None, lab.availability  # type: ignore[assignment]
         await coordinator.stop()
-        assert (await writing).position == availability.shipper.shipped == await lab.journal.tail()
+        assert (await writing).position == availability.state.now.available == await lab.journal.tail()
 
     live(scenario, directory=tmp_path)
 
@@ -217,17 +216,13 @@ def test_pending_batch_of_abandoned_log_never_reaches_primary(tmp_path: Path) ->
         other = seal(msgspec.structs.replace(sealed.batch, at_ms=sealed.batch.at_ms + 1))
         blob = lab.wrapped(other)
         await lab.layers[E].put(blob)
-        pending = lab.availability.pending
-        for commitment, position in ((commit_to(blob), Position(2)), ("ab" * 32, Position(1_000))):
-            await pending.add(commitment, E, 0, len(blob), position)
-        await lab.tick("xxxxxx")
+        await lab.kill()
+        await list_as_earlier_version(tmp_path, {2: commit_to(blob)}, f"{sealed.batch.cluster_id.hex()} 2")
+        await lab.serve()
         await lab.register(2)
-        await lab.tick("......")
-        await lab.availability.state.until(lambda now: now.pending == now.stuck)
+        await until(lab, LayerStanding.HEALTHY)
         assert commit_to(blob) not in lab.kept(P)
-        assert [one.position for one in await pending.read(0, 10, is_stuck=True)] == [2, 1_000]
-        tail = await lab.journal.tail()
-        assert lab.positions(P) == list(range(1, tail + 1)), "the batches of this log were reconciled and continued"
+        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
     live(scenario, directory=tmp_path)
 

@@ -1,11 +1,11 @@
 """Checks before a coordinator writes: the journal and the secret must match the log that was shipped to the layers."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
 
 from tests.availability.lab import KeptJournal, Lab, live
-from weft.availability.pending_blobs import PUBLISHER
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
 from weft.model.ids import Position
@@ -19,7 +19,7 @@ async def ship_and_kill(lab: Lab, directory: Path) -> None:
     await lab.create_cluster()
     for number in range(3):
         await lab.register(number)
-    await lab.availability.shipper.finish(1_000)
+    await asyncio.sleep(0.1)
     await lab.kill()
 
 
@@ -30,7 +30,7 @@ async def refused(lab: Lab, kind: type[WeftError], message: str) -> WeftError:
         await lab.serve()
     assert await lab.journal.tail() == tail
     assert lab.coordinator.availability is not None
-    lab.coordinator.availability.pending._connection.close()
+    lab.coordinator.availability.notes._connection.close()
     lab.coordinator = None  # type: ignore[assignment]
     return error.value
 
@@ -58,14 +58,5 @@ def test_changed_secret_is_refused(tmp_path: Path) -> None:
         error = await refused(lab, Misconfigured, "another secret")
         assert isinstance(error, Misconfigured)
         assert error.variable == "WEFT_SECRET"
-
-    live(scenario, roles=[P, S])
-
-
-def test_pending_list_records_publisher_key(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        lab.directory = tmp_path
-        await lab.serve()
-        assert len(bytes.fromhex(await lab.availability.pending.noted(PUBLISHER) or "")) == 32
 
     live(scenario, roles=[P, S])

@@ -9,14 +9,13 @@ import pytest
 
 from tests.core_harness import CoreHarness, register_node
 from tests.fakes import SECRET
-from weft.availability.pending_blobs import PendingList
+from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored
 from weft.coordinator.recovery.salvage import salvage_journal
 from weft.core.snapshot import describe
 from weft.journal import SqliteJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.journal.tail_note import Tail, TailNote, read_tail
-from weft.model.availability import Role
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, PendingFailed
@@ -199,26 +198,26 @@ def test_damaged_slot_of_tail_note_falls_back(tmp_path: Path) -> None:
     assert read_tail(path) is None
 
 
-def test_truncated_pending_list_is_refused(tmp_path: Path) -> None:
+def test_truncated_notes_are_refused(tmp_path: Path) -> None:
     original, disk = tmp_path / "living", tmp_path / "disk"
     original.mkdir()
 
     async def fill() -> None:
-        pending = PendingList(original)
+        notes = Notes(original)
         for number in range(20):
-            await pending.add(f"{number:064x}", Role.EMERGENCY, 0, 1)
+            await notes.put({"last": str(number)})
         shutil.copytree(original, disk)
-        await pending.close()
+        await notes.close()
 
     asyncio.run(fill())
     wal = disk / "availability.sqlite-wal"
     flip(wal, wal.stat().st_size // 2)
     for _ in range(2):
         with pytest.raises(PendingFailed, match=r"has lost the last \d+ of its 20 changes.*rebuild --from layers"):
-            PendingList(disk)
+            Notes(disk)
     for path in disk.glob("availability.sqlite*"):
         if path.suffix != ".tail":
             path.unlink()
-    pending = PendingList(disk)
-    assert pending.count == 0
-    asyncio.run(pending.close())
+    notes = Notes(disk)
+    assert notes.get("last") == ""
+    asyncio.run(notes.close())

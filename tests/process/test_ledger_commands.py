@@ -13,13 +13,12 @@ from typing import Any
 
 import pytest
 
+from tests.availability.lab import list_as_earlier_version
 from tests.fakes import FakeClock
 from tests.process.test_coordinator_process import Process, environment, node_body
 from weft.availability.layers import EmergencyLayer, HttpxHttp
-from weft.availability.pending_blobs import PendingList
 from weft.journal import SqliteJournal
 from weft.journal.envelope import Kind, wrap
-from weft.model.availability import Role
 from weft.model.ids import Position
 from weft.receipts import Domain, SigningKey
 
@@ -168,12 +167,7 @@ def test_rebuild_without_acknowledged_batch_needs_force(tmp_path: Path, server: 
     state, _ = run_coordinator(disk, 5)
     count = publish(disk, server, state["position"] - 1)
 
-    async def add_next_position() -> None:
-        pending = PendingList(disk)
-        await pending.add("ab" * 32, Role.EMERGENCY, 0, 1, Position(count + 1))
-        await pending.close()
-
-    asyncio.run(add_next_position())
+    asyncio.run(list_as_earlier_version(disk, {count + 1: "ab" * 32}))
     arguments = ("ledger", "rebuild", "--from", "emergency", "--data-dir", str(disk))
     refused = weft(*arguments, **layer_settings(server))
     assert refused.returncode == 1

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.process
 
 PROGRAM = Path(__file__).parent / "programs" / "killed_shipper.py"
 RESTART_S_MAX = 2.0
-COUNTS = {"ship": 6, "fall": 2, "list": 2, "bring": 3, "settle": 1}
+COUNTS = {"ship": 6, "fall": 2, "bring": 3}
 
 
 class Server:

@@ -11,8 +11,8 @@ import pytest
 
 from tests.simulation.sim import Simulation, SimulationFailedError
 from weft.agent.extent_plan import Holdings
-from weft.availability.pending_blobs import PendingList
-from weft.availability.shipping import Shipper
+from weft.availability.cursors import Cursors
+from weft.availability.shipping import Shipping
 from weft.coordinator.handlers.events import EventHandlers
 from weft.coordinator.liveness.sweep import Sweep
 from weft.coordinator.scheduling import object_repair as repair
@@ -23,6 +23,7 @@ from weft.coordinator.writer.idempotency import RepeatWindow
 from weft.coordinator.writer.leader_election import LeaderElection
 from weft.core import attachment, dispatch, holdings, region
 from weft.model import events
+from weft.model.availability import Role
 from weft.model.ids import Position
 from weft.testing import layer_machines
 from weft.testing.disk import Disk
@@ -194,19 +195,17 @@ def test_missing_event_in_stream_is_detected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_acknowledgement_without_layer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def broken(shipper: Shipper, position: Any) -> None:
+    async def broken(shipper: Shipping, position: Any) -> None:
         return None
 
-    monkeypatch.setattr(Shipper, "reached", broken)
+    monkeypatch.setattr(Shipping, "reached", broken)
     assert "no layer has it" in first_violation(kinds=LAYERED)
 
 
 @pytest.mark.long
-def test_pending_list_that_loses_entries_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def broken(pending: PendingList, *given: Any, **named: Any) -> None:
-        return None
-
-    monkeypatch.setattr(PendingList, "add", broken)
+def test_cursor_that_skips_outage_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    advance = Cursors.advance
+    monkeypatch.setattr(Cursors, "advance", lambda cursors, _, batches: advance(cursors, Role.PRIMARY, batches))
     assert "the primary has nothing for" in first_violation(kinds=LAYERED, steps=300)
 
 

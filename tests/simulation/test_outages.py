@@ -75,7 +75,7 @@ class ReferenceMonitor:
             observe(role, health, trouble)
 
         def reconcile_both() -> None:
-            if self._is_recovering:
+            if self._is_recovering and board.now.pending == 0:
                 self._is_out = self._is_recovering = False
             reconcile()
 
@@ -169,9 +169,7 @@ def run_with_outages(writers: list[list[Write]], outages: int, *, duration_s: fl
         await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY and now.unconfirmed == 0)
         now = lab.availability.state.now
         assert now.failover_count == reference.failovers
-        # Without a healthy fallback, new writes may precede older ones that are reconciled later, so compare by
-        # position.
-        assert sorted(lab.positions(Role.PRIMARY)) == list(range(1, await lab.journal.tail() + 1)), "each once"
+        assert lab.positions(Role.PRIMARY) == list(range(1, await lab.journal.tail() + 1)), "each once, in order"
         assert (await lab.availability.compare()).details == ()
         rebuilt = rebuild(lab)
         assert state_digest(rebuilt).hex() == lab.digest()
@@ -277,7 +275,7 @@ def test_crashes_during_outages_lose_no_acknowledged_write(seed: int, tmp_path: 
                 await lab.serve(POLICY)
         end_outages(lab)
         await lab.availability.state.until(lambda now: now.standing in RECOVERED and now.unshipped == 0)
-        await lab.availability.reconciler.reconcile()
+        await lab.availability.reconcile()
         assert (lab.standing, lab.availability.state.now.unconfirmed) == (LayerStanding.HEALTHY, 0)
         positions = lab.positions(Role.PRIMARY)
         assert sorted(set(positions)) == list(range(1, await lab.journal.tail() + 1))

@@ -123,7 +123,7 @@ def test_batch_without_quorum_is_shipped_again_after_restart() -> None:
     coordinator = cluster.host.coordinator
     assert coordinator is not None
     assert coordinator.availability is not None
-    shipped = coordinator.availability.shipper.shipped
+    shipped = coordinator.availability.state.now.available
     commitments = [judge.commitment_of(batch.position) for batch in judge.batches]
     kept = [places.keeps(one) for one in commitments[:shipped]]
     cluster.close()

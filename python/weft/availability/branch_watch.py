@@ -12,7 +12,7 @@ from typing import Final
 
 from weft.availability.layer import Cursor, Layer
 from weft.availability.log_comparison import Branch, LogComparison, read_cursor, write_cursors
-from weft.availability.pending_blobs import PendingList
+from weft.availability.notes import Notes
 from weft.availability.state import AvailabilityState
 from weft.journal import Journal
 from weft.model.availability import Role
@@ -33,12 +33,12 @@ class BranchWatch:
         layers: Mapping[Role, Layer],
         journal: Journal,
         publisher: PublicKey,
-        pending: PendingList,
+        notes: Notes,
         state: AvailabilityState,
         log: Log,
     ) -> None:
         self._layers, self._journal, self._publisher = layers, journal, publisher
-        self._pending, self._state, self._log = pending, state, log
+        self._notes, self._state, self._log = notes, state, log
         self._cursors: dict[Role, Cursor] = {}
         self.found: Sequence[Branch] = ()
 
@@ -56,8 +56,8 @@ class BranchWatch:
                     self._log.warning("a layer could not be compared", role=role.value, reason=error.message)
             left_s = max(min(due_s.values()) - loop.time(), 0)
             if left_s == 0:
-                # The layer that is due does not work; its next check changes the state.
-                await self._state.change()
+                # A layer that is due does not work; its next check changes the state.
+                await self._state.until(lambda now, seen=self._state.now: now.layers is not seen.layers)  # type: ignore[misc]
             else:
                 await asyncio.sleep(left_s)
 
@@ -65,7 +65,7 @@ class BranchWatch:
         layer = self._layers[role]
         after = self._cursors.get(role)
         if after is None:
-            after = await read_cursor(self._pending, comparison, layer)
+            after = await read_cursor(self._notes, comparison, layer)
         self._cursors[role] = await comparison.read(layer, after)
         found = await comparison.branches()
         for branch in found:
@@ -76,7 +76,7 @@ class BranchWatch:
                 )
         self.found = found
         if not found:
-            await write_cursors(self._pending, self._journal, [(layer, self._cursors[role])])
+            await write_cursors(self._notes, self._journal, [(layer, self._cursors[role])])
 
     def _is_healthy(self, role: Role) -> bool:
         return self._state.now.is_healthy(role)

@@ -1,17 +1,19 @@
 """The interface of an availability layer: `put`, `get`, `scan` and `probe`.
 
 A layer knows nothing about batches or positions. It stores blobs under their commitment, the SHA3-256 of their bytes,
-and lists them in the order in which it received them. When the answer to a put is lost, it raises `LayerUnknown`; the
-caller then scans for the commitment from its last cursor before it puts the blob again. A blob that is put twice may be
-stored and returned once or twice; readers identify blobs by their commitment.
+and lists them in the order in which it received them. When the answer to a put is lost, it raises `LayerUnknown`, and
+the caller puts the blob again. A blob that is put twice may be stored and returned once or twice; readers identify
+blobs by their commitment.
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple, NewType, Protocol
 
+from weft.model.constants import REQUEST_MS_MAX
 from weft.model.digest_encoding import sha3_hex
-from weft.model.errors import BlobPruned, BlobTooLarge, LayerRefused
+from weft.model.errors import BlobDamaged, BlobPruned, BlobTooLarge, LayerFailed, LayerRefused
 
 LAYER_PROBE_MS_MAX: Final = 2_000
 """Less than half the default interval between two checks of a layer."""
@@ -28,7 +30,8 @@ Commitment = NewType("Commitment", str)
 """The SHA3-256 of a blob, 64 hex digits."""
 
 Cursor = NewType("Cursor", str)
-"""A position in a layer's order. Opaque; `""` is the start."""
+"""A position in a layer's order. It is opaque."""
+START: Final = Cursor("")
 _DIGITS_MAX: Final = 20
 
 
@@ -82,8 +85,8 @@ class Layer(Protocol):
 
     Every method has its own deadline, and fails with an error of the `LayerFailed` branch. Plain `LayerFailed` means
     that nothing happened and a retry may help, `LayerUnknown` that the blob may or may not be stored, and
-    `LayerRefused` that a retry is useless. After `LayerUnknown`, a scan that finds the blob proves that it is stored.
-    After a plain failure only another put does, because a layer with several servers may have it on too few of them.
+    `LayerRefused` that a retry is useless. Only a put that succeeds proves that a blob is stored, because a layer with
+    several servers may return a blob that too few of them have.
     """
 
     @property
@@ -122,7 +125,21 @@ class Layer(Protocol):
         """Close connections. Stored blobs remain."""
 
 
-async def read_through(layer: Layer, after: Cursor = Cursor("")) -> AsyncIterator[Scan]:
+async def read_blob(layer: Layer, commitment: Commitment) -> bytes:
+    """Return a blob from a layer, verified and within a deadline. Raises `LayerFailed`."""
+    try:
+        async with asyncio.timeout(REQUEST_MS_MAX / 1_000):
+            blob = await layer.get(commitment)
+    except TimeoutError as error:
+        raise LayerFailed(f"{layer.name} did not answer in {REQUEST_MS_MAX} ms", layer=layer.name) from error
+    if commit_to(blob) != commitment:
+        raise BlobDamaged(
+            f"{layer.name} returned wrong bytes for {commitment}", layer=layer.name, commitment=commitment
+        )
+    return blob
+
+
+async def read_through(layer: Layer, after: Cursor = START) -> AsyncIterator[Scan]:
     """Scan a layer from a cursor to its end, skipping what was pruned. Raises `LayerFailed`."""
     cursor, is_end = after, False
     while not is_end:

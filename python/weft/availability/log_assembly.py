@@ -21,20 +21,20 @@ from typing import Final
 
 import msgspec
 
-from weft.availability.blob_parts import PartAssembler
 from weft.availability.branches import Branches, Chosen, OtherBranch, choose
-from weft.availability.layer import Layer, read_through
+from weft.availability.catalogue import Catalogue, Entry
+from weft.availability.layer import Layer
 from weft.core.replay import follow
 from weft.core.snapshot import Answered, Snapshot, restore
 from weft.core.state import State
-from weft.journal.envelope import Envelope, Kind, unwrap
+from weft.journal.envelope import Envelope
 from weft.journal.interface import Journal
 from weft.journal.repeated_requests import REPEAT_WINDOW_COUNT, find_answers
 from weft.journal.snapshot_lineage import Doubt, Relation, RunLineage, SnapshotLineage, compare_lineages, runs_of
-from weft.journal.snapshot_store import digest_of_whole, join_pieces
-from weft.model.batch import SealedBatch, abandoned_by, unseal
-from weft.model.digest_encoding import Digest, log_digest
-from weft.model.errors import BlobForeign, JournalDamaged, LogForked, SnapshotDamaged
+from weft.journal.snapshot_store import join_pieces
+from weft.model.batch import SealedBatch, abandoned_by
+from weft.model.digest_encoding import Digest
+from weft.model.errors import JournalDamaged, LogForked, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
 from weft.receipts import PublicKey
 
@@ -211,15 +211,14 @@ async def _read(
     cluster_id: ClusterId | None,
 ) -> None:
     """Read the layers from start to end, and apply their batches as soon as they are next."""
-    blobs = passed_over = 0
+    catalogue = Catalogue(public_keys, cluster_id)
     for layer in layers:
-        async for stretch in read_through(layer):
-            for kept in stretch.kept:
-                blobs += 1
+        async for entries in catalogue.read(layer):
+            for entry in entries:
                 try:
-                    assembly.offer(unwrap(kept.blob, public_keys, cluster_id))
-                except (BlobForeign, JournalDamaged):
-                    passed_over += 1
+                    assembly.offer(entry)
+                except JournalDamaged:
+                    catalogue.passed_over += 1
             await assembly.go_on()
             marks = target.state.marks
             report(
@@ -227,8 +226,8 @@ async def _read(
                     source=layer.name,
                     position=marks.position,
                     events=marks.sequence,
-                    blobs=blobs,
-                    passed_over=passed_over,
+                    blobs=catalogue.blob_count,
+                    passed_over=catalogue.passed_over,
                 )
             )
     await assembly.finish(", ".join(layer.name for layer in layers))
@@ -246,27 +245,18 @@ class _Assembly:
         self._lost: set[Digest] = set()
         self._waiting: dict[int, dict[Digest, SealedBatch]] = {}
         self._pieces: dict[int, dict[Digest, list[Envelope]]] = {}
-        self._tray = PartAssembler(self._is_known)
 
-    def offer(self, envelope: Envelope) -> None:
-        """Add an envelope. Ignores what was applied already, or is beyond the end of the rebuild."""
-        position = envelope.sequence
+    def offer(self, entry: Entry) -> None:
+        """Add an entry. Ignores what was applied or offered already, or is beyond the end of the rebuild."""
+        position, digest = entry.position, entry.digest
         if self._until is not None and position > self._until:
             return
-        if envelope.kind is Kind.SNAPSHOT:
+        if not entry.is_batch:
             if position > self._position:
                 # Each of two branches may have a snapshot at this position.
-                self._pieces.setdefault(position, {}).setdefault(digest_of_whole(envelope), []).append(envelope)
-        elif envelope.kind is Kind.BATCH:
-            if self._is_known(Position(position), log_digest(envelope.payload)):
-                return
-            self._take_in(unseal(envelope.payload, Position(position)))
-        elif envelope.kind is Kind.PART and (sealed := self._tray.add(envelope)):
-            self._take_in(sealed)
-
-    def _is_known(self, position: Position, digest: Digest) -> bool:
-        """Whether a batch was applied, or waits to be applied."""
-        return self._branches.followed(position, digest) or digest in self._waiting.get(position, ())
+                self._pieces.setdefault(position, {}).setdefault(digest, []).append(entry.envelope)
+        elif not self._branches.followed(position, digest) and digest not in self._waiting.get(position, ()):
+            self._take_in(entry.unseal())
 
     def _take_in(self, sealed: SealedBatch) -> None:
         self._branches.abandoned |= abandoned_by(sealed.batch)

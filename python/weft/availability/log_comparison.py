@@ -7,28 +7,27 @@ positions, the log has *branches*: each continues from a batch that both have, a
 Only the place of each missing batch is held in memory, and the bytes of the first ones. The others are fetched again
 when they are needed.
 
-How far each layer was compared is noted in the pending list, with the last batch of the journal at that time. So a
+How far each layer was compared is noted on the disk, with the last batch of the journal at that time. So a
 start reads only what is new. The note counts only if the journal still has that batch; a restored backup has the older
 note, and reads more. While a branch is undecided the notes stay as they are, so that the next start finds it again.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
 
-from weft.availability.blob_parts import PartAssembler, digest_of_part
-from weft.availability.layer import Commitment, Cursor, Layer, read_through
-from weft.availability.pending_blobs import PendingList
+from weft.availability.catalogue import Blobs, Catalogue, Entry, Looked, spell_time
+from weft.availability.layer import START, Commitment, Cursor, Kept, Layer
+from weft.availability.notes import Notes
 from weft.core.snapshot import Snapshot
 from weft.journal import Journal
-from weft.journal.envelope import Envelope, Kind, unwrap
 from weft.journal.snapshot_lineage import Relation, RunLineage, SnapshotLineage, compare_lineages
-from weft.journal.snapshot_store import digest_of_whole, unseal_snapshot
+from weft.journal.snapshot_store import unseal_snapshot
 from weft.model.batch import SealedBatch, abandoned_by, unseal
-from weft.model.digest_encoding import Digest, log_digest
-from weft.model.errors import BlobForeign, JournalDamaged, JournalTrimmed, SnapshotDamaged
+from weft.model.digest_encoding import Digest
+from weft.model.errors import JournalDamaged, JournalTrimmed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position, Term
 from weft.receipts import PublicKey
 
@@ -46,7 +45,7 @@ Place = tuple[Position, Digest]
 
 
 class HeldBatch(NamedTuple):
-    """A batch in a layer that the journal lacks. `blobs` are its commitments there."""
+    """A batch in a layer that the journal lacks."""
 
     position: Position
     digest: Digest
@@ -54,8 +53,7 @@ class HeldBatch(NamedTuple):
     term: Term
     at_ms: int
     abandoned: frozenset[Digest]
-    layer: Layer
-    blobs: tuple[Commitment, ...]
+    blobs: Blobs
 
 
 class Branch(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,7 +86,7 @@ class Branch(msgspec.Struct, frozen=True, kw_only=True):
         return frozenset().union(*(held.abandoned for held in self.batches))
 
     def __str__(self) -> str:
-        names = ", ".join(dict.fromkeys(held.layer.name for held in self.batches))
+        names = ", ".join(dict.fromkeys(layer.name for held in self.batches for layer, _ in held.blobs))
         return f"{spell_branch(self.branch_id, self.first, self.last, self.batches[-1].at_ms)} in {names}"
 
 
@@ -99,8 +97,7 @@ def name_branch(last_digest: Digest) -> str:
 
 def spell_branch(branch_id: str, first: Position, last: Position, at_ms: int) -> str:
     """Describe a branch for people."""
-    written = f"{datetime.fromtimestamp(at_ms / 1_000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    return f"branch {branch_id} with positions {first} to {last}, last written {written},"
+    return f"branch {branch_id} with positions {first} to {last}, last written {spell_time(at_ms)},"
 
 
 def later_branch(one: Branch, other: Branch) -> Branch | None:
@@ -135,24 +132,23 @@ class LogComparison:
         self._held: dict[Place, HeldBatch] = {}
         self._bodies: dict[Digest, bytes] = {}
         self._bodies_bytes = 0
-        self._parts: dict[Place, list[Commitment]] = {}
         self._run: dict[Position, Digest] = {}
         self._pieces: dict[Place, list[tuple[Layer, Commitment]]] = {}
 
-    async def read(self, layer: Layer, after: Cursor, looked: Callable[[int], None] = lambda _: None) -> Cursor:
+    async def read(self, layer: Layer, after: Cursor = START, looked: Looked | None = None) -> Cursor:
         """Read a layer from a cursor to its end; returns the next cursor. Raises `LayerFailed`."""
-        assembler, count, cursor = PartAssembler(), 0, after
-        async for stretch in read_through(layer, after):
-            for kept in stretch.kept:
-                try:
-                    envelope = unwrap(kept.blob, (self._publisher,), self._cluster_id)
-                    await self._note(envelope, kept.commitment, layer, assembler)
-                except (BlobForeign, JournalDamaged):
-                    # Others publish in the same place, and a damaged copy is reported by the check of that layer.
-                    continue
-            count, cursor = count + len(stretch.kept), stretch.after
-            looked(count)
-        return cursor
+        catalogue = Catalogue((self._publisher,), self._cluster_id, looked)
+        async for entries in catalogue.read(layer, after):
+            for entry in entries:
+                place = (entry.position, entry.digest)
+                if not entry.is_batch:
+                    if entry.position > await self._journal.tail():
+                        self._pieces.setdefault(place, []).extend(entry.blobs)
+                elif place not in self._held and not await self.has(*place):
+                    # The check of that layer reports a damaged batch.
+                    with suppress(JournalDamaged):
+                        self._hold(entry)
+        return catalogue.cursor
 
     async def branches(self) -> list[Branch]:
         """What the journal lacks now, the longest branch first. One that forks again is listed once for each end.
@@ -186,15 +182,12 @@ class LogComparison:
         """The whole batch, verified. Raises `LayerFailed`, `JournalDamaged`."""
         if (body := self._bodies.get(held.digest)) is not None:
             return unseal(body, held.position, held.digest)
-        assembler = PartAssembler()
-        for commitment in held.blobs:
-            envelope = unwrap(await held.layer.get(commitment), (self._publisher,), self._cluster_id)
-            if envelope.kind is Kind.BATCH:
-                return unseal(envelope.payload, held.position)
-            if (sealed := assembler.add(envelope)) is not None:
-                return sealed
+        catalogue = Catalogue((self._publisher,), self._cluster_id)
+        for layer, commitment in held.blobs:
+            if entry := catalogue.enter(layer, Kept(commitment, 0, await layer.get(commitment))):
+                return entry.unseal()
         raise JournalDamaged(
-            f"{held.layer.name} no longer returns the batch at position {held.position}", position=held.position
+            f"{held.blobs[0][0].name} no longer returns the batch at position {held.position}", position=held.position
         )
 
     async def newest_snapshot(self) -> Snapshot | None:
@@ -227,28 +220,8 @@ class LogComparison:
             after = run[-1].batch.position
         return found
 
-    async def _note(self, envelope: Envelope, commitment: Commitment, layer: Layer, assembler: PartAssembler) -> None:
-        position = Position(envelope.sequence)
-        match envelope.kind:
-            case Kind.SNAPSHOT:
-                if position > await self._journal.tail():
-                    self._pieces.setdefault((position, digest_of_whole(envelope)), []).append((layer, commitment))
-            case Kind.BATCH:
-                place = (position, log_digest(envelope.payload))
-                if place not in self._held and not await self.has(*place):
-                    self._hold(unseal(envelope.payload, position), layer, (commitment,))
-            case Kind.PART:
-                place = (position, digest_of_part(envelope))
-                if place in self._held or await self.has(*place):
-                    return
-                parts = self._parts.setdefault(place, [])
-                parts.append(commitment)
-                if (sealed := assembler.add(envelope)) is not None:
-                    self._hold(sealed, layer, tuple(self._parts.pop(place)))
-            case Kind.BLOB:
-                return
-
-    def _hold(self, sealed: SealedBatch, layer: Layer, blobs: tuple[Commitment, ...]) -> None:
+    def _hold(self, entry: Entry) -> None:
+        sealed = entry.unseal()
         batch = sealed.batch
         self._held[batch.position, sealed.digest] = HeldBatch(
             position=batch.position,
@@ -257,8 +230,7 @@ class LogComparison:
             term=batch.term,
             at_ms=batch.at_ms,
             abandoned=abandoned_by(batch),
-            layer=layer,
-            blobs=blobs,
+            blobs=entry.blobs,
         )
         if self._bodies_bytes + len(sealed.body) <= COMPARED_BYTES_MAX:
             self._bodies[sealed.digest] = sealed.body
@@ -282,19 +254,19 @@ class _Note(msgspec.Struct, frozen=True, kw_only=True):
     cursor: str
 
 
-async def read_cursor(pending: PendingList, comparison: LogComparison, layer: Layer) -> Cursor:
+async def read_cursor(notes: Notes, comparison: LogComparison, layer: Layer) -> Cursor:
     """Where to continue comparing a layer; its beginning if the note is of another layer or another journal."""
     try:
-        note = msgspec.json.decode(await pending.noted(_note_name(layer)) or "", type=_Note)
+        note = msgspec.json.decode(notes.get(_note_name(layer)), type=_Note)
         is_ours = note.identity == layer.identity and await comparison.has(
             note.position, Digest(bytes.fromhex(note.digest))
         )
     except (msgspec.DecodeError, ValueError):
-        return Cursor("")
-    return Cursor(note.cursor) if is_ours else Cursor("")
+        return START
+    return Cursor(note.cursor) if is_ours else START
 
 
-async def write_cursors(pending: PendingList, journal: Journal, cursors: Iterable[tuple[Layer, Cursor]]) -> None:
+async def write_cursors(notes: Notes, journal: Journal, cursors: Iterable[tuple[Layer, Cursor]]) -> None:
     """Note how far layers were compared. Call it only if the journal lacks nothing of what was read."""
     tail = await journal.tail()
     run = await journal.read(Position(tail - 1), 1) if await journal.oldest() > 0 else ()
@@ -302,7 +274,7 @@ async def write_cursors(pending: PendingList, journal: Journal, cursors: Iterabl
         return
     for layer, cursor in cursors:
         note = _Note(identity=layer.identity, position=tail, digest=run[0].digest.hex(), cursor=cursor)
-        await pending.note(_note_name(layer), msgspec.json.encode(note).decode())
+        await notes.put({_note_name(layer): msgspec.json.encode(note).decode()})
 
 
 def _note_name(layer: Layer) -> str:

@@ -1,45 +1,52 @@
-"""Creates and connects all parts of availability: layers, state, monitor, router, reconciler and shipper.
+"""Creates and connects all parts of availability, and answers questions about them.
 
 Without a configured layer none of this exists, and a write waits only for the journal. `begin` is called after the log
 was read and before requests are served, `stop` after the writer has written its last batch.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing
 from pathlib import Path
 from typing import Final
 
-from weft.availability.blob_parts import all_splits, find_blob, wrap_batch
+import msgspec
+
+from weft.availability.acknowledged_log import check_journal
+from weft.availability.blob_parts import all_splits
 from weft.availability.branch_watch import BranchWatch
+from weft.availability.catalogue import Catalogue
 from weft.availability.circuit_breaker import CircuitBreaker
-from weft.availability.consistency import Consistency, compare
+from weft.availability.consistency import Consistency, Expected, compare
+from weft.availability.cursors import SYNCED_BATCHES, Cursors
+from weft.availability.follower import Follower
 from weft.availability.health_checks import Monitor
 from weft.availability.layer import Commitment, Layer, commit_to
-from weft.availability.layer_identity import update_identities
-from weft.availability.pending_blobs import PendingList
-from weft.availability.pending_blobs_check import check_journal
-from weft.availability.primary_repair import Lacking, mend_primary
-from weft.availability.reconciler import Reconciler
-from weft.availability.request_counts import MeteredLayer
-from weft.availability.router import Placed, Router, choose_active
-from weft.availability.shipping import Shipper
-from weft.availability.shipping_checkpoint import ShippingCheckpoint
+from weft.availability.notes import Notes
+from weft.availability.posted_blobs import COUNTS, PostedBlobs, Report
+from weft.availability.primary_repair import Held, Lacking, mend_primary
+from weft.availability.shipping import AVAILABLE_MS_MAX, Shipping
+from weft.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
 from weft.availability.snapshots import LayerSnapshots
 from weft.availability.state import AvailabilityState
-from weft.availability.waiting_writes import AVAILABLE_MS_MAX
+from weft.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer
 from weft.journal import Journal, SharedJournal
 from weft.journal.envelope import NO_CLUSTER
-from weft.model.availability import AvailabilityPolicy, PendingBlob, Role
+from weft.model.availability import AvailabilityPolicy, LayerStanding, PendingBlob, Role
 from weft.model.batch import SealedBatch
 from weft.model.constants import DRAIN_MS_MAX
-from weft.model.errors import Failed, JournalFailed
+from weft.model.errors import Failed, JournalFailed, LayerFailed, PendingFailed, PrimaryUnhealthy, ReconciliationFailed
 from weft.model.ids import ClusterId, Position
 from weft.receipts import SigningKey
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log, Metrics
 
 CONSISTENCY_BATCHES_MAX: Final = 256
-"""Batches at the end of the log that one consistency report looks up in the primary."""
+"""Batches at the end of the primary's log that one consistency report looks up there."""
+CONSISTENCY_BLOBS_MAX: Final = 1_000
+"""Pending blobs in one report, and as many batches and as many posted blobs that were pending once."""
+_POSTED_FIRST: Final = 10**12
+"""Added to the sequence numbers of posted blobs, so that they follow the batches, whose numbers are their positions."""
 
 
 class LogAvailability:
@@ -61,50 +68,31 @@ class LogAvailability:
     ) -> None:
         """`shared` is the journal again, if other coordinators use it too."""
         assert Role.PRIMARY in layers, "a fallback needs a primary"
-        self._key = key
-        self._journal = journal
-        self._cluster_id = NO_CLUSTER
-        self._log = log
-        self._remembers = directory is not None
+        self._key, self._journal, self._log, self._cluster_id = key, journal, log, NO_CLUSTER
         self.primary_changed = False
         """Whether the primary is another layer than the one to which this disk last shipped the log."""
-        self.pending = PendingList(directory)
+        self.notes = Notes(directory)
+        self.cursors = cursors = Cursors(self.notes)
         self.layers = {
-            role: MeteredLayer(layer if role is Role.PRIMARY else CircuitBreaker(layer))
+            role: WatchedLayer(layer if role is Role.PRIMARY else CircuitBreaker(layer), role, log)
             for role, layer in layers.items()
         }
+        self._primary = self.layers[Role.PRIMARY]
+        has_pending = cursors.available > cursors.primary or self.notes.ask_at_start(COUNTS)[0][0] > 0
         names = {role: layer.name for role, layer in layers.items()}
-        counts = {"pending": self.pending.count, "stuck": self.pending.stuck_count}
-        self.state = AvailabilityState(names, policy.thresholds, clock, log, metrics, **counts)
-        self.monitor = Monitor(self.layers, self.state, policy.thresholds, policy.interval_ms, log)
-        self.router = Router(self.layers, self.state, self.pending, clock, self.monitor.check_soon, log)
-        self.reconciler = Reconciler(
-            self.router,
-            self.state,
-            self.pending,
-            policy.reconcile,
-            clock,
-            log,
-            metrics,
-            lambda: self.monitor.check(Role.PRIMARY),
-            self._recall,
-            self._is_of_log,
+        self.state = state = AvailabilityState(names, policy.thresholds, clock, log, metrics, has_pending=has_pending)
+        self.monitor = Monitor(self.layers, state, policy.thresholds, policy.interval_ms, log)
+        self.shipping = Shipping(
+            journal, key, self.layers.values(), cursors, state, policy.acknowledgement, metrics, available_ms_max
         )
-        self.shipper = Shipper(
-            self.router,
-            self.state,
-            self.reconciler,
-            self.pending,
-            journal,
-            self._wrap,
-            policy,
-            log,
-            metrics,
-            checkpoint=None if shared is None else ShippingCheckpoint(shared, layers[Role.PRIMARY].identity, log),
-            available_ms_max=available_ms_max,
-        )
-        self.snapshots = LayerSnapshots(self.layers[Role.PRIMARY], self.post, self.pending, journal, self._wrap, clock)
-        self.branches = BranchWatch(layers, journal, key.public, self.pending, self.state, log)
+        self.followers = {
+            role: Follower(layer, self.shipping, cursors, state, policy.reconcile, self.monitor.check_soon, log)
+            for role, layer in self.layers.items()
+        }
+        self.posted = PostedBlobs(self.layers, self.notes, state, self.monitor, policy.reconcile, clock, log, metrics)
+        self.snapshots = LayerSnapshots(self._primary, self.posted.post, self.notes, journal, self.shipping.wrap, clock)
+        self.branches = BranchWatch(layers, journal, key.public, self.notes, state, log)
+        self._checkpoint = None if shared is None else ShippingCheckpoint(shared, self._primary.identity, log)
         metrics.gauges(
             "weft_layer_requests", "Requests to availability layers, by role and kind.", ("role", "kind"), self._counted
         )
@@ -112,54 +100,130 @@ class LogAvailability:
 
     async def check(self) -> None:
         """Check that the journal continues what was shipped, before anything is written. Raises `JournalDamaged`."""
-        if self._remembers:
-            await check_journal(self.pending, await self._journal.tail(), self._key)
+        await check_journal(self.notes, self.cursors, await self._journal.tail(), self._key)
 
     async def begin(self, position: Position, cluster_id: ClusterId) -> "asyncio.Task[None]":
-        """Check every layer once, then start shipping. The returned task ends only when it fails."""
+        """Check every layer once, then start the followers. The returned task ends only when it fails."""
         self._cluster_id = cluster_id
-        if self._remembers:
-            self.primary_changed = await update_identities(self.pending, self.layers, self._log)
-        await self.shipper.begin(position, cluster_id)
+        self.primary_changed = await self.cursors.begin(cluster_id, self._journal, self._key, self.layers, self._log)
+        if self.shipping.inherited == 0:
+            self.shipping.resume(position)
+        self.shipping.publish(Role.PRIMARY, 0)
+        await self.posted.count()
         await self.monitor.check_all()
         self._task = asyncio.create_task(self._run(), name="availability")
         return self._task
 
     async def stop(self) -> None:
-        """Ship what is possible within the time limit, then close the layers and the pending list."""
+        """Ship what is possible within the time limit, then close the layers and the notes."""
         if self._task is not None:
             if not self._task.done():
-                await self.shipper.finish(DRAIN_MS_MAX // 2)
+                if not await self.state.until(lambda now: now.unshipped == 0, DRAIN_MS_MAX / 2_000):
+                    now = self.state.now
+                    self._log.warning(
+                        "stopping before some batches reached a layer", first=now.available + 1, last=now.committed
+                    )
+                await self.cursors.store(self._log, synced=True)
+                await self._write_checkpoint()
             self._task.cancel()
             await asyncio.wait({self._task})
         for layer in self.layers.values():
             await layer.close()
-        await self.pending.close()
+        await self.notes.close()
 
-    async def post(self, blob: bytes) -> Placed:
-        """Store a blob that is not a batch, within the time limit. Raises `LayerFailed`."""
-        return await self.router.store(blob, choose_active, within_ms=AVAILABLE_MS_MAX)
+    async def pending(self, after: int, count_max: int, is_stuck: bool | None = None) -> list[PendingBlob]:
+        """What only fallbacks have, after a sequence number: the batches between the cursors, then posted blobs."""
+        now, follower, found = self.state.now, self.followers[Role.PRIMARY], list[PendingBlob]()
+        # Only the first pending batch can be stuck.
+        stuck = now.in_primary + now.is_cursor_stuck
+        first = max(after, stuck if is_stuck is False else now.in_primary)
+        async for sealed in self._batches(first, min(first + count_max, stuck if is_stuck else now.available)):
+            position, blobs = sealed.batch.position, self.shipping.wrap(sealed)
+            is_next = position == now.in_primary + 1
+            found.append(
+                PendingBlob(
+                    commitment=commit_to(blobs[0]),
+                    source=self.cursors.source(position),
+                    sequence=position,
+                    stored_at_ms=sealed.batch.at_ms,
+                    size_bytes=sum(map(len, blobs)),
+                    position=position,
+                    retry_count=follower.failure_count * is_next,
+                    last_error=follower.last_error if is_next else None,
+                    is_stuck=position <= stuck,
+                )
+            )
+        posted = await self.posted.pending(after - _POSTED_FIRST, count_max - len(found), is_stuck)
+        return found + [msgspec.structs.replace(blob, sequence=blob.sequence + _POSTED_FIRST) for blob in posted]
+
+    async def reconcile(self) -> Report:
+        """Copy everything that is pending to the primary now, including what is stuck.
+
+        Raises `PrimaryUnhealthy` while the primary is down, and `ReconciliationFailed` if nothing could be tried.
+        """
+        before, follower = self.state.now, self.followers[Role.PRIMARY]
+        if before.standing not in (LayerStanding.HEALTHY, LayerStanding.RECOVERING):
+            raise PrimaryUnhealthy(
+                f"nothing can be reconciled while the primary layer is down ({before.standing.value}); it is checked "
+                "again automatically",
+                standing=before.standing.value,
+            )
+        await follower.catch_up()
+        now = self.state.now
+        copied, failed = now.in_primary - before.in_primary if before.lag else 0, int(now.lag > 0)
+        errors = [f"the batch at position {now.in_primary + 1}: {follower.last_error or 'the primary is out'}"] * failed
+        report = Report(processed=copied + failed, reconciled=copied, failed=failed, errors=errors)
+        try:
+            await self.posted.copy_all(report, with_stuck=True)
+        except PendingFailed as error:
+            if not report.processed:
+                raise ReconciliationFailed(
+                    f"reconciliation ended before the first blob: {error.message}", report=msgspec.to_builtins(report)
+                ) from error
+            report.errors.append(error.message)
+        self.state.reconcile()
+        return report
 
     async def mend(self, until: Position) -> Lacking:
-        """Store again the batches up to a position that the primary lacks. Returns them. Raises `LayerFailed`."""
-        until = min(until, self.shipper.shipped)
-        first_pending = await self.pending.first_position()
-        if first_pending is not None:
-            until = min(until, Position(first_pending - 1))
-        return await mend_primary(self.layers[Role.PRIMARY], self.router, self._journal, self._key, until)
+        """Store again the batches up to a position that the primary has lost. Returns them. Raises `LayerFailed`."""
+        after = Position((await self._journal.oldest() or until + 1) - 1)
+        return await mend_primary(self._primary, self._held(), after, min(until, self.cursors.primary), self.posted.get)
 
     async def compare(self) -> Consistency:
-        """The consistency report: bytes compared between layers, the newest batches in the primary, and branches."""
-        newest = await self.shipper.newest(CONSISTENCY_BATCHES_MAX)
-        waiting = {blob.position for blob in await self.pending.read(0, CONSISTENCY_BATCHES_MAX)}
-        batches = [
-            ([commit_to(blob) for blob in split] for split in all_splits(self._key, sealed, self.router.blob_bytes_max))
-            for sealed in newest
-            if sealed.batch.position not in waiting
+        """The consistency report: what is or was pending in its fallback, the newest batches, and other branches."""
+        cursor, oldest = self.cursors.primary, await self._journal.oldest() or self.cursors.primary + 1
+        expected = [
+            Expected([blob.source], [[Commitment(blob.commitment)]], blob)
+            for blob in await self.pending(0, CONSISTENCY_BLOBS_MAX)
         ]
-        compared = await compare(self.router, self.pending, batches)
+        expected += [
+            Expected([Role.PRIMARY, source], [[commitment]])
+            for commitment, source in await self.posted.settled(CONSISTENCY_BLOBS_MAX)
+        ]
+        places = [(Role.PRIMARY, max(cursor - CONSISTENCY_BATCHES_MAX, oldest - 1), cursor)]
+        left = CONSISTENCY_BLOBS_MAX
+        for stretch in reversed(self.cursors.stretches):
+            last = min(stretch.last, cursor)
+            after = min(last, max(stretch.first - 1, last - left, oldest - 1))
+            places, left = [*places, (stretch.role, after, last)], left - (last - after)
+        batches: dict[Position, Expected] = {}
+        for role, after, last in places:
+            async for sealed in self._batches(after, last):
+                splits = all_splits(self._key, sealed, self.shipping.blob_bytes_max)
+                roles = [*dict.fromkeys((Role.PRIMARY, role))]
+                batches[sealed.batch.position] = Expected(roles, [[*map(commit_to, split)] for split in splits])
+        compared = await compare(self.layers, [*expected, *batches.values()])
         branches = tuple(f"the log has another {branch}; see: weft ledger branches" for branch in self.branches.found)
-        return Consistency(verified=compared.verified, details=(*compared.details, *branches))
+        return Consistency(compared.verified, (*compared.details, *branches))
+
+    async def _batches(self, after: int, last: int) -> AsyncIterator[SealedBatch]:
+        while after < last:
+            for sealed in await self.shipping.read(Position(after), min(SYNCED_BATCHES, last - after)):
+                after = sealed.batch.position
+                yield sealed
+
+    def _held(self) -> Held:
+        return Held(Catalogue((self._key.public,), self._cluster_id), self.shipping)
 
     def _counted(self) -> dict[tuple[str, ...], float]:
         return {
@@ -168,44 +232,60 @@ class LogAvailability:
             for kind in ("post", "get", "error", "health_check", "retry")
         }
 
-    def _wrap(self, sealed: SealedBatch) -> list[bytes]:
-        return wrap_batch(self._key, sealed, self.router.blob_bytes_max)
-
-    async def _recall(self, position: Position, commitment: Commitment | None) -> list[bytes]:
-        """The blob of a batch in the journal that has this commitment; without a commitment, all current blobs of the
-        batch.
-
-        Returns nothing if the journal fails or no longer has the batch.
-        """
-        try:
-            run = await self._journal.read(Position(position - 1), 1)
-        except JournalFailed:
-            return []
-        if not run:
-            return []
-        if commitment is None:
-            return self._wrap(run[0])
-        blob = find_blob(self._key, run[0], commitment, self.router.blob_bytes_max)
-        return [] if blob is None else [blob]
-
-    async def _is_of_log(self, blob: PendingBlob) -> bool:
-        """Whether a pending blob's batch is the journal's.
-
-        A trimmed batch cannot be compared, and counts as the journal's.
-        """
-        position = blob.position
-        if position is None or position < await self._journal.oldest():
-            return True
-        if position > await self._journal.tail():
-            return False
-        (sealed,) = await self._journal.read(Position(position - 1), 1)
-        return find_blob(self._key, sealed, blob.commitment, self.router.blob_bytes_max) is not None
-
     async def _run(self) -> None:
         async with asyncio.TaskGroup() as group:
+            for role, follower in self.followers.items():
+                group.create_task(follower.run(), name=f"follower {role.value}")
             group.create_task(self.monitor.run(), name="monitor")
-            group.create_task(self.reconciler.run(), name="reconciler")
-            group.create_task(self.shipper.run(), name="shipper")
-            group.create_task(self.shipper.write_checkpoints(), name="checkpoints")
+            group.create_task(self.posted.run(), name="posted blobs")
+            group.create_task(self._find_cursors(), name="cursors")
+            group.create_task(self._end_outages(), name="outages")
+            group.create_task(self._write_checkpoints(), name="checkpoints")
             group.create_task(self.branches.run(self._cluster_id), name="branches")
         raise Failed("availability ended unexpectedly")
+
+    async def _find_cursors(self) -> None:
+        """Each time this coordinator becomes the writer, find out how far others have shipped the log."""
+        while True:
+            await self.state.until(lambda now: not now.has_cursors)
+            try:
+                await self._skip_shipped(self.shipping.inherited)
+            except JournalFailed as error:
+                self._log.warning("the journal could not be read", code=error.code, reason=error.message)
+                await asyncio.sleep(PUT_AGAIN_MS / 1_000)
+                continue
+            self.shipping.publish(Role.PRIMARY, 0)
+            self.state.update(has_cursors=True)
+
+    async def _skip_shipped(self, until: Position) -> None:
+        """Move the primary's cursor by the checkpoint, and if much is left, by reading the primary once.
+
+        The follower looks up the rest one by one, so a read that fails only costs time.
+        """
+        if self._checkpoint is not None:
+            self.cursors.primary = max(self.cursors.primary, min(await self._checkpoint.read(), until))
+        if until - self.cursors.available <= SYNCED_BATCHES:
+            return
+        held = self._held()
+        try:
+            async with asyncio.timeout(self.shipping.available_ms_max / 1_000):
+                await held.read(self._primary)
+        except (TimeoutError, LayerFailed) as error:
+            self._log.warning("the primary could not be read completely", reason=str(error))
+        async with aclosing(held.missing(self.cursors.primary, until)) as missing:
+            first = await anext(missing, None)
+        self.cursors.primary = until if first is None else Position(first.batch.position - 1)
+
+    async def _end_outages(self) -> None:
+        while True:
+            await self.state.until(lambda now: now.standing is LayerStanding.RECOVERING and now.pending == 0)
+            self.state.reconcile()
+
+    async def _write_checkpoints(self) -> None:
+        while self._checkpoint is not None:
+            await asyncio.sleep(CHECKPOINT_MS / 1_000)
+            await self._write_checkpoint()
+
+    async def _write_checkpoint(self) -> None:
+        if self._checkpoint is not None and self.state.now.has_cursors and not self.shipping.is_paused:
+            await self._checkpoint.write(self.cursors.primary)

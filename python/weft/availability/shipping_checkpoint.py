@@ -3,7 +3,7 @@
 Each coordinator records on its own disk how far it has shipped. A coordinator that takes over on another machine lacks
 this record, and the archive of the chain's blobs. Chains prune blobs after some days, so a missing blob may have been
 pruned or never put. Therefore the writer regularly stores a checkpoint beside the log: up to this batch the primary has
-everything, and nothing is on this disk's pending list.
+everything.
 
 The checkpoint contains the digest of its last batch, and counts only if the journal has that batch. So it is ignored
 after a log was abandoned and continued differently. It also contains the layer's identity, in case the primary was
@@ -20,6 +20,9 @@ from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.telemetry import Log
+
+CHECKPOINT_MS: Final = 10_000
+"""How often the checkpoint is written. A chain prunes only after days."""
 
 
 class Checkpoint(msgspec.Struct, frozen=True, kw_only=True):

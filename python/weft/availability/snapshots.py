@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from weft.availability.layer import Commitment, Layer, commit_to, without_archive
-from weft.availability.pending_blobs import PendingList
+from weft.availability.notes import Notes
 from weft.journal import Journal
 from weft.model.batch import SealedBatch
 from weft.model.errors import BlobMissing
@@ -44,13 +44,13 @@ class LayerSnapshots:
         self,
         primary: Layer,
         post: Callable[[bytes], Awaitable[object]],
-        pending: PendingList,
+        notes: Notes,
         journal: Journal,
         wrap: Callable[[SealedBatch], list[bytes]],
         clock: Clock,
     ) -> None:
         """`post` stores a blob in the layer that takes writes; from a fallback it is copied to the primary later."""
-        self._primary, self._post, self._pending = primary, post, pending
+        self._primary, self._post, self._notes = primary, post, notes
         self._journal, self._wrap, self._clock = journal, wrap, clock
 
     async def put(self, position: Position, envelopes: Sequence[bytes]) -> None:
@@ -62,7 +62,7 @@ class LayerSnapshots:
             commitment=commit_to(envelopes[0]),
             layer=self._primary.identity,
         )
-        await self._pending.note(_NOTE, msgspec.json.encode(stored).decode())
+        await self._notes.put({_NOTE: msgspec.json.encode(stored).decode()})
 
     async def is_due(self) -> bool:
         """Whether the layers need a newer snapshot. Raises `LayerFailed` and `JournalFailed`."""
@@ -80,7 +80,7 @@ class LayerSnapshots:
     async def _last(self) -> _Stored | None:
         """The last snapshot in this primary; if there is none, the beginning of the log. None if that was trimmed."""
         try:
-            stored = msgspec.json.decode(await self._pending.noted(_NOTE) or "", type=_Stored)
+            stored = msgspec.json.decode(self._notes.get(_NOTE), type=_Stored)
             if stored.layer == self._primary.identity and stored.position <= await self._journal.tail():
                 return stored
         except msgspec.DecodeError:

@@ -1,12 +1,13 @@
 """The availability state: one immutable snapshot, always replaced as a whole, and notification of changes.
 
-Routing, status, health, readiness and the router itself read only this snapshot, so they always agree. Results of
+The followers, waiting writes, status, health and readiness read only this snapshot, so they always agree. Results of
 checks are passed in, `core.layer_failover` decides what they mean, and the new snapshot is published.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+import math
+from collections.abc import Callable, Coroutine, Mapping
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -14,12 +15,19 @@ from msgspec.structs import replace
 from weft.availability.layer import LayerHealth
 from weft.core.layer_failover import ACTIVE, begin, observe, reconcile
 from weft.model.availability import FALLBACKS, LayerStanding, Role, Thresholds, Watched
+from weft.model.errors import LayerUnknown
+from weft.model.ids import Position
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log, Metrics
 
 SHIPPED_AHEAD_BATCHES_MAX: Final = 2
 """Batches committed and not yet available: one being shipped and one waiting. More would make batches smaller and waits
 longer."""
+
+PUT_S_MAX: Final = 150.0
+"""For storing blobs, with all retries of the slowest layer. After that the layer hangs."""
+
+T = TypeVar("T")
 
 _IN_ORDER = (LayerStanding.HEALTHY, LayerStanding.WARNING)
 """The states before a failover. From every other state a single failed check is enough, without a warning first."""
@@ -35,13 +43,24 @@ class LayerView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Routing(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot of the availability state. `unshipped` counts committed batches that no layer has yet."""
+    """A snapshot of the availability state. It holds `in_primary <= available`, and `available <= committed` for a
+    writer."""
 
     watched: Watched
     layers: Mapping[Role, LayerView]
-    pending: int
-    stuck: int
-    unshipped: int = 0
+    committed: Position = Position(0)
+    available: Position = Position(0)
+    """The highest cursor."""
+    in_primary: Position = Position(0)
+    """The primary's cursor."""
+    has_cursors: bool = False
+    """Whether the cursors include what earlier writers have shipped."""
+    lag_max: float = math.inf
+    """How far a fallback may be ahead of the primary. It shrinks while the primary catches up."""
+    is_cursor_stuck: bool = False
+    posted: int = 0
+    """Posted blobs that only a fallback has."""
+    posted_stuck: int = 0
     since_ms: int
     last_fallback_at_ms: int | None = None
     failover_count: int = 0
@@ -75,6 +94,31 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
         return Role.EMERGENCY if self.watched.emergency else None
 
     @property
+    def lead(self) -> Role | None:
+        """The layer that takes new batches: the active one, but a fallback while the primary catches up."""
+        return self.fallback or Role.PRIMARY if self.active is Role.PRIMARY and self.lag else self.active
+
+    @property
+    def lag(self) -> int:
+        """The number of batches that only fallbacks have."""
+        return self.available - self.in_primary
+
+    @property
+    def unshipped(self) -> int:
+        """The number of committed batches that no layer has."""
+        return max(0, self.committed - self.available)
+
+    @property
+    def pending(self) -> int:
+        """The number of batches and posted blobs that only fallbacks have."""
+        return self.lag + self.posted
+
+    @property
+    def stuck(self) -> int:
+        """The number of those whose retries are used up."""
+        return self.is_cursor_stuck + self.posted_stuck
+
+    @property
     def unconfirmed(self) -> int:
         """The number of blobs that the primary is not known to have."""
         return self.pending + self.unshipped
@@ -100,23 +144,20 @@ class AvailabilityState:
         log: Log,
         metrics: Metrics,
         *,
-        pending: int,
-        stuck: int,
+        has_pending: bool,
     ) -> None:
         self._thresholds = thresholds
         self._clock = clock
         self._log = log
-        self._waiting: set[asyncio.Future[None]] = set()
+        self._waiting: dict[asyncio.Future[None], Callable[[Routing], bool]] = {}
         watched = begin(
             secondary=False if Role.SECONDARY in names else None,
             emergency=False if Role.EMERGENCY in names else None,
-            has_pending=pending > 0,
+            has_pending=has_pending,
         )
         self.now = Routing(
             watched=watched,
             layers={role: LayerView(role=role, name=name) for role, name in names.items()},
-            pending=pending,
-            stuck=stuck,
             since_ms=clock.now_ms(),
             failover_count=int(watched.standing is not LayerStanding.HEALTHY),
         )
@@ -129,7 +170,7 @@ class AvailabilityState:
         metrics.gauge(
             "weft_pending_blobs", "Blobs the primary layer is not known to hold.", lambda: self.now.unconfirmed
         )
-        metrics.gauge("weft_stuck_blobs", "Pending blobs that are tried again only on request.", lambda: self.now.stuck)
+        metrics.gauge("weft_stuck_blobs", "Pending blobs whose retries are used up.", lambda: self.now.stuck)
 
     def observe(self, role: Role, health: LayerHealth, trouble: str = "") -> None:
         """Record the result of a layer's check."""
@@ -139,45 +180,56 @@ class AvailabilityState:
         seen = replace(before.layers[role], health=health, trouble=trouble)
         self._publish(replace(before, watched=watched, layers={**before.layers, role: seen}))
 
-    def count_pending(self, pending: int, stuck: int) -> None:
-        """Update the length of the pending list."""
-        self._publish(replace(self.now, pending=pending, stuck=stuck))
-
-    def count_unshipped(self, unshipped: int) -> None:
-        """Update the number of committed batches that no layer has."""
-        if unshipped != self.now.unshipped:
-            self._publish(replace(self.now, unshipped=unshipped))
+    def update(self, **fields: Any) -> None:
+        """Publish a snapshot with other positions or counts."""
+        self._publish(replace(self.now, **fields))
 
     def reconcile(self) -> None:
-        """Record that the primary has everything that was pending."""
+        """End an outage, if the primary is back and nothing is pending."""
         before = self.now
-        watched = reconcile(before.watched)
-        if watched is not before.watched:
-            count = before.reconciliation_count + 1
-            self._publish(replace(before, watched=watched, reconciliation_count=count))
+        if before.pending == 0 and (watched := reconcile(before.watched)) is not before.watched:
+            self.update(watched=watched, reconciliation_count=before.reconciliation_count + 1)
 
-    async def change(self, timeout_s: float | None = None, *others: "asyncio.Future[Any]") -> None:
-        """Wait for the next snapshot, for another future, or until the timeout."""
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.add(future)
+    async def until(
+        self, holds: Callable[[Routing], bool], within_s: float = math.inf, *others: "asyncio.Future[Any]"
+    ) -> bool:
+        """Wait until a condition holds, the time is over, or another future is done. Returns whether it holds."""
+        if holds(self.now):
+            return True
+        loop = asyncio.get_running_loop()
+        ends_s = loop.time() + within_s
+        while not holds(self.now) and (left_s := ends_s - loop.time()) > 0 and not any(one.done() for one in others):
+            future: asyncio.Future[None] = loop.create_future()
+            self._waiting[future] = holds
+            try:
+                timeout_s = None if left_s == math.inf else left_s
+                if not (await asyncio.wait({future, *others}, timeout=timeout_s, return_when="FIRST_COMPLETED"))[0]:
+                    break
+            finally:
+                del self._waiting[future]
+        return holds(self.now)
+
+    async def during(
+        self, holds: Callable[[Routing], bool], puts: Coroutine[Any, Any, T], within_s: float = PUT_S_MAX
+    ) -> T:
+        """Run puts as long as a condition holds and there is time. Raises `LayerUnknown` if they were cancelled."""
+        task = asyncio.ensure_future(puts)
         try:
-            await asyncio.wait({future, *others}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            await self.until(lambda now: not holds(now), within_s, task)
         finally:
-            self._waiting.discard(future)
-
-    async def until(self, holds: Callable[[Routing], bool]) -> None:
-        """Wait until a condition holds for the snapshot."""
-        while not holds(self.now):
-            await self.change()
+            task.cancel()
+            # Takes the error of a put whose caller was cancelled.
+            await asyncio.gather(task, return_exceptions=True)
+        if task.cancelled():
+            raise LayerUnknown("the layer had not answered when the put was cancelled")
+        return task.result()
 
     def _publish(self, after: Routing) -> None:
-        before = self.now
-        if after.standing is not before.standing:
-            after = self._note_move(before, after)
+        if after.standing is not self.now.standing:
+            after = self._note_move(self.now, after)
         self.now = after
-        waiting, self._waiting = self._waiting, set()
-        for future in waiting:
-            if not future.done():
+        for future, holds in self._waiting.items():
+            if not future.done() and holds(after):
                 future.set_result(None)
 
     def _note_move(self, before: Routing, after: Routing) -> Routing:

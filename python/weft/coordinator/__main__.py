@@ -204,7 +204,7 @@ def _assemble(
         snapshots=_snapshots(settings),
         layers=layers,
         availability=read_availability_policy(os.environ),
-        # A pending list on disk would outlive a journal in memory.
+        # Cursors on disk would outlive a journal in memory.
         directory=None if settings.journal.kind is JournalKind.MEMORY else settings.data_dir,
         committee=_committee(settings),
         host_names=own_names(settings.host, urlsplit(settings.advertise or "").hostname),

@@ -287,7 +287,7 @@ class Coordinator:
             trims=trims,
             every_events=self._limits.snapshot_events,
             kept_batches=self._limits.kept_batches,
-            shipped=None if availability is None else availability.shipper.noted,
+            shipped=None if availability is None else lambda: availability.cursors.synced,
             store=None if availability is None else availability.snapshots,
         )
         self.rebuilding = StateHandlers(
@@ -454,15 +454,15 @@ class Coordinator:
         self._leases.renew_all(self.writer.state.attachments.keys())
         if self.availability is not None:
             # Before the first command, because answers must wait until their batch is available in a layer.
-            self.writer.ship_with(self.availability.shipper)
-            self.availability.shipper.resume(self.writer.state.marks.position)
+            self.writer.ship_with(self.availability.shipping)
+            self.availability.shipping.resume(self.writer.state.marks.position)
         self._became_leader.set()
 
     async def _begin_shipping(self, availability: LogAvailability) -> "asyncio.Task[None]":
         """Start shipping the log. Only the writer ships: followers would store every batch again."""
         state = self.writer.state
         assert state.ledger is not None, "a log that was opened has a ledger"
-        self.writer.ship_with(availability.shipper)
+        self.writer.ship_with(availability.shipping)
         shipping = await availability.begin(state.marks.position, state.ledger.cluster_id)
         if availability.primary_changed and await self._journal.oldest() > 1:
             # The new primary gets the batches that the journal still has, and a snapshot in place of the trimmed ones.

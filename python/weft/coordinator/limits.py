@@ -3,7 +3,7 @@
 import msgspec
 
 from weft.api.regions import ATTACH_MS_MAX
-from weft.availability.waiting_writes import AVAILABLE_MS_MAX
+from weft.availability.shipping import AVAILABLE_MS_MAX
 from weft.config import CoordinatorSettings
 from weft.coordinator.liveness.leases import LEASE_MS
 from weft.coordinator.liveness.sweep import STALE_CHECK_MS, SWEEP_MS

@@ -15,6 +15,8 @@ from weft.model.ids import Position
 
 LAYER_BLOB_BYTES_MAX: Final = 2 * MIB
 """The largest blob, in every layer. Otherwise a fallback could take a blob that the primary always refuses."""
+_PARALLEL_MAX: Final = 8
+_PAUSE_MS_MAX: Final = 60_000
 
 
 class Role(StrEnum):
@@ -77,6 +79,15 @@ class ReconcilePolicy(msgspec.Struct, frozen=True, kw_only=True):
     parallel: bool = False
     auto: bool = True
 
+    @property
+    def at_once(self) -> int:
+        """How many blobs are copied at the same time."""
+        return min(self.batch_size, _PARALLEL_MAX) if self.parallel else 1
+
+    def pause_ms(self, failure_count: int) -> int:
+        """The pause after so many failures in a row. It doubles, up to a minute."""
+        return min(self.retry_delay_ms << min(failure_count - 1, 16), max(self.retry_delay_ms, _PAUSE_MS_MAX))
+
 
 class Acknowledgement(StrEnum):
     """What the answer to a write waits for, if a layer is configured."""
@@ -106,11 +117,10 @@ class Watched(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PendingBlob(msgspec.Struct, frozen=True, kw_only=True):
-    """A blob the primary is not known to hold.
+    """A batch or a posted blob that the primary is not known to hold.
 
-    `sequence` is counted by the pending list, and gives the order in which blobs are copied to the primary. `position`
-    is the log position of the batch in the blob, None for a blob that a client posted. `is_stuck` means that its
-    retries are used up: it is tried again only on request.
+    `sequence` gives the order. `position` is a batch's place in the log, None for a posted blob. `is_stuck` means that
+    its retries are used up.
     """
 
     commitment: str

@@ -43,7 +43,7 @@ class Host:
 
     `attend` is called with every coordinator that starts here, before it reads its log. With a `server`, the journal is
     on that server and shared with other hosts. With `places`, the log also goes to availability layers. `directory` is
-    the part of this machine's disk with the pending list, the archive and the snapshots. `peers` are the other places
+    the part of this machine's disk with the cursors, the archive and the snapshots. `peers` are the other places
     of a committee that signs receipts.
     """
 
@@ -130,7 +130,7 @@ class Host:
     def _close_files(self, coordinator: Coordinator | None) -> None:
         """Close the files of a killed process, so that it no longer changes the disk."""
         if coordinator is not None and coordinator.availability is not None:
-            coordinator.availability.pending._connection.close()
+            coordinator.availability.notes._connection.close()
         for archive in self._archives:
             archive._index.close()
         self._archives.clear()

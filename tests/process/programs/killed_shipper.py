@@ -6,9 +6,8 @@ STEP COUNT, then its flags.
 import os
 import sys
 
-from tests.process.failpoints import Failpoint, KilledLayer, KilledList
+from tests.process.failpoints import Failpoint, KilledLayer
 
-from weft.availability import service as availability
 from weft.availability.layers import EmergencyLayer, HttpxHttp
 from weft.coordinator import __main__ as process
 from weft.model.availability import Role
@@ -37,8 +36,6 @@ def open_layers(settings, clock, random, key, directory):
     if step == "-":
         return layers
     point = Failpoint(step, count)
-    KilledList.point = point
-    availability.PendingList = KilledList
     verbs = {Role.PRIMARY: verb_of_primary, Role.SECONDARY: verb_of_fallback}
     return {role: KilledLayer(layer, point, verbs[role]) for role, layer in layers.items()}
 

@@ -1,7 +1,7 @@
 """Retries the requests to a layer, so that no layer needs its own retries.
 
 Only errors after which nothing happened are retried (a temporary `LayerFailed`), after a pause that doubles. An unknown
-outcome goes to the caller, which has the blob on its pending list. Refusals and missing blobs are not retried.
+outcome goes to the caller, which decides whether to put the blob again. Refusals and missing blobs are not retried.
 """
 
 import asyncio

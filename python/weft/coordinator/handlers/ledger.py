@@ -29,12 +29,9 @@ from weft.api.ledger import (
     SystemInfo,
 )
 from weft.availability.layer import Commitment, LayerHealth
-from weft.availability.reconciler import Report
-from weft.availability.request_counts import Counts
-from weft.availability.router import choose_active
 from weft.availability.service import LogAvailability
 from weft.availability.state import Routing
-from weft.availability.waiting_writes import AVAILABLE_MS_MAX
+from weft.availability.watched_layer import Counts
 from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.writer.idempotency import Cause
 from weft.coordinator.writer.writer import Writer
@@ -109,17 +106,15 @@ class AvailabilityHandlers:
 
     async def post_blob(self, call: Call) -> BlobPosted:
         """POST /da/post."""
-        router, layers = self._configured().router, self._configured().state
+        availability = self._configured()
+        bytes_max = availability.shipping.blob_bytes_max
         try:
             blob = binascii.unhexlify(call.body.data_hex)
         except ValueError as error:
             raise BadHex(f"data_hex is not an even number of hexadecimal digits: {error}", field="data_hex") from error
-        if len(blob) > router.blob_bytes_max:
-            raise BodyTooLarge(
-                f"a blob has at most {router.blob_bytes_max} bytes, this one {len(blob)}",
-                limit_bytes=router.blob_bytes_max,
-            )
-        if layers.now.active is None:
+        if len(blob) > bytes_max:
+            raise BodyTooLarge(f"a blob has at most {bytes_max} bytes, this one {len(blob)}", limit_bytes=bytes_max)
+        if availability.state.now.active is None:
             raise NoLayer("no availability layer can take a blob now, and this one was not stored; try again")
         if self._posting >= BLOBS_AT_ONCE_MAX:
             raise Unavailable(f"{self._posting} blobs are being posted already; try again", reason="busy")
@@ -127,7 +122,7 @@ class AvailabilityHandlers:
             current_committee(self._writer.state)
         self._posting += 1
         try:
-            placed = await router.store(blob, choose_active, within_ms=AVAILABLE_MS_MAX)
+            placed = await availability.posted.post(blob)
         finally:
             self._posting -= 1
         commitment, height = placed.receipt.commitment, placed.receipt.height
@@ -143,7 +138,7 @@ class AvailabilityHandlers:
         if not _COMMITMENT.fullmatch(text):
             raise BadHex("a commitment is 64 hexadecimal digits", field="commitment")
         commitment = Commitment(text.lower())
-        blob = await self._configured().router.get(commitment)
+        blob = await self._configured().posted.get(commitment)
         return BlobInfo(commitment=commitment, size_bytes=len(blob), data_hex=blob.hex())
 
     async def show_metrics(self, _: Call) -> DaMetrics:
@@ -176,7 +171,7 @@ class AvailabilityHandlers:
         return FallbackStatus(
             current_status=_STATUS[now.standing],
             fallback_active=now.is_on_fallback,
-            fallback_reason=_spell_reason(now, brings=self._configured().reconciler.is_active),
+            fallback_reason=_spell_reason(now, brings=self._configured().followers[Role.PRIMARY].is_copying),
             pending_reconcile_count=now.pending,
             last_fallback_at=now.last_fallback_at_ms,
         )
@@ -193,12 +188,23 @@ class AvailabilityHandlers:
                 retry_count=blob.retry_count,
                 last_error=blob.last_error,
             )
-            for blob in await self._availability.pending.read(0, PENDING_PAGE_MAX)
+            for blob in sorted(
+                await self._availability.pending(0, PENDING_PAGE_MAX), key=lambda blob: blob.stored_at_ms
+            )
         ]
 
     async def reconcile(self, _: Call) -> ReconcileReport:
         """POST /fallback/reconcile."""
-        return _report_body(await self._configured().reconciler.reconcile())
+        availability, began_ms = self._configured(), self._clock.monotonic_ms()
+        report = await availability.reconcile()
+        return ReconcileReport(
+            success=availability.state.now.pending == 0,
+            blobs_processed=report.processed,
+            blobs_reconciled=report.reconciled,
+            blobs_failed=report.failed,
+            duration_ms=self._clock.monotonic_ms() - began_ms,
+            errors=report.errors,
+        )
 
     async def compare(self, _: Call) -> ConsistencyReport:
         """GET /fallback/consistency."""
@@ -265,7 +271,7 @@ class AvailabilityHandlers:
         availability = self._availability
         return LedgerInfo(
             committed_position=position,
-            available_position=position if availability is None else availability.shipper.shipped,
+            available_position=position if now is None else now.available,
             acknowledgement="committed" if availability is None else self._acknowledgement.value,
             da_state=None if now is None else now.standing.value,
             since=None if now is None else now.since_ms,
@@ -285,7 +291,7 @@ class AvailabilityHandlers:
         query, availability, now = call.query, self._availability, self._now()
         if availability is None or now is None:
             return PendingLines(pending=0, stuck=0, blobs=[])
-        blobs = await availability.pending.read(query.after, query.limit, is_stuck=query.stuck)
+        blobs = await availability.pending(query.after, query.limit, query.stuck)
         return PendingLines(pending=now.pending, stuck=now.stuck, blobs=[_pending_line(blob) for blob in blobs])
 
     def _write_trouble(self, now: Routing) -> str | None:
@@ -352,25 +358,14 @@ def _spell_reason(now: Routing, *, brings: bool) -> str | None:
     if standing is LayerStanding.WARNING:
         return f"the primary failed {failures} checks in a row"
     if standing is LayerStanding.RECOVERING:
-        if now.stuck == now.pending:
-            return f"the primary is back, and {now.stuck} blobs that it lacks are stuck; see: weft ledger stuck"
+        if now.is_cursor_stuck or now.stuck == now.pending:
+            return f"the primary is back, and {now.pending} blobs that it lacks are stuck; see: weft ledger stuck"
         if not brings:
             return f"the primary is back and lacks {now.pending} blobs, which wait for POST /fallback/reconcile"
         return f"the primary is back, and {now.pending - now.stuck} blobs are being copied to it"
     if standing is LayerStanding.UNAVAILABLE:
         return "no layer is healthy"
     return "the primary is out" if now.watched.failures else "the primary is back, and has not passed enough checks yet"
-
-
-def _report_body(report: Report) -> ReconcileReport:
-    return ReconcileReport(
-        success=report.success,
-        blobs_processed=report.processed,
-        blobs_reconciled=report.reconciled,
-        blobs_failed=report.failed,
-        duration_ms=report.duration_ms,
-        errors=list(report.errors),
-    )
 
 
 def _counts_body(counts: Counts) -> DaMetrics:

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from weft.api.state import RebuildReport, SnapshotTaken, StateInfo
-from weft.availability.layer import Cursor, Layer, without_archive
+from weft.availability.layer import Layer, without_archive
 from weft.availability.layers_from_settings import choose_layers
 from weft.availability.log_assembly import OnProgress, Progress, Target, rebuild_from_journal, rebuild_from_layers
 from weft.availability.log_comparison import Branch, LogComparison
@@ -152,7 +152,7 @@ class StateHandlers:
         except LogForked:
             comparison = LogComparison(self._journal, self._publisher, cluster_id)
             for layer in layers:
-                await comparison.read(layer, Cursor(""))
+                await comparison.read(layer)
             branches = await comparison.branches()
             first = min((branch.first for branch in branches), default=end)
             last = min(end, max((branch.last for branch in branches), default=end) + 1)

@@ -22,10 +22,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
-from weft.availability.layer import Cursor, Layer
+from weft.availability.catalogue import Survey, survey_layers
+from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_comparison import LogComparison, spell_differing
-from weft.availability.survey import Survey, survey_layers
 from weft.config import SECRET_FILE, CoordinatorSettings
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import choose_log
@@ -93,7 +93,7 @@ async def recover_log(
     except LogForked as error:
         comparison = LogComparison(MemoryJournal(), key.public, cluster_id)
         for layer in lasting:
-            await comparison.read(layer, Cursor(""))
+            await comparison.read(layer)
         branches = await comparison.branches()
         raise LogForked(
             f"there is no log here, and the layers have branches of this cluster's: {spell_differing(branches)}. "

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from weft.availability.layer import Cursor, Layer
 from weft.availability.log_comparison import Branch, LogComparison, later_branch, read_cursor, write_cursors
-from weft.availability.pending_blobs import PendingList
+from weft.availability.notes import Notes
 from weft.config import CoordinatorSettings
 from weft.coordinator.recovery.rebuild import PROGRESS_MS
 from weft.journal import Journal, open_journal
@@ -51,9 +51,9 @@ async def catch_up(
     if cluster_id is None:
         return
     comparison = LogComparison(journal, publisher, cluster_id)
-    pending = PendingList(settings.data_dir)
+    notes = Notes(settings.data_dir)
     try:
-        read = await _read_layers(comparison, pending, layers, clock, log)
+        read = await _read_layers(comparison, notes, layers, clock, log)
         if not read:
             return
         tail = await journal.tail()
@@ -66,7 +66,7 @@ async def catch_up(
             raise PrunedBetween
         _check_gap(await journal.tail(), branches, [layer.name for layer, _ in read])
         if not branches:
-            await write_cursors(pending, journal, read)
+            await write_cursors(notes, journal, read)
         for branch in branches:
             if await _gives_up(branch, journal):
                 raise LogForked(
@@ -78,7 +78,7 @@ async def catch_up(
                 "the layers hold another branch of this log; list both with: weft ledger branches", branch=str(branch)
             )
     finally:
-        await pending.close()
+        await notes.close()
 
 
 async def find_cluster(settings: CoordinatorSettings, snapshots: SnapshotFolder) -> ClusterId | None:
@@ -105,21 +105,21 @@ async def _find_cluster(journal: Journal, snapshots: SnapshotFolder) -> ClusterI
 
 
 async def _read_layers(
-    comparison: LogComparison, pending: PendingList, layers: Sequence[Layer], clock: Clock, log: Log
+    comparison: LogComparison, notes: Notes, layers: Sequence[Layer], clock: Clock, log: Log
 ) -> list[tuple[Layer, Cursor]]:
     """Read every layer that answers; returns how far."""
     read: list[tuple[Layer, Cursor]] = []
     told_ms = clock.monotonic_ms()
 
-    def looked(count: int) -> None:
+    def looked(name: str, count: int) -> None:
         nonlocal told_ms
         if clock.monotonic_ms() - told_ms >= PROGRESS_MS:
             told_ms = clock.monotonic_ms()
-            log.info("comparing the journal with a layer", layer=layer.name, blobs=count)
+            log.info("comparing the journal with a layer", layer=name, blobs=count)
 
     for layer in layers:
         try:
-            read.append((layer, await comparison.read(layer, await read_cursor(pending, comparison, layer), looked)))
+            read.append((layer, await comparison.read(layer, await read_cursor(notes, comparison, layer), looked)))
         except LayerFailed as error:
             log.warning(
                 "a layer cannot be read, and may hold a later part of this log; it is compared when it answers",

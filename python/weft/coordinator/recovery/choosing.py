@@ -13,17 +13,16 @@ What if the command is killed? The log is either the old one or the chosen one, 
 import contextlib
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from weft.availability.layer import Cursor, Layer
+from weft.availability.catalogue import Looked
+from weft.availability.layer import Layer
 from weft.availability.layers import JournalLayer
 from weft.availability.log_assembly import OnProgress, Target, rebuild_from_journal
 from weft.availability.log_comparison import Branch, LogComparison, name_branch, spell_branch
-from weft.availability.survey import Looked
 from weft.config import CoordinatorSettings
 from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, undamaged_snapshots
 from weft.coordinator.recovery.salvage import copy_journal
@@ -110,7 +109,7 @@ class LogBranches:
                 journal if await journal.tail() else MemoryJournal(), self._key.public, self._cluster_id
             )
             for layer in (*self._layers, *kept):
-                await comparison.read(layer, Cursor(""), partial(looked, layer.name))
+                await comparison.read(layer, looked=looked)
             yield journal, comparison, await comparison.branches()
         finally:
             for layer in kept:

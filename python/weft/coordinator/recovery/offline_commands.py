@@ -9,12 +9,12 @@ import sys
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 
+from weft.availability.catalogue import FoundLog, Looked, survey_layers
 from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
 from weft.availability.layers_from_settings import choose_layers, open_layers
 from weft.availability.log_assembly import OnProgress, Target
 from weft.availability.log_comparison import spell_differing
-from weft.availability.survey import FoundLog, Looked, survey_layers
 from weft.config import CoordinatorSettings, read_layer_settings
 from weft.coordinator.handlers.state import JOURNAL
 from weft.coordinator.recovery.catch_up import find_cluster
@@ -93,7 +93,7 @@ class OfflineLedger:
         if restored.aside:
             _say(describe_old(restored.aside, snapshots))
         if restored.list_aside:
-            _say(f"acknowledged batches were given up; the old list is {restored.list_aside}")
+            _say(f"acknowledged batches were given up; the old cursors are in {restored.list_aside}")
 
     async def list_logs(self, source: str) -> None:
         """List the clusters whose logs layers hold."""
@@ -167,10 +167,10 @@ class OfflineLedger:
         if aside:
             _say(old)
         if list_aside:
-            _say(f"the old pending list is {list_aside}")
+            _say(f"the old cursors of the layers are in {list_aside}")
 
     async def _begin_shared(self, snapshots: SnapshotFolder) -> tuple[str, str]:
-        """Begin a log in an empty shared journal. Returns where this disk's old snapshots and pending list are."""
+        """Begin a log in an empty shared journal. Returns where this disk's old snapshots and cursors are."""
         place = self._settings.journal
         journal = await open_shared_journal(place)
         try:

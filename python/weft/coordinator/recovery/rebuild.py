@@ -19,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from weft.availability.acknowledged_log import check_rebuilt, give_up_log
 from weft.availability.branches import Chosen
 from weft.availability.layer import Layer
 from weft.availability.log_assembly import (
@@ -29,8 +30,7 @@ from weft.availability.log_assembly import (
     rebuild_from_journal,
     rebuild_from_layers,
 )
-from weft.availability.pending_blobs import FILE_NAME as PENDING_LIST
-from weft.availability.pending_blobs_check import check_list, put_list_aside
+from weft.availability.notes import FILE_NAME as NOTES
 from weft.availability.resumed_rebuild import ResumedTarget
 from weft.coordinator.recovery.replaced_journal import (
     NEW_SNAPSHOTS,
@@ -63,8 +63,8 @@ PROGRESS_MS: Final = 1_000
 class Restored(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a rebuild.
 
-    `aside` is where the old journal is now, empty if there was none. `list_aside` is a copy of the old pending list,
-    empty unless entries were removed from it. `doubts` are warnings for the operator about snapshots.
+    `aside` is where the old journal is now, empty if there was none. `list_aside` is a copy of the old cursors,
+    empty unless they were given up. `doubts` are warnings for the operator about snapshots.
     """
 
     position: Position
@@ -106,7 +106,7 @@ async def restore_from_layers(
         names = ", ".join(layer.name for layer in layers)
         if acknowledged is not None and not forced:
             await _check_has(target, acknowledged, names)
-        return await check_list(directory, target.state, target.journal, key, names, forced=forced)
+        return await check_rebuilt(directory, target.state, target.journal, key, names, forced=forced)
 
     return await rebuild_beside(directory, snapshots, fill, check)
 
@@ -130,7 +130,7 @@ async def rebuild_beside(
 ) -> Restored:
     """Rebuild a journal beside the old one, then exchange them.
 
-    `check` compares the new log with the pending list, and returns where the old list is if it removed entries. It is
+    `check` compares the new log with the cursors, and returns where the old ones are if it gave them up. It is
     called last, so that nothing on the disk has changed if anything before it fails.
     """
     lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
@@ -158,7 +158,7 @@ async def rebuild_beside(
 async def begin_log(
     directory: Path, snapshots: SnapshotFolder, found: Callable[[Journal], Awaitable[None]]
 ) -> tuple[str, str]:
-    """Begin a new log on this disk; `found` writes its first batch. Returns where the old journal and list are."""
+    """Begin a new log on this disk; `found` writes its first batch. Returns where the old journal and cursors are."""
     lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
     unfinished = directory / UNFINISHED
     try:
@@ -171,7 +171,7 @@ async def begin_log(
             finally:
                 await journal.close()
             snapshots.at(unfinished / NEW_SNAPSHOTS).open()
-            list_aside = await put_list_aside(directory)
+            list_aside = await give_up_log(directory)
         except BaseException:
             shutil.rmtree(unfinished, ignore_errors=True)
             raise
@@ -181,16 +181,16 @@ async def begin_log(
 
 
 async def leave_old_log(directory: Path, snapshots: SnapshotFolder) -> tuple[str, str]:
-    """Put the snapshots and the pending list of an old log aside, before this machine begins a log in a shared journal.
+    """Put the snapshots and the cursors of an old log aside, before this machine begins a log in a shared journal.
 
     A coordinator would refuse the new log, because it ends before these. Returns where they are now.
     """
-    if not snapshots.positions() and not (directory / PENDING_LIST).exists():
+    if not snapshots.positions() and not (directory / NOTES).exists():
         return "", ""
     with contextlib.ExitStack() as held:
         for name in (f"{FILE_NAME}.lock", SHARED_LOCK):
             held.callback(ProcessLock.take(directory / name).release)
-        list_aside, aside = await put_list_aside(directory), ""
+        list_aside, aside = await give_up_log(directory), ""
         if snapshots.positions():
             kept = old_snapshots(snapshots, free_number(directory, snapshots))
             snapshots.directory.rename(kept)
@@ -260,7 +260,7 @@ async def _fill_shared(
                 path=place.shown,
                 position=end + 1,
             )
-        list_aside = await check_list(directory, seen.state, None, key, names, forced=forced)
+        list_aside = await check_rebuilt(directory, seen.state, None, key, names, forced=forced)
 
         async def refuse_to_empty() -> Journal:
             raise JournalFailed(

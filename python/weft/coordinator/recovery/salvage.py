@@ -15,8 +15,8 @@ from pathlib import Path
 
 import msgspec
 
+from weft.availability.acknowledged_log import check_rebuilt
 from weft.availability.log_assembly import JournalTarget, OnProgress, rebuild_from_journal
-from weft.availability.pending_blobs_check import check_list
 from weft.coordinator.recovery.rebuild import Restored, rebuild_beside, undamaged_snapshots
 from weft.journal import Journal, SqliteJournal
 from weft.journal.snapshot_store import SnapshotFolder
@@ -50,7 +50,7 @@ async def salvage_journal(
         _check(directory, target, noted, forced=forced)
 
     async def check(target: JournalTarget) -> str:
-        return await check_list(directory, target.state, target.journal, key, "the journal", forced=forced)
+        return await check_rebuilt(directory, target.state, target.journal, key, "the journal", forced=forced)
 
     restored = await rebuild_beside(directory, snapshots, fill, check)
     if noted is None or noted.position <= restored.position:

@@ -1,4 +1,4 @@
-"""The reconciler copies blobs from fallbacks to the primary: in batches, with retries, and each once."""
+"""Posted blobs are copied from fallbacks to the primary: in order, with retries, and each once."""
 
 import asyncio
 
@@ -6,10 +6,9 @@ import pytest
 
 from tests.availability.lab import MANUAL, POLICY, Lab, blobs, live, until
 from weft.api.ledger import CONSISTENCY_MS_MAX
-from weft.availability.layer import UNREAD, Commitment, commit_to
+from weft.availability.layer import commit_to
 from weft.model.availability import LayerStanding, ReconcilePolicy, Role
 from weft.model.errors import (
-    LayerFailed,
     PrimaryUnhealthy,
 )
 from weft.testing.faults import Fault
@@ -17,8 +16,8 @@ from weft.testing.faults import Fault
 P, S, E = Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY
 
 
-def test_reconciler_never_puts_to_fallback() -> None:
-    # An earlier implementation reconciled through its router, which could select the fallback.
+def test_copies_never_go_to_fallback() -> None:
+    # An earlier implementation copied blobs to whichever layer took writes.
     async def scenario(lab: Lab) -> None:
         availability = await lab.watch(MANUAL)
         await lab.tick("xxx")
@@ -29,7 +28,7 @@ def test_reconciler_never_puts_to_fallback() -> None:
         await lab.tick("..")
         await asyncio.sleep(5.0)
         assert (lab.layers[S].name, lab.kept(S), lab.kept(E)) == (*before, [])
-        assert availability.pending.count == 5
+        assert availability.state.now.pending == 5
 
     live(scenario)
 
@@ -92,23 +91,18 @@ def test_reconciliation_uses_configured_batch_size() -> None:
         await lab.tick("xxx")
         for blob in blobs(25):
             await lab.post(blob)
-        reports = []
-        run_pass = availability.reconciler._pass
-
-        async def record_pass() -> object:
-            reports.append(await run_pass())
-            return reports[-1]
-
-        availability.reconciler._pass = record_pass  # type: ignore[method-assign,assignment]
+        lab.primary.latency_ms = 100
         await lab.tick("..")
-        await until(lab, LayerStanding.HEALTHY)
-        assert [(one.batch_count, one.processed, one.reconciled, one.failed) for one in reports] == [(3, 25, 25, 0)]
+        for left in (15, 5, 0):
+            before = availability.state.now.pending
+            await availability.state.until(lambda now, before=before: now.pending < before)
+            assert availability.state.now.pending == left
 
     live(scenario)
 
 
-@pytest.mark.parametrize(("parallel", "expected_s"), [(False, 10 * 0.3), (True, 2 * 0.3)])
-def test_reconciliation_in_parallel_or_in_turn(parallel: bool, expected_s: float) -> None:
+@pytest.mark.parametrize(("parallel", "expected_s"), [(False, 10 * 0.2), (True, 2 * 0.2)])
+def test_reconciliation_in_parallel_or_one_by_one(parallel: bool, expected_s: float) -> None:
     async def scenario(lab: Lab) -> None:
         policy = POLICY.__class__(interval_ms=10**9, reconcile=ReconcilePolicy(parallel=parallel))
         await lab.watch(policy)
@@ -120,7 +114,7 @@ def test_reconciliation_in_parallel_or_in_turn(parallel: bool, expected_s: float
         began_s = lab.loop.time()
         await lab.tick(".")
         await until(lab, LayerStanding.HEALTHY)
-        # Each blob takes three times the latency: it is searched, put and read back.
+        # Each blob takes twice the latency: it is put and read back.
         assert lab.loop.time() - began_s == pytest.approx(expected_s + 0.1, abs=0.1)
 
     live(scenario)
@@ -141,39 +135,16 @@ def test_blob_that_keeps_failing_is_stuck() -> None:
             "the delay does not double with each retry"
         )
         await asyncio.sleep(3_600.0)
-        stuck = await availability.pending.read(0, 10, is_stuck=True)
+        stuck = await availability.pending(0, 10, is_stuck=True)
         assert [(blob.retry_count, blob.is_stuck) for blob in stuck] == [(4, True)] * 2
         assert all(blob.last_error is not None and "failed as configured" in blob.last_error for blob in stuck)
         assert lab.standing is LayerStanding.RECOVERING
-        failed = await availability.reconciler.reconcile()
-        assert (failed.success, failed.processed, failed.failed, len(failed.errors)) == (False, 2, 2, 2)
+        failed = await availability.reconcile()
+        assert (failed.processed, failed.failed, len(failed.errors)) == (2, 2, 2)
         lab.primary.fails_before.mend()
-        report = await availability.reconciler.reconcile()
-        assert (report.success, report.reconciled, report.stuck) == (True, 2, 0)
+        await availability.reconcile()
+        assert lab.kept(P) == lab.kept(S)
         assert lab.standing is LayerStanding.HEALTHY
-
-    live(scenario)
-
-
-def test_blob_is_put_if_primary_cannot_search() -> None:
-    # As with a chain that was not read yet: the search for a missing blob takes longer than a request may.
-    async def scenario(lab: Lab) -> None:
-        availability = await lab.watch(MANUAL)
-        await lab.tick("xxx")
-        for blob in blobs(3):
-            await lab.post(blob)
-        look_up = lab.primary.get
-
-        async def get(commitment: Commitment) -> bytes:
-            if commitment not in lab.kept(Role.PRIMARY):
-                raise LayerFailed("the primary was not read so far", layer="memory", reason=UNREAD)
-            return await look_up(commitment)
-
-        lab.primary.get = get  # type: ignore[method-assign]
-        await lab.tick("..")
-        await until(lab, LayerStanding.HEALTHY)
-        assert lab.kept(Role.PRIMARY) == [commit_to(blob) for blob in blobs(3)]
-        assert (availability.pending.count, availability.state.now.reconciliation_count) == (0, 1)
 
     live(scenario)
 
@@ -188,7 +159,7 @@ def test_primary_failure_costs_no_retries() -> None:
             await lab.tick("..")
             lab.primary.is_down = True
             await until(lab, LayerStanding.DEGRADED)
-        assert [blob.retry_count for blob in await availability.pending.read(0, 10)] == [0, 0, 0]
+        assert [blob.retry_count for blob in await availability.pending(0, 10)] == [0, 0, 0]
 
     live(scenario)
 
@@ -196,11 +167,11 @@ def test_primary_failure_costs_no_retries() -> None:
 def test_manual_reconciliation_needs_healthy_primary() -> None:
     async def scenario(lab: Lab) -> None:
         availability = await lab.watch(MANUAL)
-        report = await availability.reconciler.reconcile()
-        assert (report.success, report.processed, availability.state.now.reconciliation_count) == (True, 0, 0)
+        report = await availability.reconcile()
+        assert (report.processed, availability.state.now.reconciliation_count) == (0, 0)
         await lab.tick("xxx")
         with pytest.raises(PrimaryUnhealthy):
-            await availability.reconciler.reconcile()
+            await availability.reconcile()
 
     live(scenario)
 
@@ -216,7 +187,7 @@ def test_interrupted_reconciliation_counts_once() -> None:
         await asyncio.sleep(4.0)
         lab.primary.latency_ms = 0
         assert (await lab.tick("x")) == [LayerStanding.DEGRADED]
-        left = availability.pending.count
+        left = availability.state.now.pending
         assert 0 < left < 30
         assert await lab.post(b"in between") is S
         await lab.tick("..")

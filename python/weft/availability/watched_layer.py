@@ -1,12 +1,18 @@
-"""Counts and times the requests to a layer. It wraps the layer, so that no layer needs counters of its own."""
+"""Watches the requests to a layer: counts and times them, checks receipts, and logs why puts fail."""
 
 import asyncio
+from typing import Final
 
 from msgspec import Struct
 
-from weft.availability.layer import Commitment, Layer, LayerHealth, Receipt
+from weft.availability.layer import Commitment, Layer, LayerHealth, Receipt, commit_to
 from weft.availability.wrapped_layer import WrappedLayer
-from weft.model.errors import BlobMissing, LayerFailed
+from weft.model.availability import Role
+from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, WeftError
+from weft.telemetry import Log
+
+PUT_AGAIN_MS: Final = 250
+"""The pause between two attempts to store a blob. Short failures are often over by then."""
 
 
 class Counts(Struct, kw_only=True):
@@ -33,22 +39,38 @@ class Counts(Struct, kw_only=True):
         return self.get_us // self.got if self.got else 0
 
 
-class MeteredLayer(WrappedLayer):
-    """A layer with counters. A missing blob does not count as an error."""
+class WatchedLayer(WrappedLayer):
+    """A layer in its role, with counters. A missing blob does not count as an error."""
 
-    def __init__(self, layer: Layer) -> None:
+    def __init__(self, layer: Layer, role: Role, log: Log) -> None:
         super().__init__(layer)
+        self.role, self._log = role, log
         self.counts = Counts()
+        self._failure = ""
+        """The code with which the last put failed."""
 
     async def put(self, blob: bytes) -> Receipt:
-        """Store a blob."""
+        """Store a blob. The first failure is logged, and each one of another kind."""
         counts, began_us = self.counts, _now_us()
         counts.post_count += 1
+        counts.retry_count += bool(self._failure)
         try:
             receipt = await self._layer.put(blob)
-        except LayerFailed:
+            if receipt.commitment != (commitment := commit_to(blob)):
+                raise BlobDamaged(
+                    f"{self.name} stored {receipt.commitment} when {commitment} was put",
+                    layer=self.name,
+                    commitment=commitment,
+                )
+        except LayerFailed as error:
             counts.error_count += 1
+            if error.code != self._failure:
+                self._log.warning(
+                    "a layer did not take a blob", role=self.role.value, code=error.code, reason=error.message
+                )
+            self._failure = error.code
             raise
+        self._failure = ""
         counts.posted += 1
         counts.post_us += _now_us() - began_us
         return receipt
@@ -72,6 +94,11 @@ class MeteredLayer(WrappedLayer):
         """Check whether a put would work now."""
         self.counts.health_check_count += 1
         return await self._layer.probe()
+
+
+def spell_failure(error: WeftError) -> str:
+    """A failure as text for people."""
+    return f"{error.code}: {error.message}"
 
 
 def _now_us() -> int:

@@ -1,0 +1,95 @@
+"""Checks that a journal has everything that this disk knows to be acknowledged, after a rebuild and before a start.
+
+A journal that was restored from an old copy, or rebuilt from too few layers, looks complete. A coordinator that
+continued it would write other batches at positions that layers already have, and the log would fork. The cursors say
+how far the log went, so such a journal is refused unless an operator gives up what is missing. A power cut may lose the
+last moves of the cursors, and then the check notices fewer batches.
+"""
+
+from pathlib import Path
+from typing import Final
+
+from weft.availability.cursors import Cursors
+from weft.availability.notes import FILE_NAME, Notes
+from weft.core.state import State
+from weft.journal import Journal
+from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured
+from weft.model.ids import Position
+from weft.receipts import SigningKey
+
+_PUBLISHER: Final = "publisher"
+"""The note with the public key, in hex, with which the shipped log was signed."""
+
+
+async def check_journal(notes: Notes, cursors: Cursors, tail: Position, key: SigningKey) -> None:
+    """Check that a journal with this tail may be continued with this key. Raises `JournalDamaged`, `Misconfigured`."""
+    known = max(cursors.acknowledged, cursors.available)
+    if known > tail:
+        raise JournalDamaged(
+            f"the journal ends at position {tail}, but layers have batches up to {known}, according to {notes.path}: "
+            "the journal is an older copy or lost. Restore it, or run: weft ledger rebuild --from layers",
+            position=tail + 1,
+        )
+    if not notes.get(_PUBLISHER):
+        await notes.put({_PUBLISHER: key.public.hex()})
+    elif notes.get(_PUBLISHER) != key.public.hex():
+        raise Misconfigured(
+            "the log of this data directory was shipped with another secret, and it could not be rebuilt if it "
+            "continued with this one; set WEFT_SECRET to the earlier one, or choose another data directory",
+            variable="WEFT_SECRET",
+        )
+
+
+async def check_rebuilt(
+    directory: Path, state: State, journal: Journal | None, key: SigningKey, names: str, *, forced: bool
+) -> str:
+    """Check a log that was rebuilt from `names`. Without its journal, only the positions are compared.
+
+    Raises `JournalFailed` if it lacks a batch. With `forced`, gives up the old log instead, as `give_up_log` does.
+    """
+    path = directory / FILE_NAME
+    if not path.exists():
+        return ""
+    notes = Notes(directory)
+    try:
+        cursors = Cursors(notes)
+        is_other = journal is not None and not await cursors.are_of(journal, key)
+    finally:
+        await notes.close()
+    # Another cluster's position means nothing here. Its pending batches count, because nothing else mentions them.
+    is_ours = state.ledger is not None and cursors.cluster == state.ledger.cluster_id.hex()
+    is_pending = cursors.available > cursors.primary
+    known, position = max(cursors.acknowledged * is_ours, cursors.available * is_pending), state.marks.position
+    if known <= position and not (is_other and is_pending):
+        return ""
+    if forced:
+        return await give_up_log(directory)
+    if known > position:
+        raise JournalFailed(
+            f"{path} records acknowledged batches up to position {known}, and {names} "
+            f"has the log only up to {position}; nothing was changed. Rebuild from the fallbacks as well "
+            "(--from layers), or give up what is missing with --force",
+            path=str(path),
+            position=position + 1,
+        )
+    raise JournalFailed(
+        f"{path} records an acknowledged batch at position {cursors.available} that is not in the log from {names}; "
+        "nothing was changed. Rebuild from the layers that have it, or give it up with --force",
+        path=str(path),
+    )
+
+
+async def give_up_log(directory: Path) -> str:
+    """Remove what this disk records about its log. Returns the path of a copy, or an empty text if there was nothing.
+
+    Posted blobs stay pending, because they belong to no log.
+    """
+    if not (directory / FILE_NAME).exists():
+        return ""
+    notes = Notes(directory)
+    try:
+        copy = await notes.keep_copy()
+        await Cursors(notes).forget(_PUBLISHER)
+        return copy
+    finally:
+        await notes.close()
