@@ -6,7 +6,6 @@ The clock, the random source, the journal and the network are chosen by `__main_
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
-from typing import Protocol
 
 from weft import __version__
 from weft.api.routes import ROUTES
@@ -74,14 +73,6 @@ CLUSTER_NAME = "weft"
 
 _FOLLOWER_GRACE_MS = 2**52
 """Longer than any silence: followers receive no heartbeats, so they must not time nodes out."""
-
-
-class HasOperations(Protocol):
-    """Handlers of some routes."""
-
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation."""
 
 
 class Coordinator:
@@ -304,7 +295,9 @@ class Coordinator:
         """What answers HTTP requests."""
         operations: dict[str, Handler] = {}
         for handlers in self._handlers(grant_key(secret)):
-            operations.update(handlers.operations)
+            for name in {route.operation for route in ROUTES} & vars(type(handlers)).keys():
+                assert name not in operations, f"two handlers answer {name}"
+                operations[name] = getattr(handlers, name)
         return Service(
             routes=ROUTES,
             handlers=answer_from_state(operations, self.writer),
@@ -494,8 +487,8 @@ class Coordinator:
             except Failed as error:
                 self._log.warning("a sweep failed; the next one tries again", code=error.code, reason=error.message)
 
-    def _handlers(self, key: bytes) -> Iterable[HasOperations]:
-        """The handlers of all routes, each with the operations that it answers."""
+    def _handlers(self, key: bytes) -> Iterable[object]:
+        """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""
         writer, beats, changes = self.writer, self._beats, self._changes
         observations, reachability, faults = self._observations, self._reachability, self._faults
         receipts = ReceiptHandlers(writer, self._receipts, self._roster, changes)

@@ -8,7 +8,6 @@ gets it.
 """
 
 import contextlib
-from collections.abc import Mapping
 
 from weft.api.endpoints import endpoint_to_body
 from weft.api.regions import (
@@ -38,7 +37,7 @@ from weft.model.events import AttachmentOpened
 from weft.model.grant import Grant, mint
 from weft.model.ids import AttachmentId, NodeId, RegionName, parse_attachment_id, parse_region_name
 from weft.model.region import Region
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 
 class AttachmentHandlers:
@@ -65,18 +64,7 @@ class AttachmentHandlers:
         self._key = key
         self._attach_ms_max = attach_ms_max
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "open_attachment": self.open,
-            "renew_attachment": self.renew,
-            "tell_faults": self.tell_faults,
-            "tell_refusals": self.tell_refusals,
-            "close_attachment": self.close,
-        }
-
-    async def open(self, call: Call) -> AttachmentOpenedBody:
+    async def open_attachment(self, call: Call) -> AttachmentOpenedBody:
         """POST /regions/{name}/attachments."""
         name, body = parse_region_name(call.path["name"]), call.body
         command = OpenAttachment(region=name, mode=Mode(body.mode), holder=body.holder, takeover=body.takeover)
@@ -104,7 +92,7 @@ class AttachmentHandlers:
             endpoints={endpoint.node_id: endpoint_to_body(endpoint) for endpoint in found if endpoint is not None},
         )
 
-    async def renew(self, call: Call) -> GrantRenewed:
+    async def renew_attachment(self, call: Call) -> GrantRenewed:
         """POST /regions/{name}/attachments/{attachment_id}/renew."""
         region, attachment = existing_attachment(self._writer.state, *_names(call))
         grant, expires_at_ms = self._grant(region, attachment)
@@ -124,7 +112,7 @@ class AttachmentHandlers:
         state = self._writer.state
         return show_region(state, existing_attachment(state, *_names(call))[0], self._faults)
 
-    async def close(self, call: Call) -> AttachmentDetached:
+    async def close_attachment(self, call: Call) -> AttachmentDetached:
         """DELETE /regions/{name}/attachments/{attachment_id}."""
         name, attachment_id = _names(call)
         if call.query != FaultCounts():

@@ -1,7 +1,6 @@
 """The HTTP handlers for the cluster as a whole: found, show and destroy it."""
 
 import asyncio
-from collections.abc import Mapping
 from typing import Final
 
 from weft.api.cluster import (
@@ -24,7 +23,7 @@ from weft.model.commands import DestroyCluster
 from weft.model.events import ClusterDestroyed
 from weft.model.ids import spell_node_id
 from weft.model.node import Node
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 _AT_ONCE: Final = 512
 """Members described before other requests get their turn: about a millisecond's work."""
@@ -42,16 +41,7 @@ class ClusterHandlers:
         self._distances = distances
         self._reachability = reachability
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "found_cluster": self.found,
-            "show_cluster": self.show,
-            "destroy_cluster": self.destroy,
-        }
-
-    async def found(self, call: Call) -> ClusterCreated:
+    async def found_cluster(self, call: Call) -> ClusterCreated:
         """POST /cluster."""
         command = cluster_to_command(call.body)
         await self._writer.submit(command, cause_of(call))
@@ -64,7 +54,7 @@ class ClusterHandlers:
             total_vcpus=sum(machine.cpu_count for machine in machines),
         )
 
-    async def show(self, call: Call) -> ClusterInfo:
+    async def show_cluster(self, call: Call) -> ClusterInfo:
         """GET /cluster."""
         state = self._writer.state
         cluster, ledger = existing_cluster(state), state.ledger
@@ -97,7 +87,7 @@ class ClusterHandlers:
                 await asyncio.sleep(0)
         return members
 
-    async def destroy(self, call: Call) -> ClusterDestroyedBody:
+    async def destroy_cluster(self, call: Call) -> ClusterDestroyedBody:
         """DELETE /cluster."""
         answer = await self._writer.submit(DestroyCluster(), cause_of(call))
         (event,) = answer.events

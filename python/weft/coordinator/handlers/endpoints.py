@@ -19,7 +19,7 @@ from weft.core.endpoint import existing_endpoint
 from weft.core.state import Draft, State
 from weft.model.events import Event
 from weft.model.ids import Generation, NodeId, parse_node_id, spell_node_id
-from weft.serve import Call, Content, Handler
+from weft.serve import Call, Content
 
 ENDPOINTS_GONE_MAX: Final = 4_096
 """Removed endpoints remembered for nodes that ask for changes. A node that asks later gets the whole list."""
@@ -44,15 +44,6 @@ class EndpointHandlers:
         self._all = msgspec.Raw(b"{}")
         self._all_version = Generation(-1)
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "register_endpoint": self.register,
-            "show_endpoint": self.show,
-            "list_endpoints": self.show_all,
-        }
-
     def initialize(self, state: State) -> None:
         """Start from the replayed state."""
         self._since = state.marks.endpoints_generation
@@ -75,18 +66,18 @@ class EndpointHandlers:
             forgotten = next(iter(self._gone))
             self._since = self._gone.pop(forgotten)
 
-    async def register(self, call: Call) -> EndpointRegisteredBody:
+    async def register_endpoint(self, call: Call) -> EndpointRegisteredBody:
         """POST /nodes/{node_id}/endpoint."""
         node_id = parse_node_id(call.path["node_id"])
         command = endpoint_to_command(node_id, call.body)
         await self._writer.submit(command, cause_of(call))
         return EndpointRegisteredBody(node_id=spell_node_id(node_id), transport_type=call.body.transport_type)
 
-    async def show(self, call: Call) -> EndpointInfo:
+    async def show_endpoint(self, call: Call) -> EndpointInfo:
         """GET /nodes/{node_id}/endpoint."""
         return endpoint_to_body(existing_endpoint(self._writer.state, parse_node_id(call.path["node_id"])))
 
-    async def show_all(self, call: Call) -> Content:
+    async def list_endpoints(self, call: Call) -> Content:
         """GET /endpoints."""
         state, since, source = self._writer.state, call.query.since, call.query.source
         cluster, version = existing_cluster(state), state.marks.endpoints_generation

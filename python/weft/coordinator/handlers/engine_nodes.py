@@ -4,7 +4,7 @@ The home profile has no registry of nodes: every route answers with an error tha
 """
 
 import functools
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -123,17 +123,6 @@ class PoolNodeHandlers:
         self._left_out: dict[NodeId, frozenset[str]] = {}
         self._beat_due = HeartbeatReply(next_heartbeat_ms=beats.timeouts.beat_ms)
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "register_pool_node": self.register,
-            "heartbeat": self.heartbeat,
-            "deregister_pool_node": self.deregister,
-            "list_pool_nodes": self.show_all,
-            "list_engines": self.list_engines,
-        }
-
     def refuse_cloud_only(self, route: Route) -> Handler:
         """The handler of a cloud-profile route in the home profile. It refuses every call, before any other check."""
         counted = _COUNTED_AS.get(route.operation)
@@ -150,7 +139,7 @@ class PoolNodeHandlers:
         return refuse
 
     @_counted("registration")
-    async def register(self, call: Call) -> RegistrationReply:
+    async def register_pool_node(self, call: Call) -> RegistrationReply:
         """POST /v2/nodes/register."""
         command = registration_to_command(call.body, self._cluster_name)
         answer = await self._writer.submit(command, cause_of(call))
@@ -179,14 +168,14 @@ class PoolNodeHandlers:
         return self._beat_due
 
     @_counted("deregistration")
-    async def deregister(self, call: Call) -> None:
+    async def deregister_pool_node(self, call: Call) -> None:
         """DELETE /v2/nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
         self._existing(node_id)
         await self._writer.submit(RemoveNode(node_id=node_id), cause_of(call))
         self.node_events.log_call("node deregistered", node_id, call)
 
-    async def show_all(self, call: Call) -> PoolNodeList:
+    async def list_pool_nodes(self, call: Call) -> PoolNodeList:
         """GET /v2/nodes."""
         wanted, now_ms = status_of(call.query.status), self._clock.now_ms()
         rows = sorted(self._writer.state.nodes.values(), key=lambda node: node.node_id)

@@ -19,7 +19,7 @@ log? Then it belongs to another log, and the answer is 409.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import Final, NamedTuple
 
 from weft.api.events import WATCH_QUIET_MS, EventInfo, encode_event
@@ -29,7 +29,7 @@ from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import InvalidField, NotReached, PositionAhead, PositionCompacted, Unavailable
 from weft.model.ids import Position
-from weft.serve import Call, Handler, Stream
+from weft.serve import Call, Stream
 from weft.telemetry import Metrics
 
 WATCH_BATCHES_MAX: Final = 256
@@ -62,14 +62,7 @@ class EventHandlers:
         self._sent = metrics.counter("weft_events_streamed_total", "Events sent to watchers.")
         metrics.gauge("weft_watchers", "Streams of events that are open.", lambda: self._watching)
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "watch_events": self.stream,
-        }
-
-    async def stream(self, call: Call) -> Stream:
+    async def watch_events(self, call: Call) -> Stream:
         """GET /events."""
         since = parse_cursor(call.query.since)
         if (last_seen := call.header(LAST_EVENT_ID)) is not None:

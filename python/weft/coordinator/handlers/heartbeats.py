@@ -1,7 +1,5 @@
 """POST /nodes/{node_id}/beat: takes in what a node reports, and answers with what the node should hold."""
 
-from collections.abc import Mapping
-
 from weft.api.heartbeat import BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import body_to_stats
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
@@ -20,7 +18,7 @@ from weft.core.node import existing_node
 from weft.core.region import USABLE_STATES
 from weft.model.errors import WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
-from weft.serve import Call, Handler
+from weft.serve import Call
 from weft.telemetry import Metrics
 
 NO_REASON = "the lender gave no reason"
@@ -51,13 +49,6 @@ class HeartbeatHandlers:
         self._extents = extents
         self._count = metrics.counter("weft_beats_total", "Heartbeats heard.")
         metrics.gauge("weft_beats_waiting", "Heartbeats waiting for news.", lambda: beats.waiting_count)
-
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "beat": self.beat,
-        }
 
     async def beat(self, call: Call) -> BeatReply:
         """POST /nodes/{node_id}/beat."""

@@ -6,7 +6,7 @@ Only the routes that move blobs make a request to a layer.
 
 import binascii
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from weft.api.cluster import HealthBody, RoleInCluster
@@ -39,7 +39,7 @@ from weft.core.receipt import current_committee
 from weft.model.availability import Acknowledgement, LayerStanding, PendingBlob, Role
 from weft.model.errors import BadHex, BodyTooLarge, NoLayer, Unavailable
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 BLOBS_AT_ONCE_MAX: Final = 32
 """Concurrent posts of blobs. Each blob is in memory, 64 MiB in all."""
@@ -85,25 +85,6 @@ class AvailabilityHandlers:
         self._version = version
         self._posting = 0
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "show_health": self.show_health,
-            "show_ready": self.show_ready,
-            "show_system_info": self.show_system_info,
-            "post_blob": self.post_blob,
-            "show_blob": self.show_blob,
-            "show_da_metrics": self.show_metrics,
-            "show_da_routing": self.show_routing,
-            "show_fallback_status": self.show_status,
-            "list_fallback_pending": self.list_fallback_pending,
-            "reconcile": self.reconcile,
-            "compare_layers": self.compare,
-            "show_ledger": self.show_ledger,
-            "list_pending": self.list_pending,
-        }
-
     async def post_blob(self, call: Call) -> BlobPosted:
         """POST /da/post."""
         availability = self._configured()
@@ -141,11 +122,11 @@ class AvailabilityHandlers:
         blob = await self._configured().posted.get(commitment)
         return BlobInfo(commitment=commitment, size_bytes=len(blob), data_hex=blob.hex())
 
-    async def show_metrics(self, _: Call) -> DaMetrics:
+    async def show_da_metrics(self, _: Call) -> DaMetrics:
         """GET /da/metrics."""
         return self._active_metrics()
 
-    async def show_routing(self, _: Call) -> DaRouting:
+    async def show_da_routing(self, _: Call) -> DaRouting:
         """GET /da/routing."""
         now = self._now()
         return DaRouting(
@@ -157,7 +138,7 @@ class AvailabilityHandlers:
             pending_reconcile=0 if now is None else now.pending,
         )
 
-    async def show_status(self, _: Call) -> FallbackStatus:
+    async def show_fallback_status(self, _: Call) -> FallbackStatus:
         """GET /fallback/status."""
         now = self._now()
         if now is None:
@@ -206,7 +187,7 @@ class AvailabilityHandlers:
             errors=report.errors,
         )
 
-    async def compare(self, _: Call) -> ConsistencyReport:
+    async def compare_layers(self, _: Call) -> ConsistencyReport:
         """GET /fallback/consistency."""
         compared = await self._configured().compare()
         return ConsistencyReport(

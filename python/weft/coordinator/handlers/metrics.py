@@ -5,7 +5,6 @@ Its rate is the growth between a node's last two heartbeats divided by the time 
 the node says what time its counters cover. The same applies to attachments.
 """
 
-from collections.abc import Mapping
 from functools import partial
 
 from weft.api.cluster import MetricsBody
@@ -15,7 +14,7 @@ from weft.coordinator.scheduling.cluster_totals import Totals
 from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
 from weft.core.region import can_lend
-from weft.serve import Call, Content, Handler
+from weft.serve import Call, Content
 from weft.telemetry import PROMETHEUS_TYPE, Metrics
 
 _LOCAL_MEMORY = {
@@ -50,14 +49,7 @@ class MetricsHandlers:
             metrics.gauge(f"weft_attached_{name}", help_text, partial(self._reported, name))
         metrics.gauge("weft_remote_fault_us_mean", "Mean time of a remote fault, as last reported.", self._mean_us)
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "show_metrics": self.show,
-        }
-
-    async def show(self, call: Call) -> MetricsBody | Content:
+    async def show_metrics(self, call: Call) -> MetricsBody | Content:
         """GET /metrics."""
         accept = (call.header(b"accept") or b"").lower()
         # Clients that want JSON often also accept text as a last resort.

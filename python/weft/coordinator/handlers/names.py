@@ -1,6 +1,6 @@
 """The HTTP handlers for names of objects: give, show, list and remove them."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from itertools import chain, islice, takewhile
 
 from weft.api.fields import iso_time
@@ -15,7 +15,7 @@ from weft.model.commands import NameObject, UnnameObject
 from weft.model.events import Event, ObjectDeleted
 from weft.model.object import parse_object_hash
 from weft.model.object_name import NamedObject, ObjectName, parse_object_name
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 
 class NameHandlers:
@@ -27,17 +27,7 @@ class NameHandlers:
         self._ordered: OrderedKeys[ObjectName] | None = None
         self._listed: set[ObjectName] = set()
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "name_object": self.give,
-            "list_names": self.show_all,
-            "show_name": self.show,
-            "unname_object": self.remove,
-        }
-
-    async def give(self, call: Call) -> NameInfo:
+    async def name_object(self, call: Call) -> NameInfo:
         """POST /names."""
         name = parse_object_name(call.body.name)
         command = NameObject(
@@ -51,17 +41,17 @@ class NameHandlers:
         self._replan_after_deletion(answer.events)
         return self._describe(existing_name(self._writer.state, name))
 
-    async def show(self, call: Call) -> NameInfo:
+    async def show_name(self, call: Call) -> NameInfo:
         """GET /names/{object_name}."""
         return self._describe(existing_name(self._writer.state, parse_object_name(call.path["object_name"])))
 
-    async def remove(self, call: Call) -> NameRemoved:
+    async def unname_object(self, call: Call) -> NameRemoved:
         """DELETE /names/{object_name}."""
         command = UnnameObject(name=parse_object_name(call.path["object_name"]), with_object=call.query.with_object)
         answer = await self._writer.submit(command, cause_of(call))
         return NameRemoved(name=command.name, object_deleted=self._replan_after_deletion(answer.events))
 
-    async def show_all(self, call: Call) -> NameList:
+    async def list_names(self, call: Call) -> NameList:
         """GET /names, a page of them."""
         query, names = call.query, self._writer.state.names
         folder = f"{query.under.strip('/')}/" if query.under.strip("/") else ""

@@ -1,7 +1,5 @@
 """The HTTP handlers for nodes: they join and leave, report their load, and are drained and resumed."""
 
-from collections.abc import Mapping
-
 from weft.api.nodes import (
     Done,
     NodeJoined,
@@ -27,7 +25,7 @@ from weft.model.errors import NodeNotFound
 from weft.model.events import NodeRegistered
 from weft.model.ids import NodeId, parse_node_id, spell_node_id
 from weft.model.node import Node
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 
 class NodeHandlers:
@@ -48,34 +46,19 @@ class NodeHandlers:
         self._node_events = node_events
         self._cluster_name = cluster_name
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "register_node": self.join,
-            "remove_node": self.leave,
-            "register_storage_node": self.register,
-            "list_storage_nodes": self.show_all,
-            "show_storage_node": self.show,
-            "show_node_stats": self.show_stats,
-            "take_node_stats": self.take_stats,
-            "drain_node": self.drain,
-            "resume_node": self.resume,
-        }
-
-    async def join(self, call: Call) -> NodeJoined:
+    async def register_node(self, call: Call) -> NodeJoined:
         """POST /nodes."""
         command = node_to_command(call.body)
         await self._writer.submit(command, cause_of(call))
         return NodeJoined(node_id=spell_node_id(command.node.node_id), cluster_nodes=len(self._writer.state.nodes))
 
-    async def leave(self, call: Call) -> NodeRemovedBody:
+    async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(RemoveNode(node_id=node_id), cause_of(call))
         return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(self._writer.state.nodes))
 
-    async def register(self, call: Call) -> Done:
+    async def register_storage_node(self, call: Call) -> Done:
         """POST /register."""
         command = storage_node_to_command(call.body, self._cluster_name)
         answer = await self._writer.submit(command, cause_of(call))
@@ -85,18 +68,18 @@ class NodeHandlers:
             self._node_events.log_call("node re-registered", command.node_id, call)
         return Done()
 
-    async def show_all(self, _: Call) -> list[StorageNodeInfo]:
+    async def list_storage_nodes(self, _: Call) -> list[StorageNodeInfo]:
         """GET /nodes."""
         state = self._writer.state
         rows = sorted(state.nodes.values(), key=lambda node: node.node_id)
         return [storage_node_to_body(node, state.endpoints.get(node.node_id)) for node in rows]
 
-    async def show(self, call: Call) -> StorageNodeInfo:
+    async def show_storage_node(self, call: Call) -> StorageNodeInfo:
         """GET /node/{node_id}."""
         node = self._existing(parse_node_id(call.path["node_id"]))
         return storage_node_to_body(node, self._writer.state.endpoints.get(node.node_id))
 
-    async def show_stats(self, call: Call) -> StatsInfo:
+    async def show_node_stats(self, call: Call) -> StatsInfo:
         """GET /node/{node_id}/stats."""
         node_id = parse_node_id(call.path["node_id"])
         stats = self._observations.stats.get(node_id)
@@ -104,20 +87,20 @@ class NodeHandlers:
             node_id=node_id, found=stats is not None, stats=stats_to_body(stats) if stats is not None else None
         )
 
-    async def take_stats(self, call: Call) -> StatsTaken:
+    async def take_node_stats(self, call: Call) -> StatsTaken:
         """POST /node/{node_id}/stats. A node that sends heartbeats counts as heard by this too."""
         node = self._existing(parse_node_id(call.path["node_id"]))
         self._observations.override_stats(node.node_id, body_to_stats(call.body))
         self._beats.notice(node.node_id)
         return StatsTaken(node_id=node.node_id)
 
-    async def drain(self, call: Call) -> NodeStanding:
+    async def drain_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/drain."""
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(DrainNode(node_id=node_id), cause_of(call))
         return self._standing(node_id)
 
-    async def resume(self, call: Call) -> NodeStanding:
+    async def resume_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/resume."""
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(ResumeNode(node_id=node_id), cause_of(call))

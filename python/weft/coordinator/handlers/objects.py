@@ -16,7 +16,7 @@ from weft.core.object_stores import StoreNode
 from weft.model.commands import DeleteObject, MarkHealed, MarkMissing, RegisterObject
 from weft.model.ids import NodeId, parse_node_id
 from weft.model.object import StoredObject, parse_object_hash
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 _STATES: Final[Mapping[Health, ObjectState]] = {
     Health.HEALTHY: "healthy",
@@ -33,20 +33,7 @@ class ObjectHandlers:
         self._writer = writer
         self._repair = repair
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "register_object": self.register,
-            "delete_object": self.delete,
-            "show_object": self.show,
-            "show_object_targets": self.show_targets,
-            "list_objects": self.show_all,
-            "mark_replica_missing": self.mark_missing,
-            "mark_replica_healed": self.mark_healed,
-        }
-
-    async def register(self, call: Call) -> Done:
+    async def register_object(self, call: Call) -> Done:
         """POST /object/register."""
         body = call.body
         command = RegisterObject(
@@ -55,19 +42,19 @@ class ObjectHandlers:
         await self._writer.submit(command, cause_of(call))
         return Done()
 
-    async def delete(self, call: Call) -> Done:
+    async def delete_object(self, call: Call) -> Done:
         """DELETE /object/{hash}. It is gone at once; holders delete their copies after their next heartbeat."""
         command = DeleteObject(object_hash=parse_object_hash(call.path["hash"]))
         await self._writer.submit(command, cause_of(call))
         self._repair.replan_when_due()
         return Done()
 
-    async def show(self, call: Call) -> ObjectInfo:
+    async def show_object(self, call: Call) -> ObjectInfo:
         """GET /object/{hash}."""
         found = existing_object(self._writer.state, parse_object_hash(call.path["hash"]))
         return _info(found, self._repair.nodes)
 
-    async def show_targets(self, call: Call) -> ObjectTargets:
+    async def show_object_targets(self, call: Call) -> ObjectTargets:
         """GET /objects/{hash}/targets."""
         found = existing_object(self._writer.state, parse_object_hash(call.path["hash"]))
         without = [parse_node_id(node_id, "without") for node_id in call.query.without.split(",") if node_id]
@@ -77,7 +64,7 @@ class ObjectHandlers:
         reasons = {str(node_id): why for node_id, why in passed_over.items()}
         return ObjectTargets(hash=found.object_hash, targets=list(chosen), passed_over=reasons)
 
-    async def mark_missing(self, call: Call) -> Done:
+    async def mark_replica_missing(self, call: Call) -> Done:
         """POST /replica/mark_missing. If the node can verify its copy, it is asked to, and its report decides."""
         object_hash, node_id = parse_object_hash(call.body.hash), parse_node_id(call.body.node_id)
         self._check_leader()
@@ -86,7 +73,7 @@ class ObjectHandlers:
         self._repair.doubt(node_id, object_hash)
         return Done()
 
-    async def mark_healed(self, call: Call) -> Done:
+    async def mark_replica_healed(self, call: Call) -> Done:
         """POST /replica/mark_healed. A node with an object store is asked to verify, as in `mark_missing`.
 
         A copy that does not exist must not be recorded even for a moment, because a real one could be deleted as
@@ -106,7 +93,7 @@ class ObjectHandlers:
         if not self._writer.is_leader:
             raise self._writer.refusal()
 
-    async def show_all(self, call: Call) -> ObjectList:
+    async def list_objects(self, call: Call) -> ObjectList:
         """GET /objects, a page of them."""
         query, nodes, replication = call.query, self._repair.nodes, self._repair.replication
         if query.under_replicated or query.absent:

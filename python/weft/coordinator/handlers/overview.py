@@ -8,7 +8,7 @@ What if a viewer reads slowly? Nothing is queued for it: it misses some seconds,
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator
 from typing import Any, Final
 
 import msgspec
@@ -39,7 +39,7 @@ from weft.journal import Journal
 from weft.model.errors import Unavailable
 from weft.model.ids import Position
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Content, Handler, Stream
+from weft.serve import Call, Content, Stream
 from weft.telemetry import Metrics
 
 OVERVIEW_MS: Final = 1_000
@@ -105,19 +105,11 @@ class OverviewHandlers:
         self._ticked: asyncio.Future[None] | None = None
         metrics.gauge("weft_overview_viewers", "Streams of the overview that are open.", lambda: self._viewers)
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "show_overview": self.show,
-            "show_ui": self.show_page,
-        }
-
-    async def show_page(self, _: Call) -> Content:
+    async def show_ui(self, _: Call) -> Content:
         """GET /ui."""
         return Content(PAGE, HTML)
 
-    async def show(self, call: Call) -> Stream | Content:
+    async def show_overview(self, call: Call) -> Stream | Content:
         """GET /overview."""
         if self._viewers >= WATCHERS_MAX:
             raise Unavailable(f"{self._viewers} streams of the overview are open already", reason="watchers")

@@ -3,7 +3,7 @@
 Weft runs no inference itself. It chooses the node for a job and counts the slots.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 import msgspec
 
@@ -33,7 +33,7 @@ from weft.model.errors import NoSuitableNode, PoolUnavailable, WeftError
 from weft.model.ids import NodeId, PlacementId, mint_placement_id, parse_placement_id
 from weft.model.scheduling import SchedulerConfig, Weights, Workload
 from weft.runtime.interfaces import Random
-from weft.serve import Call, Handler
+from weft.serve import Call
 from weft.telemetry import PLACEMENT_BOUNDS_S, Metrics
 
 _RANDOM_BYTES = 8
@@ -47,17 +47,7 @@ class PlacementHandlers:
         self._roster = roster
         self._observations = observations
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "place_key": self.place,
-            "schedule": self.schedule,
-            "configure_scheduler": self.configure,
-            "show_scheduler_config": self.show_config,
-        }
-
-    async def place(self, call: Call) -> list[str]:
+    async def place_key(self, call: Call) -> list[str]:
         """GET /placement/{hash}."""
         return list(self._roster.ring.place(call.path["hash"], call.query.rf, self._roster.aside()))
 
@@ -79,11 +69,11 @@ class PlacementHandlers:
                 error.facts["explanation"] = explanation
             raise
 
-    async def show_config(self, _: Call) -> SchedulerConfigInfo:
+    async def show_scheduler_config(self, _: Call) -> SchedulerConfigInfo:
         """GET /scheduler/config."""
         return _config_info(scheduler_config(self._writer.state))
 
-    async def configure(self, call: Call) -> SchedulerConfiguredBody:
+    async def configure_scheduler(self, call: Call) -> SchedulerConfiguredBody:
         """POST /scheduler/config."""
         await self._writer.submit(ConfigureScheduler(weights=copy_fields(call.body, Weights)), cause_of(call))
         return SchedulerConfiguredBody(config=_config_info(scheduler_config(self._writer.state)))
@@ -129,17 +119,7 @@ class JobHandlers:
         metrics.gauge("weft_placements", "Jobs that have a place.", lambda: len(jobs))
         metrics.gauge("weft_placements_waiting", "Jobs that wait for a slot.", lambda: len(queue))
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "place_job": self.place,
-            "show_job": self.show,
-            "end_job": self.end,
-            "show_availability": self.show_availability,
-        }
-
-    async def place(self, call: Call) -> JobPlaced:
+    async def place_job(self, call: Call) -> JobPlaced:
         """POST /v2/placements."""
         body: JobBody = call.body
         strategy = Strategy(body.strategy) if body.strategy is not None else self._strategy
@@ -157,11 +137,11 @@ class JobHandlers:
         self._decisions.add(1, strategy, "placed")
         return self._show(job)
 
-    async def show(self, call: Call) -> JobPlaced:
+    async def show_job(self, call: Call) -> JobPlaced:
         """GET /v2/placements/{placement_id}."""
         return self._show(self._jobs.find(parse_placement_id(call.path["placement_id"]), self._roster.aside()))
 
-    async def end(self, call: Call) -> None:
+    async def end_job(self, call: Call) -> None:
         """DELETE /v2/placements/{placement_id}."""
         node_id = self._jobs.end(parse_placement_id(call.path["placement_id"]))
         if node_id is not None:

@@ -2,7 +2,6 @@
 
 import base64
 from collections import OrderedDict
-from collections.abc import Mapping
 from typing import Final
 
 from weft.api.overview import ReceiptsOverview
@@ -29,7 +28,7 @@ from weft.model.merkle import MerkleTree
 from weft.model.receipt import Committee, workload_id
 from weft.model.receipt_file import SignedReceipt
 from weft.receipts.verification import make_receipt, tree_of
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 OVERVIEW_RECEIPTS_MAX: Final = 5
 """Receipts in the overview. `weft receipt list` shows all."""
@@ -52,19 +51,7 @@ class ReceiptHandlers:
         self._changes = changes
         self._trees: OrderedDict[int, MerkleTree] = OrderedDict()
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "request_receipt": self.request,
-            "list_receipts": self.list_all,
-            "show_receipt": self.show,
-            "show_committee": self.show_committee,
-            "form_committee": self.form_committee,
-            "take_peer_message": self.take_message,
-        }
-
-    async def request(self, call: Call) -> ReceiptRequestedBody:
+    async def request_receipt(self, call: Call) -> ReceiptRequestedBody:
         """POST /receipts."""
         receipts, body = self._configured(), call.body
         nodes = self._roster.ring.place(body.workload, body.rf, self._roster.aside())
@@ -86,7 +73,7 @@ class ReceiptHandlers:
             raise ReceiptNotFound("the receipt was forgotten already, because so many came after it")
         return number
 
-    async def show(self, call: Call) -> SignedReceipt:
+    async def show_receipt(self, call: Call) -> SignedReceipt:
         """GET /receipts/{workload}."""
         state, workload = self._writer.state, workload_id(call.path["workload"])
 
@@ -112,7 +99,7 @@ class ReceiptHandlers:
         committees = [state.committees.get(epoch) for epoch in range(run.epoch, 0, -1)]
         return make_receipt(claim, run, tree, [each for each in committees if each is not None])
 
-    async def list_all(self, call: Call) -> ReceiptLines:
+    async def list_receipts(self, call: Call) -> ReceiptLines:
         """GET /receipts."""
         marks = self._writer.state.receipt_marks
         lines = self._lines(call.query.after + 1, call.query.limit)
@@ -166,7 +153,7 @@ class ReceiptHandlers:
         """POST /committee."""
         return self._describe(await self._configured().form_committee(replaces=call.body.replace))
 
-    async def take_message(self, call: Call) -> PeerMessage:
+    async def take_peer_message(self, call: Call) -> PeerMessage:
         """POST /peer/message."""
         try:
             envelope = base64.b64decode(call.body.envelope, validate=True)

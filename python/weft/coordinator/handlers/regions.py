@@ -1,7 +1,5 @@
 """The HTTP handlers for regions: plan, show, list, seal, delete."""
 
-from collections.abc import Mapping
-
 from weft.api.cluster import PageBody, parse_address
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.regions import RegionDeleting, RegionInfo, RegionList, region_info
@@ -24,7 +22,7 @@ from weft.model.events import RegionPlanned
 from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, spell_node_id
 from weft.model.region import ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 
 class RegionHandlers:
@@ -48,21 +46,7 @@ class RegionHandlers:
         self._faults = faults
         self._changes = changes
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "show_page": self.show_page,
-            "plan_region": self.plan,
-            "list_regions": self.show_all,
-            "show_node_memory": self.show_node_memory,
-            "show_region": self.show,
-            "delete_region": self.delete,
-            "seal_region": self.seal,
-            "unseal_region": self.unseal,
-        }
-
-    async def plan(self, call: Call) -> RegionInfo:
+    async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""
         name = parse_region_name(call.body.name)
         await self._reachability.settle()
@@ -85,7 +69,7 @@ class RegionHandlers:
         assert isinstance(event, RegionPlanned), "planning a region is one event"
         return show_region(self._writer.state, self._current(name), self._faults)
 
-    async def show(self, call: Call) -> RegionInfo:
+    async def show_region(self, call: Call) -> RegionInfo:
         """GET /regions/{name}, waiting while it is only planned."""
         name = parse_region_name(call.path["name"])
         existing_region(self._writer.state, name)
@@ -93,7 +77,7 @@ class RegionHandlers:
         unusable = self._reachability.unusable()
         return show_region(self._writer.state, self._current(name), self._faults, unusable)
 
-    async def show_all(self, call: Call) -> RegionList:  # noqa: ARG002
+    async def list_regions(self, call: Call) -> RegionList:  # noqa: ARG002
         """GET /regions."""
         state = self._writer.state
         existing_cluster(state)
@@ -140,21 +124,21 @@ class RegionHandlers:
             copied=held.copied,
         )
 
-    async def seal(self, call: Call) -> RegionInfo:
+    async def seal_region(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/seal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         await self._writer.submit(SealRegion(name=name), cause_of(call))
         return show_region(self._writer.state, self._current(name), self._faults)
 
-    async def unseal(self, call: Call) -> RegionInfo:
+    async def unseal_region(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/unseal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         await self._writer.submit(UnsealRegion(name=name), cause_of(call))
         return show_region(self._writer.state, self._current(name), self._faults)
 
-    async def delete(self, call: Call) -> RegionDeleting:
+    async def delete_region(self, call: Call) -> RegionDeleting:
         """DELETE /regions/{name}."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)

@@ -25,7 +25,7 @@ from weft.model.errors import JournalDamaged, LogForked, Unavailable
 from weft.model.ids import ClusterId, Position
 from weft.receipts import PublicKey
 from weft.runtime.interfaces import Clock
-from weft.serve import Call, Handler
+from weft.serve import Call
 
 JOURNAL: Final = "journal"
 _BLOBS_SHOWN_MAX: Final = 3
@@ -54,16 +54,7 @@ class StateHandlers:
         self._publisher = publisher
         self._busy = False
 
-    @property
-    def operations(self) -> Mapping[str, Handler]:
-        """The handler of each operation of the route table that belongs here."""
-        return {
-            "show_state": self.show,
-            "rebuild_state": self.rebuild,
-            "take_snapshot": self.take_snapshot,
-        }
-
-    async def show(self, _: Call) -> StateInfo:
+    async def show_state(self, _: Call) -> StateInfo:
         """GET /state."""
         held = capture(self._writer.state)
         ledger = held.ledger
@@ -93,7 +84,7 @@ class StateHandlers:
         position = await self._snapshots.take()
         return SnapshotTaken(position=position, available=self._snapshots.published >= position)
 
-    async def rebuild(self, call: Call) -> RebuildReport:
+    async def rebuild_state(self, call: Call) -> RebuildReport:
         """POST /state/rebuild."""
         source: str = call.body.source
         layers = None if source == JOURNAL else choose_layers(self.layers, source)
