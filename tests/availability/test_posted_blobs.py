@@ -142,7 +142,7 @@ def test_blob_that_keeps_failing_is_stuck() -> None:
         failed = await availability.reconcile()
         assert (failed.processed, failed.failed, len(failed.errors)) == (2, 2, 2)
         lab.primary.fails_before.mend()
-        await availability.reconcile()
+        assert (await availability.reconcile()).reconciled == 2
         assert lab.kept(P) == lab.kept(S)
         assert lab.standing is LayerStanding.HEALTHY
 

@@ -152,10 +152,8 @@ class PostedBlobs:
     async def copy_all(self, report: Report, *, with_stuck: bool = False) -> None:
         """Try each listed blob once, while the primary works. Raises `PendingFailed`."""
         async with self._copying:
-            if with_stuck:
-                await self._write(("UPDATE pending SET is_stuck = 0, retry_count = 0 WHERE is_stuck = 1", ()))
-            after, at_once = 0, self._policy.at_once
-            while _works(self._state.now) and (group := await self.pending(after, self._policy.batch_size, False)):
+            after, at_once, stuck = 0, self._policy.at_once, None if with_stuck else False
+            while _works(self._state.now) and (group := await self.pending(after, self._policy.batch_size, stuck)):
                 after = group[-1].sequence
                 changes: list[Statement] = [(_FORGET, (SETTLED_KEPT_MAX,))]
                 for start in range(0, len(group), at_once):
@@ -190,7 +188,7 @@ class PostedBlobs:
             await self._monitor.check(Role.PRIMARY)
             if not _works(self._state.now):
                 return ()
-            is_stuck = blob.retry_count >= self._policy.max_retries
+            is_stuck = blob.is_stuck or blob.retry_count >= self._policy.max_retries
             self._copied.add(1, "stuck" if is_stuck else "failed")
             if is_stuck:
                 self._log.error("a pending blob is stuck", commitment=commitment, reason=error.message)

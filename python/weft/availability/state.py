@@ -189,6 +189,7 @@ class AvailabilityState:
         before = self.now
         if before.pending == 0 and (watched := reconcile(before.watched)) is not before.watched:
             self.update(watched=watched, reconciliation_count=before.reconciliation_count + 1)
+            self._log.info("reconciled", position=before.in_primary)
 
     async def until(
         self, holds: Callable[[Routing], bool], within_s: float = math.inf, *others: "asyncio.Future[Any]"
