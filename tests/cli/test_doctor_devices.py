@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from weft.cli.doctor.devices import check_devmem, check_gpu, check_kvm, check_rdma
+from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
 from weft.model.errors import NotSupported
 
 
@@ -82,17 +82,3 @@ def test_machine_without_gpu(tmp_path: Path) -> None:
     finding = check_gpu(tmp_path, fails, fails)
     assert finding.state == "missing"
     assert "its own memory" in finding.meaning
-
-
-def test_kernel_without_devmem_does_not_block() -> None:
-    finding = check_devmem({"tcp_devmem": False, "tcp_devmem_error": "the kernel is older than 6.12"})
-
-    assert (finding.state, finding.found, finding.blocks) == ("missing", "the kernel is older than 6.12", False)
-    assert "bounce buffer" in finding.meaning
-
-
-def test_kernel_with_devmem() -> None:
-    finding = check_devmem({"tcp_devmem": True, "tcp_devmem_error": ""})
-
-    assert finding.state == "ok"
-    assert "do not use it yet" in finding.found

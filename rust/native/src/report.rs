@@ -74,8 +74,8 @@ pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 /// What this machine's kernel offers for transfers.
 ///
 /// `userfaultfd` says whether one can be opened at all, and `userfaultfd_error` why not; `kernel_faults` whether system
-/// calls on missing pages wait for them; `tcp_devmem` whether TCP can leave payload in a device's memory;
-/// `pagemap_scan` whether written pages can be listed. Each userfaultfd feature is listed by its name.
+/// calls on missing pages wait for them; `pagemap_scan` whether written pages can be listed.
+/// Each userfaultfd feature is listed by its name.
 #[pyfunction]
 pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let report = PyDict::new(py);
@@ -84,9 +84,6 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let supported = Uffd::supported();
     report.set_item("userfaultfd", supported.is_ok())?;
     report.set_item("userfaultfd_error", supported.as_ref().err().map_or_else(String::new, ToString::to_string))?;
-    let devmem = weft_transport::Devmem::probe();
-    report.set_item("tcp_devmem", devmem.is_ok())?;
-    report.set_item("tcp_devmem_error", devmem.err().unwrap_or_default())?;
     report.set_item("kernel_faults", Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()))?;
     let features = supported.unwrap_or(Features::NONE);
     for (name, feature) in [

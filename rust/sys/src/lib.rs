@@ -8,7 +8,6 @@ pub mod clock;
 pub mod congestion_control;
 mod copying;
 pub mod cpu;
-pub mod device_memory_tcp;
 pub mod exit_status;
 pub mod files;
 pub mod fork;

@@ -26,7 +26,7 @@ pub use connections::round_trip_tiers::Tier;
 pub use connections::spin::{SLEEP_SLICE, Spin, Step};
 pub use connections::tcp_answers::TcpDriven;
 pub use connections::tcp_connect::{ConnectOptions, TcpLane};
-pub use connections::tcpx::{Devmem, PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOptions};
+pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOptions};
 pub use connections::tls::{Authority, CertificateFault, Issued, Tls, TlsConfigError, TlsFault, TlsPart};
 pub use connections::upgrade::Upgrade;
 pub use identity::{Identity, PeerIdentity};

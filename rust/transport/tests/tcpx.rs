@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use weft_sys::memory::Span;
 use weft_sys::socket::Wait;
 use weft_transport::{
-    Devmem, Driven, Finished, Forgotten, Lane, Outcome, PARTS_HELD_MAX, Payload, Request, Server, Submission, Taken,
-    TcpDriven, TcpxDriven, TcpxLane, TcpxOptions,
+    Driven, Finished, Forgotten, Lane, Outcome, PARTS_HELD_MAX, Payload, Request, Server, Submission, Taken, TcpDriven,
+    TcpxDriven, TcpxLane, TcpxOptions,
 };
 use weft_unpack::{Block, Order, Slot};
 use weft_wire::{Code, Header, Kind, Range};
@@ -351,30 +351,4 @@ fn cancelled_request_leaves_memory_alone() {
         assert!(dropped.iter().all(|byte| *byte == 9) && kept == bytes[..4096]);
         assert_eq!((lane.forget(3), lane.outstanding()), (Forgotten::Unknown, 0));
     });
-}
-
-#[test]
-fn plain_connection_yields_linear_bytes() {
-    if let Err(reason) = Devmem::probe() {
-        println!("skipped: {reason}");
-        return;
-    }
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut sender = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let mut source = Devmem::new(listener.accept().unwrap().0, 1 << 20, 64 << 10).unwrap();
-    let bytes = pattern(100_000, 4);
-    std::io::Write::write_all(&mut sender, &bytes).unwrap();
-    drop(sender);
-    let (mut target, mut at) = (vec![0; bytes.len() + 1], 0);
-    while let Some(sorted) = source.receive(at, target.len() as u64, Wait::Yes).unwrap() {
-        assert!(sorted.device.fragments().is_empty() && sorted.tokens.is_empty());
-        for fragment in sorted.linear.fragments() {
-            let part = source.linear().part(fragment.source as usize, fragment.length as usize).unwrap();
-            part.copy_to(&mut target[usize::try_from(fragment.target).unwrap()..][..fragment.length as usize]);
-        }
-        at += sorted.linear.total_bytes();
-        source.give_back(&sorted.tokens).unwrap();
-    }
-    assert!(at == bytes.len() as u64 && target[..bytes.len()] == bytes);
-    assert!(source.give_back(&[5]).is_err(), "the kernel took back what it never gave");
 }

@@ -4,8 +4,7 @@
 //! size and alignment, which must be gathered. Reading order: a [`Fragment`] describes one piece in 16 bytes. A
 //! [`Block`] is up to 2,048 of them, checked once so that later steps need not check again. A [`Pool`] says where in
 //! the bounce buffer the next bytes go, and where each byte of the stream is. [`carve`] makes blocks of received bytes,
-//! and [`unpack()`] moves them with the CPU. [`device_memory_messages`] parses the kernel's description of bytes in a
-//! device's memory.
+//! and [`unpack()`] moves them with the CPU.
 //!
 //! Nothing here does I/O or reads a clock. The layout of a fragment is that of NCCL's `loadMeta`, so that metadata of
 //! its plugins can be used unchanged.
@@ -15,7 +14,6 @@
 mod bounce_pages;
 mod carve;
 mod cpu;
-pub mod device_memory_messages;
 mod fragment_list;
 
 pub use bounce_pages::{Order, PAGE_BYTES, Piece, Pool, Slot, SlotError, Slots};

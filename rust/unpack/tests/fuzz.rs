@@ -1,10 +1,9 @@
 //! Fuzzing from a corpus: each saved input, then thousands of its mutations from one seed, goes through every parser.
-//! Nothing may panic, and nothing may be accepted that breaks the guarantees of a block or a control message.
+//! Nothing may panic, and nothing may be accepted that breaks the guarantees of a block.
 //!
-//! `corpus/blocks.txt` and `corpus/control.txt` have lines of hex, an arrow, and the expected result. Every input that
+//! `corpus/blocks.txt` has lines of hex, an arrow, and the expected result. Every input that
 //! ever revealed a defect stays there.
 
-use weft_unpack::device_memory_messages::{Arrival, parse, sort, token_runs};
 use weft_unpack::{Block, Ends, Fragment, unpack};
 
 const MUTATIONS: u64 = 3_000;
@@ -81,13 +80,6 @@ fn of_block(bytes: &[u8]) -> String {
     }
 }
 
-fn of_control(bytes: &[u8]) -> String {
-    match parse(bytes, false, 300) {
-        Ok(arrivals) => format!("{arrivals:?}"),
-        Err(error) => error.to_string(),
-    }
-}
-
 #[test]
 fn fuzz_blocks() {
     let saved = corpus(include_str!("corpus/blocks.txt"));
@@ -106,24 +98,6 @@ fn fuzz_blocks() {
             unpack(&block, &bounce, &mut target).unwrap();
             assert_eq!(target.iter().filter(|byte| **byte == 7).count() as u64, block.total_bytes());
         }
-    });
-}
-
-#[test]
-fn fuzz_control_messages() {
-    let saved = corpus(include_str!("corpus/control.txt"));
-    assert!(saved.len() >= 6, "the corpus was not read");
-    for (bytes, outcome) in &saved {
-        assert_eq!(&of_control(bytes), outcome);
-    }
-    fuzz(&saved, |bytes, random| {
-        let received = random.below(4096);
-        let Ok(arrivals) = parse(bytes, random.below(50) == 0, received) else { return };
-        assert_eq!(arrivals.iter().map(|arrival| arrival.size() as usize).sum::<usize>(), received);
-        let Ok(sorted) = sort(&arrivals, 8, 4096, 1 << 16, 4096) else { return };
-        let given: u32 = token_runs(&sorted.tokens).iter().flatten().map(|run| run.count).sum();
-        assert_eq!(given as usize, sorted.device.fragments().len());
-        assert_eq!(sorted.device.total_bytes() + sorted.linear.total_bytes(), received as u64);
     });
 }
 
@@ -167,31 +141,4 @@ fn print_the_corpus() {
     for bytes in blocks {
         println!("{} -> {}", hex(&bytes), of_block(&bytes));
     }
-    let message = |length: u64, level: i32, kind: i32, words: [u32; 6]| {
-        let mut bytes = length.to_le_bytes().to_vec();
-        bytes.extend(level.to_le_bytes());
-        bytes.extend(kind.to_le_bytes());
-        bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
-        bytes
-    };
-    let device = |offset, size, token| message(40, 1, 79, [offset, 0, size, token, 3, 0]);
-    let linear = |size| message(40, 1, 78, [0, 0, size, 0, 0, 0]);
-    let controls = [
-        vec![],
-        [device(4096, 200, 5), device(8192, 100, 6)].concat(),
-        [linear(10), device(0, 290, 1)].concat(),
-        linear(300),
-        linear(299),
-        linear(0),
-        message(40, 1, 29, [0; 6]),
-        message(39, 1, 79, [0, 0, 300, 0, 0, 0]),
-        message(15, 1, 79, [0; 6]),
-        message(u64::MAX, 1, 79, [0; 6]),
-        device(u32::MAX, 300, u32::MAX),
-        [device(0, 300, 0), vec![0; 9]].concat(),
-    ];
-    for bytes in controls {
-        println!("{} -> {}", hex(&bytes), of_control(&bytes));
-    }
-    assert!(matches!(parse(&linear(300), false, 300).unwrap()[0], Arrival::Linear { size: 300 }));
 }

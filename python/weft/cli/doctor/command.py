@@ -12,7 +12,7 @@ from rich.console import Console
 from rich.markup import escape
 
 from weft.cli.connection import PATIENCE_S, coordinator_option, json_option
-from weft.cli.doctor.devices import check_devmem, check_gpu, check_kvm, check_rdma
+from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
 from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.doctor.machine import (
     check_memory,
@@ -68,7 +68,6 @@ def examine(coordinator: str | None) -> list[Finding]:
         check_rdma(_ROOT),
         check_kvm(_ROOT),
         check_gpu(_ROOT),
-        check_devmem(report),
     ]
 
 

@@ -2,7 +2,7 @@
 
 import fcntl
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
@@ -135,15 +135,3 @@ def _model(card: Path) -> str:
         if key.strip() == "Model":
             return value.strip()
     return card.parent.name
-
-
-def check_devmem(report: Mapping[str, str | int | bool]) -> Finding:
-    """Check whether the kernel can place TCP payload in a device's memory. This needs no network card."""
-    if report["tcp_devmem"]:
-        return ok("devmem TCP", "the kernel supports it; transfers do not use it yet, whatever the network card can do")
-    return missing(
-        "devmem TCP",
-        str(report["tcp_devmem_error"]),
-        meaning="bytes for a GPU's memory go through a bounce buffer of this machine",
-        remedy="nothing to do: transfers do not use it yet",
-    )

@@ -17,10 +17,13 @@ use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
 use crate::connections::pending_requests::{Sink, Waiting};
 use crate::connections::plain_tls_or_compressed::Stream;
 use crate::connections::tcp_connect::{ConnectOptions, TcpLane};
-use crate::connections::tcpx::parts_held_by_programs::PARTS_HELD_MAX;
 use crate::connections::tls;
 use crate::connections::waiting_for_answers::{BlockingLane, Connection};
 use crate::{Compression, Identity, Reply, Spin, TransportError};
+
+/// Most received parts that a program may hold before it gives one back: what NCCL's queue has, and at 4 MiB each more
+/// than a fast network fills in a millisecond.
+pub const PARTS_HELD_MAX: usize = 16;
 
 /// Most bytes of one receive: with more, the first bytes have left the cache before they are unpacked.
 const RECEIVE_BYTES_MAX: u64 = 1 << 20;

@@ -4,16 +4,11 @@
 //! whose network card places payload in pages of its own. [`Bounce`](bounce_buffer::Bounce) is the buffer with its
 //! bookkeeping. Received bytes become blocks of fragments. A block is unpacked to its destination by the CPU (in
 //! [`TcpxLane`] and [`TcpxDriven`]) or by a device, if the caller takes the blocks itself. Then its slot is given back,
-//! in order. [`Devmem`] receives from cards that place payload in a device's memory.
+//! in order.
 //!
 //! It costs one copy more than `tcp`. It is for targets that a socket cannot write to (a device's memory), and for
 //! testing all of this on machines without such devices.
 
 mod bounce_buffer;
-mod device_memory_receiver;
-mod kernel_tokens;
-mod parts_held_by_programs;
 
-pub use bounce_buffer::{Taken, TcpxDriven, TcpxLane, TcpxOptions};
-pub use device_memory_receiver::Devmem;
-pub use parts_held_by_programs::PARTS_HELD_MAX;
+pub use bounce_buffer::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOptions};
