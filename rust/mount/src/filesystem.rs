@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use fuser::{
     BsdFileFlags, Errno, FallocateFlags, FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
@@ -13,9 +13,11 @@ use fuser::{
 };
 use weft_sys::lock::MutexExt;
 
-use crate::names_kept_by_kernel::KNOWN_FOR;
 use crate::shown::{BLOCK_BYTES, NAME_BYTES_MAX, Shown};
 use crate::tree::{Changes, Created, Written};
+
+/// How long the kernel may answer from what it knows. Other machines change names too, and no notice comes of it.
+const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// Most bytes of one request: the largest that the kernel makes of whole pages.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;

@@ -11,7 +11,6 @@
 mod filesystem;
 mod inodes;
 mod mounted;
-mod names_kept_by_kernel;
 mod region_file;
 mod shown;
 mod tree;

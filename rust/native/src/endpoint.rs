@@ -24,13 +24,13 @@ use crate::incoming_connections::server_config;
 use crate::interrupt::{answer, interrupted};
 use crate::number;
 use crate::peer::{Advert, Peer, PyFacts, py_facts};
-use crate::transfer::Holds;
+use crate::transfer::BuffersInUse;
 
 /// Listens, connects, and keeps the memory that peers may access.
 #[pyclass(frozen, module = "weft._native")]
 pub struct Endpoint {
     pub engine: Arc<Engine>,
-    holds: Arc<Holds>,
+    in_use: Arc<BuffersInUse>,
     registered: Mutex<HashMap<u64, Held>>,
     connect_timeout: Duration,
 }
@@ -42,7 +42,7 @@ impl Endpoint {
     fn peer(slf: &Bound<'_, Self>, link: Arc<Link>) -> Peer {
         let this = slf.get();
         let handle = Arc::new(LinkHandle { engine: Arc::clone(&this.engine), link });
-        Peer { handle, holds: Arc::clone(&this.holds), _endpoint: slf.clone().into_any().unbind() }
+        Peer { handle, in_use: Arc::clone(&this.in_use), _endpoint: slf.clone().into_any().unbind() }
     }
 
     /// Releases registered buffers once no peer can access them. Memory to which a neighbour may still write is never
@@ -134,7 +134,7 @@ impl Endpoint {
         }
         Ok(Self {
             engine: Arc::new(engine),
-            holds: Arc::new(Holds::default()),
+            in_use: Arc::new(BuffersInUse::default()),
             registered: Mutex::default(),
             connect_timeout,
         })
@@ -352,7 +352,7 @@ impl Endpoint {
 
     pub fn close(&self, py: Python<'_>) {
         py.detach(|| self.engine.close());
-        self.holds.clear();
+        self.in_use.clear();
         self.release_buffers();
     }
 }

@@ -17,7 +17,7 @@ use crate::errors;
 use crate::interrupt::answer;
 use crate::number;
 use crate::rdma::{self, PyRecord};
-use crate::transfer::{Holds, Transfer};
+use crate::transfer::{BuffersInUse, Transfer};
 
 /// What two processes learned about each other: same machine, same user, whether this end and the other serve
 /// neighbours.
@@ -99,7 +99,7 @@ impl Advert {
 #[pyclass(frozen, module = "weft._native")]
 pub struct Peer {
     pub handle: Arc<LinkHandle>,
-    pub holds: Arc<Holds>,
+    pub in_use: Arc<BuffersInUse>,
     /// Keeps the endpoint alive: an endpoint without references ends, but a peer still needs it.
     pub _endpoint: Py<PyAny>,
 }
@@ -119,8 +119,8 @@ impl Peer {
 
     fn posted(&self, moving: Result<Arc<Moving>, Failure>, held: Vec<Held>) -> PyResult<Transfer> {
         let moving = moving.map_err(|failure| errors::failure(&failure))?;
-        self.holds.keep(&moving, held, &self.handle);
-        Ok(Transfer { moving, engine: Arc::clone(&self.handle.engine), holds: Arc::clone(&self.holds) })
+        self.in_use.keep(&moving, held, &self.handle);
+        Ok(Transfer { moving, engine: Arc::clone(&self.handle.engine), in_use: Arc::clone(&self.in_use) })
     }
 
     fn one_now(

@@ -24,15 +24,15 @@ const SWEEP_MIN: usize = 64;
 const SWEEP_BYTES_MIN: usize = 32 << 20;
 
 /// A transfer, its buffers, and its link, which must stay open until the transfer has ended.
-struct Hold {
+struct InProgress {
     moving: Arc<Moving>,
     buffers: Vec<Held>,
-    _way: Arc<LinkHandle>,
+    _link: Arc<LinkHandle>,
 }
 
 #[derive(Default)]
-struct Kept {
-    holds: HashMap<u64, Hold>,
+struct Table {
+    by_id: HashMap<u64, InProgress>,
     /// Bytes added since the last check.
     bytes: usize,
 }
@@ -40,21 +40,23 @@ struct Kept {
 /// Keeps the buffers of transfers in place until they have ended. Buffers are released only by threads that hold the
 /// GIL, never by the engine.
 #[derive(Default)]
-pub struct Holds {
-    kept: Mutex<Kept>,
+pub struct BuffersInUse {
+    table: Mutex<Table>,
 }
 
-impl Holds {
+impl BuffersInUse {
     /// Keeps `buffers` as long as `moving` is in progress.
     pub fn keep(&self, moving: &Arc<Moving>, buffers: Vec<Held>, handle: &Arc<LinkHandle>) {
         let ended = {
-            let mut kept = self.kept.lock_unpoisoned();
-            kept.bytes += buffers.iter().map(|held| held.span().len()).sum::<usize>();
-            kept.holds.insert(moving.id(), Hold { moving: Arc::clone(moving), buffers, _way: Arc::clone(handle) });
-            let many = kept.holds.len() >= SWEEP_MIN && kept.holds.len().is_power_of_two();
-            if many || kept.bytes >= SWEEP_BYTES_MIN {
-                kept.bytes = 0;
-                kept.holds.extract_if(|_, hold| hold.moving.has_left()).collect::<Vec<_>>()
+            let mut table = self.table.lock_unpoisoned();
+            table.bytes += buffers.iter().map(|held| held.span().len()).sum::<usize>();
+            table
+                .by_id
+                .insert(moving.id(), InProgress { moving: Arc::clone(moving), buffers, _link: Arc::clone(handle) });
+            let many = table.by_id.len() >= SWEEP_MIN && table.by_id.len().is_power_of_two();
+            if many || table.bytes >= SWEEP_BYTES_MIN {
+                table.bytes = 0;
+                table.by_id.extract_if(|_, one| one.moving.has_left()).collect::<Vec<_>>()
             } else {
                 Vec::new()
             }
@@ -66,7 +68,7 @@ impl Holds {
     /// Releases the buffers of a transfer that has ended, unless a peer is still inside them.
     pub fn release(&self, moving: &Moving) {
         if moving.has_left() {
-            let ended = self.kept.lock_unpoisoned().holds.remove(&moving.id());
+            let ended = self.table.lock_unpoisoned().by_id.remove(&moving.id());
             drop(ended);
         }
     }
@@ -74,10 +76,10 @@ impl Holds {
     /// Releases all buffers once no transfer is in progress. Buffers that a peer is still inside are never freed,
     /// because nothing will report when it leaves.
     pub fn clear(&self) {
-        let all = std::mem::take(&mut *self.kept.lock_unpoisoned());
-        for hold in all.holds.into_values() {
-            if !hold.moving.has_left() {
-                std::mem::forget(hold.buffers);
+        let all = std::mem::take(&mut *self.table.lock_unpoisoned());
+        for one in all.by_id.into_values() {
+            if !one.moving.has_left() {
+                std::mem::forget(one.buffers);
             }
         }
     }
@@ -88,7 +90,7 @@ impl Holds {
 pub struct Transfer {
     pub moving: Arc<Moving>,
     pub engine: Arc<Engine>,
-    pub holds: Arc<Holds>,
+    pub in_use: Arc<BuffersInUse>,
 }
 
 impl Transfer {
@@ -99,7 +101,7 @@ impl Transfer {
 
     fn report(&self, status: &Status) -> (&'static str, u64) {
         if status.is_terminal() {
-            self.holds.release(&self.moving);
+            self.in_use.release(&self.moving);
         }
         match status {
             Status::Queued => ("queued", 0),
@@ -113,7 +115,7 @@ impl Transfer {
 
 impl Drop for Transfer {
     fn drop(&mut self) {
-        self.holds.release(&self.moving);
+        self.in_use.release(&self.moving);
     }
 }
 
@@ -133,15 +135,15 @@ impl Transfer {
         self.check_here()?;
         match self.moving.poll() {
             Status::Done(bytes) => {
-                self.holds.release(&self.moving);
+                self.in_use.release(&self.moving);
                 Ok(bytes)
             }
             Status::Failed(failure) => {
-                self.holds.release(&self.moving);
+                self.in_use.release(&self.moving);
                 Err(errors::failure(&failure))
             }
             Status::Cancelled => {
-                self.holds.release(&self.moving);
+                self.in_use.release(&self.moving);
                 Err(errors::raise("cancelled", "the transfer was cancelled", &[]))
             }
             Status::Queued | Status::InFlight => {

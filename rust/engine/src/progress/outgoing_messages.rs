@@ -93,11 +93,12 @@ impl Core {
                 if state.starts_with_notice() {
                     state.resume_notices();
                 }
-                if let Some(said) = state.messages.pop_front()
-                    && let (Some(transfer), Some(bytes)) = (said.transfer, said.ends)
+                // Only the last message of a transfer ends it.
+                if let Some(OutgoingMessage { transfer: Some(transfer), ends: Some(moved_bytes), line, .. }) =
+                    state.messages.pop_front()
                 {
-                    transfer.end(Status::Done(bytes));
-                    if let Some(line_key) = said.line {
+                    transfer.end(Status::Done(moved_bytes));
+                    if let Some(line_key) = line {
                         self.carry_out(self.matching.heard(&line_key, transfer.id()));
                     }
                 }
@@ -116,9 +117,9 @@ impl Core {
             }
             Outcome::Refused(refusal) => {
                 let failure = Failure::refused(&state.link.peer.name, &refusal);
-                let Some(said) = state.messages.pop_front() else { return };
-                let Some(transfer) = said.transfer else { return };
-                if let Some(line_key) = said.line {
+                let Some(outgoing) = state.messages.pop_front() else { return };
+                let Some(transfer) = outgoing.transfer else { return };
+                if let Some(line_key) = outgoing.line {
                     self.send_failed(&line_key, &transfer, failure, number);
                 } else {
                     self.fail(transfer.id(), Status::Failed(failure.clone()));
