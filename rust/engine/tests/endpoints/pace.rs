@@ -1,19 +1,17 @@
 //! Measures transfers between neighbours. A tool, not a test:
-//! `cargo test --release -p weft-engine --test pace -- --ignored --nocapture`.
+//! `cargo test --release -p weft-engine --test endpoints -- pace --ignored --nocapture`.
 //!
 //! It reads memory that Weft allocated (mapped here) and memory that was registered (copied by the kernel). Each is
 //! shown beside its lower bound: a plain copy within this process, and the kernel's copy alone. "Hot" reads the same
 //! place again and again; "walking" goes through 64 MiB on both sides. The four measurements alternate, so that their
 //! ratios hold even if the machine's speed changes.
 
-mod world;
-
 use std::time::Instant;
 
+use crate::world::*;
 use weft_engine::Direction;
 use weft_sys::memory::Span;
 use weft_sys::neighbour::{Remote, read_memory};
-use world::*;
 
 const WALK_BYTES: usize = 64 << 20;
 const ROUNDS: usize = 7;

@@ -1,14 +1,12 @@
 //! Two endpoints with an RDMA device each: bytes use queue pairs, and TCP when a device is lost.
 
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use crate::world::fake::Fake;
+use crate::world::*;
 use weft_engine::{Direction, Endpoint};
 use weft_verbs::Rail;
-use world::fake::Fake;
-use world::*;
 
 fn with_device(name: &str) -> (Endpoint, Arc<Rail>, Fake) {
     let (endpoint, device) = (endpoint_with(name, 0, false), Fake::plug_in());

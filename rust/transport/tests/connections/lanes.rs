@@ -1,11 +1,10 @@
 //! The conformance suite of `Lane`: the guarantees of every transport, tested on all of them.
 
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::world::*;
 use weft_engine::{IpcServer, IpcUpgrade};
 use weft_sys::memory::Span;
 use weft_transport::{
@@ -13,7 +12,6 @@ use weft_transport::{
 };
 use weft_unpack::Order;
 use weft_wire::{Code, Flags, Header, Kind, Range};
-use world::*;
 
 /// A transport, whether both ends use TLS, and whether the server itself answers its reads (and counts them).
 struct Way {

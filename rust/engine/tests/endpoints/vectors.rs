@@ -1,16 +1,13 @@
 //! Vectors of many adverts: if one of them is invalid, at any position and for any reason, nothing is written.
 
-#[macro_use]
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_engine::{Direction, Part, Status};
 use weft_sys::memory::Span;
 use weft_wire::Advert;
-use world::*;
 
 on_every_transport! {
     vector_of_many_adverts_is_written

@@ -1,15 +1,13 @@
 //! Extents of a lender on the same host: an endpoint reads them out of a mapping and writes them over TCP. Also what
 //! happens when the right to them ends.
 
-mod world;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::world::{SECRET, advertise, caller, ended, endpoint_keeping_messages, now_ms, part, pattern, soon, until};
 use weft_engine::{Direction, Endpoint, Link, Part, Status};
 use weft_sys::memory::Span;
 use weft_wire::{Advert, ExtentName, Grant, Mode, Rights, grant_key};
-use world::{SECRET, advertise, caller, ended, endpoint_keeping_messages, now_ms, part, pattern, soon, until};
 
 const REGION: &str = "r0000000000000001";
 const STRIPE: u64 = 2 << 20;

@@ -132,7 +132,7 @@ fn proofs_cannot_be_reused() {
 /// ever revealed a defect stays there.
 #[test]
 fn corpus_decodes_as_recorded() {
-    let corpus = include_str!("corpus/headers.txt");
+    let corpus = include_str!("../corpus/headers.txt");
     let mut checked = 0;
     for line in corpus.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (hex, expected) = line.split_once(" -> ").expect("hex -> outcome");

@@ -1,17 +1,15 @@
 //! Writes that were not flushed end with their attachment.
 
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::world::*;
 use proptest::prelude::*;
 use weft_pager::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, RegionSource, RegionSpec, Server};
-use world::*;
 
 const PAGE: usize = 4096;
 const PAGES: usize = EXTENT_BYTES as usize / PAGE;

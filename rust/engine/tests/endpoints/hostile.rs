@@ -1,19 +1,17 @@
 //! Peers that send invalid data: nothing panics, hangs or accesses memory, and well-behaved peers are served as before.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use proptest::prelude::*;
 use weft_engine::{Direction, Status};
 use weft_sys::memory::{Span, Spans};
 use weft_sys::neighbour::Connection;
 use weft_transport::{ConnectOptions, Driven, Identity, Payload, Submission, TcpDriven};
 use weft_wire::{Advert, ControlMessage, Greeting, Header, Kind, encode_opening, grant_key};
-use world::*;
 
 /// Forwards with one in `one_in` bytes changed, in either direction, at any position.
 fn noisy(target: std::net::SocketAddr, seed: u64, one_in: u64) -> std::net::SocketAddr {

@@ -1,14 +1,11 @@
 //! Sends, receives and notifications: matching, order, and limits.
 
-#[macro_use]
-mod world;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_engine::{Direction, Status, Transfer};
 use weft_sys::memory::Span;
-use world::*;
 
 on_every_transport! {
     sends_match_receives_in_order

@@ -1,14 +1,12 @@
 //! Requests, extents, and client-only endpoints.
 
-mod world;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::world::{SECRET, caller, endpoint_keeping_messages, now_ms, part, pattern, soon};
 use weft_engine::{Direction, Endpoint, Part};
 use weft_sys::memory::Span;
 use weft_wire::{Advert, Code, ExtentName, Grant, Mode, Refusal, Rights, grant_key};
-use world::{SECRET, caller, endpoint_keeping_messages, now_ms, part, pattern, soon};
 
 const REGION: &str = "r0000000000000001";
 const STRIPE: u64 = 2 << 20;
@@ -51,7 +49,7 @@ fn request_is_answered_by_message_taker() {
 
 #[test]
 fn endpoint_without_inbox_refuses_requests() {
-    let (node, caller) = (world::endpoint("node"), caller(false));
+    let (node, caller) = (crate::world::endpoint("node"), caller(false));
     let link = caller.connect(node.address(), soon()).unwrap();
     assert_eq!(link.request(77, b"well?", soon()).unwrap_err().code, "bad_frame");
 }

@@ -1,19 +1,17 @@
 //! A region over several lenders: reads return what was written, whatever happens to the connections.
 
-mod world;
-
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use crate::world::*;
 use proptest::prelude::*;
 use weft_pager::page_source::{PageChannel, PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, Identity, Lane, RegionSource, RegionSpec, Server, TransportError, Upgrade};
 use weft_wire::Grant;
-use world::*;
 
 const STRIPE: u64 = 2 << 20;
 const PAGE: usize = 4096;

@@ -1,20 +1,18 @@
 //! TLS between a borrower and a lender: which peers are accepted, what the others are told, and that a third party
 //! cannot read, change or stall the traffic.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{
     ConnectOptions, Identity, Peer, PeerAddress, Server, ServerConfig, TcpLane, Tls, TlsPart, TransportError,
 };
 use weft_wire::Range;
-use world::*;
 
 fn borrower_with(tls: Option<Arc<Tls>>) -> Identity {
     borrower().with_tls(tls)

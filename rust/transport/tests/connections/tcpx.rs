@@ -1,11 +1,10 @@
 //! Specific to the `tcpx` transport: blocks for another device, back-pressure, and the non-blocking lane.
 
-mod world;
-
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_sys::memory::Span;
 use weft_sys::socket::Wait;
 use weft_transport::{
@@ -14,7 +13,6 @@ use weft_transport::{
 };
 use weft_unpack::{Block, Order, Slot};
 use weft_wire::{Code, Header, Kind, Range};
-use world::*;
 
 const SMALL: TcpxOptions = TcpxOptions { bounce_bytes: 64 << 10, order: Order::Shuffled(3) };
 

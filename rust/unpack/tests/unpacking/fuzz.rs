@@ -82,7 +82,7 @@ fn of_block(bytes: &[u8]) -> String {
 
 #[test]
 fn fuzz_blocks() {
-    let saved = corpus(include_str!("corpus/blocks.txt"));
+    let saved = corpus(include_str!("../corpus/blocks.txt"));
     assert!(saved.len() >= 10, "the corpus was not read");
     for (bytes, outcome) in &saved {
         assert_eq!(&of_block(bytes), outcome);

@@ -1,17 +1,14 @@
 //! Switches a link from TCP to RDMA and back during transfers: each of them arrives complete, and none fails.
 
-mod load;
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use load::{BYTES, CALLERS, carries_more, moved, round, under_load};
+use crate::load::{BYTES, CALLERS, carries_more, moved, round, under_load};
+use crate::world::fake::Fake;
+use crate::world::*;
 use weft_engine::{Endpoint, Link};
 use weft_verbs::Rail;
-use world::fake::Fake;
-use world::*;
 
 fn plug_in(endpoint: &Endpoint) -> (Arc<Rail>, Fake) {
     let device = Fake::plug_in();

@@ -1,19 +1,17 @@
 //! Extents with several replicas: writes reach all of them, reads need one.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_pager::page_source::{PageChannel, PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, Identity, PageState, RegionSource, RegionSpec, Server};
 use weft_wire::Unflushed;
-use world::*;
 
 const PAGE: usize = 4096;
 

@@ -1,15 +1,13 @@
 //! A window whose connections break in the middle of replies.
 
-mod world;
-
 use std::io::Read;
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 
+use crate::world::*;
 use weft_pager::{LOCAL_BYTES_MIN, LocalBudget, Options, Pager, RegionMode};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_transport::{ExtentLenders, Identity, RegionSource, RegionSpec, Server};
-use world::*;
 
 const PAGE: usize = 4096;
 const STRIPE_BYTES: u64 = 2 << 20;

@@ -1,15 +1,13 @@
 //! Registrations: their numbers, what they share, and what they release.
 
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::world::*;
 use weft_engine::{Direction, Memory};
 use weft_sys::memory::Span;
 use weft_transport::Store;
-use world::*;
 
 fn memory() -> Memory {
     Memory::new(*b"a test's cluster", SECRET, "owner", 1)

@@ -1,15 +1,13 @@
 //! Every wait ends: with peers that stop, die, restart, or never existed.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{Identity, Server};
 use weft_wire::Range;
-use world::*;
 
 const PAGE: Range = Range { offset: 0, length: 4096 };
 

@@ -1,16 +1,14 @@
 //! Compression between versions: a peer that knows nothing of it sees the bytes that it always saw.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{Compression, Identity, TransportError};
 use weft_wire::{
     ClientHello, ClientProof, Flags, HEADER_BYTES, Header, Hello, Kind, Range, ServerHello, hello_key, open_request,
 };
-use world::*;
 
 /// An earlier version's client, written out: it sends what it always sent.
 struct EarlierClient(TcpStream);

@@ -1,13 +1,10 @@
 //! Reads and writes between two endpoints: what is moved, when they are done, and how they fail.
 
-#[macro_use]
-mod world;
-
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_engine::{Direction, Status};
 use weft_sys::memory::Span;
-use world::*;
 
 on_every_transport! {
     blocking_read_returns_owner_bytes

@@ -4,20 +4,18 @@
 //! The network is a proxy that knows frames. It does not damage payloads: the protocol's checksum only covers the
 //! header, and payloads are protected by TCP, or by TLS.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_engine::{Direction, Endpoint, Link, Status, Transfer};
 use weft_sys::memory::Span;
 use weft_transport::TcpxOptions;
 use weft_unpack::Order;
 use weft_wire::{HEADER_BYTES, Header, RANGE_BYTES};
-use world::*;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {

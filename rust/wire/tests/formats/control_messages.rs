@@ -104,7 +104,7 @@ fn oversized_notification_is_refused() {
 /// Inputs that fuzzing found, and others worth keeping: `ok` or `refused`, the topic in hex, a space, the bytes in hex.
 #[test]
 fn corpus_decodes_as_recorded() {
-    let corpus = include_str!("corpus/words.txt");
+    let corpus = include_str!("../corpus/words.txt");
     let mut count = 0;
     for line in corpus.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let [verdict, topic, bytes] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };

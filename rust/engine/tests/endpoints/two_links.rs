@@ -1,12 +1,10 @@
 //! Several links to one peer: their messages are not mixed up, and closing one leaves the others working.
 
-mod world;
-
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_engine::Status;
 use weft_sys::memory::Span;
-use world::*;
 
 /// Two endpoints, with two links from the second to the first, and one back.
 fn pair_and_second() -> (Pair, std::sync::Arc<weft_engine::Link>) {

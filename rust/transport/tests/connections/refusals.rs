@@ -1,16 +1,14 @@
 //! What peers may do wrong: the peer gets a typed error, the server counts a refusal, and everything else keeps
 //! running.
 
-mod world;
-
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{Identity, Opened, Peer, Server};
 use weft_wire::{Code, Grant, HEADER_BYTES, Header, Kind, Mode, Range, Rights, grant_key};
-use world::*;
 
 fn refused(server: &Server, code: Code) -> u64 {
     server.counters().refused(code)

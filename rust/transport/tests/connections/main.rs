@@ -1,0 +1,15 @@
+//! Tests of connections and lenders that can share a process. They are one program, because each program is compiled and linked anew.
+
+#[path = "../world/mod.rs"]
+mod world;
+
+mod broken_connections;
+mod compression;
+mod disconnects;
+mod lanes;
+mod refusals;
+mod regions;
+mod replicas;
+mod tcpx;
+mod tls;
+mod unflushed;
