@@ -41,7 +41,7 @@ $(BUILD)/venv: constraints.txt
 
 # pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it installs Weft.
 $(BUILD)/installed: $(BUILD)/venv pyproject.toml Cargo.toml Cargo.lock $(shell find rust -name '*.rs' -o -name 'Cargo.toml')
-	@echo "weft: building the Rust core (two minutes the first time)"
+	@echo "weft: building the Rust core (a few minutes the first time)"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
 	    'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"])') & packages=$$!; \
 	  $(MATURIN) develop --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
@@ -91,46 +91,27 @@ install: $(LIBWEFT)  ## installs the library for C under PREFIX=/usr/local, with
 	  >$(DESTDIR)$(PREFIX)/lib/pkgconfig/weft.pc
 	@echo "weft: installed under $(DESTDIR)$(PREFIX); \`pkg-config --libs weft\` with PKG_CONFIG_PATH=$(PREFIX)/lib/pkgconfig"
 
+# Installs Debian's packages (2) for the tests of (3), unless a command (1) finds them. Without them, these tests skip.
+define NEED
+mkdir -p $(BUILD); { $(1); } >/dev/null 2>&1 || { \
+  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
+    echo "weft: installing $(2) for the tests of $(3)"; \
+    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $(2); } \
+      >$@.log 2>&1 || echo "weft: that failed ($@.log); these tests skip"; \
+  else echo "weft: the tests of $(3) skip (on Debian: apt-get install $(2))"; fi; }; touch $@
+endef
+
 $(BUILD)/engines:
-	@mkdir -p $(BUILD)
-	@ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null || { \
-	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    echo "weft: installing PostgreSQL for the tests of its journal"; \
-	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends postgresql; } \
-	      >$(BUILD)/engines.log 2>&1 || echo "weft: it could not be installed ($(BUILD)/engines.log); its tests skip"; \
-	  else echo "weft: no PostgreSQL server here; the tests of its journal skip (on Debian: apt-get install postgresql)"; fi; }
-	@touch $@
+	@$(call NEED,ls /usr/lib/postgresql/*/bin/initdb || command -v initdb,postgresql,its journal)
 
 $(BUILD)/browser:
-	@mkdir -p $(BUILD)
-	@command -v chromium chromium-browser google-chrome >/dev/null || { \
-	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    echo "weft: installing Chromium for the test of the page at /ui"; \
-	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends chromium; } \
-	      >$(BUILD)/browser.log 2>&1 || echo "weft: it could not be installed ($(BUILD)/browser.log); its test skips"; \
-	  else echo "weft: no Chromium here; the test of the page skips (on Debian: apt-get install chromium)"; fi; }
-	@touch $@
+	@$(call NEED,command -v chromium chromium-browser google-chrome,chromium,the page at /ui)
 
 $(BUILD)/terminal:
-	@mkdir -p $(BUILD)
-	@command -v tmux >/dev/null || { \
-	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    echo "weft: installing tmux for the test of screens"; \
-	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends tmux; } \
-	      >$(BUILD)/terminal.log 2>&1 || echo "weft: it could not be installed ($(BUILD)/terminal.log); its test skips"; \
-	  else echo "weft: no tmux here; the test of screens skips (on Debian: apt-get install tmux)"; fi; }
-	@touch $@
+	@$(call NEED,command -v tmux,tmux,screens)
 
 $(BUILD)/guests:
-	@mkdir -p $(BUILD)
-	@{ command -v qemu-system-$$(uname -m) && command -v busybox; } >/dev/null || { \
-	  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-	    echo "weft: installing QEMU and busybox for the tests of guests"; \
-	    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends \
-	      qemu-system-x86 busybox-static; } \
-	      >$(BUILD)/guests.log 2>&1 || echo "weft: they could not be installed ($(BUILD)/guests.log); the tests skip"; \
-	  else echo "weft: no QEMU or no busybox here; the tests of guests skip (on Debian: apt-get install qemu-system-x86 busybox-static)"; fi; }
-	@touch $@
+	@$(call NEED,command -v qemu-system-$$(uname -m) && command -v busybox,qemu-system-x86 busybox-static,guests)
 
 floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy
 
