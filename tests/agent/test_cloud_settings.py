@@ -397,5 +397,5 @@ def test_every_cloud_variable_is_read_and_documented(tmp_path: Path) -> None:
     coordinator = RecordingEnvironment({"WEFT_DATA_DIR": str(tmp_path), "HEARTBEAT_INTERVAL_SECS": "1"})
     read_coordinator_settings(coordinator)
     assert coordinator.names >= COORDINATOR_VARIABLES
-    page = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "variables.md").read_text()
     assert [name for name in sorted(COORDINATOR_VARIABLES | NODE_VARIABLES) if f"`{name}`" not in page] == []

@@ -22,7 +22,7 @@ P, S, E = Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY
 
 
 def test_outage_causes_one_failover_and_one_reconciliation() -> None:
-    # An earlier implementation never reconciled at a recovery threshold of two, and its pending list was always empty.
+    # An earlier implementation never reconciled at a recovery threshold of two.
     async def scenario(lab: Lab) -> None:
         availability = await lab.watch(MANUAL)
         assert await lab.tick("...") == [LayerStanding.HEALTHY] * 3
@@ -181,7 +181,7 @@ def test_emergency_layer_is_used_when_both_others_fail() -> None:
 
 
 def test_status_and_routing_agree() -> None:
-    # In an earlier implementation the status said "fallback" from the first failed check, but the router moved after
+    # In an earlier implementation the status said "fallback" from the first failed check, but writes moved after
     # the third.
     async def scenario(lab: Lab) -> None:
         availability = await lab.watch(MANUAL)

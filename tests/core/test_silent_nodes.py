@@ -23,7 +23,7 @@ from weft.model.ids import Incarnation, NodeId
 from weft.model.node import Capabilities, EngineHost, Node, NodeStatus, StorageHost
 
 A = NodeId("a")
-OPERATIONS = Path(__file__).parents[2] / "docs" / "operations.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "node-states.md"
 J, N, S, D, X, G = Standing
 """joining, online, suspect, draining, offline, gone"""
 
@@ -60,7 +60,7 @@ def test_state_table_of_nodes(state: Standing, nexts: list[Standing]) -> None:
 
 
 def test_documentation_has_current_state_table() -> None:
-    rows = [line.strip("| ").split("|") for line in OPERATIONS.read_text().splitlines() if line.startswith("| **")]
+    rows = [line.strip("| ").split("|") for line in PAGE.read_text().splitlines() if line.startswith("| **")]
     drawn = {cells[0].strip("* "): [cell.strip() for cell in cells[1:]] for cells in rows}
     for state, signals in TABLE.items():
         expected = [signals[signal].value if signal in signals else "·" for signal in Signal]

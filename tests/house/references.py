@@ -35,6 +35,17 @@ VARIABLES: Mapping[str, Mapping[str, tuple[str, str]]] = tomllib.loads(
 )
 MADE = f"<!-- Made from the code by `{COMMAND}`. -->"
 SOURCES = [*(ROOT / "python" / "weft").rglob("*.py"), *(ROOT / "rust").glob("*/src/**/*.rs")]
+VALUES = """## How values may be written
+
+A wrong value stops the process with status 2 (the
+coordinator) or 1 (a node), and a message that names the variable.
+
+Values may have spaces, line ends, a byte-order mark or a pair of quotes around them, as `docker --env-file` and editors
+leave them. A value that itself begins and ends with quotes needs two pairs. Only the cluster's secret keeps its quotes:
+write it in the same way on every machine. `~` is the home directory. A `COORDINATOR_PORT` like `tcp://10.0.0.1:8080`,
+which Kubernetes sets for a service named `coordinator`, is ignored. Files with secrets and keys must be readable by
+their owner alone, or be mounted so that nobody can change them (mode 0440 or 0444, or read-only). C programs use others
+too, and print a warning."""
 
 
 def summary_of(thing: object) -> str:
@@ -183,8 +194,7 @@ def variables_page() -> str:
         )
         for group, variables in VARIABLES.items()
     ]
-    intro = "[operations](../operations.md#variables) says how values may be written, and what happens to wrong ones."
-    return "\n\n".join([f"# Variables\n\n{MADE}\n\n{intro}", *groups]) + "\n"
+    return "\n\n".join([f"# Variables\n\n{MADE}", *groups, VALUES]) + "\n"
 
 
 def variables_in_code() -> set[str]:

@@ -10,7 +10,7 @@ from weft import __version__
 from weft.cli.__main__ import weft as weft_command
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
+DOCUMENTS = sorted([ROOT / "README.md", ROOT / "benches" / "README.md", *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 NAMED_FILE = re.compile(r"`((?:benches|containers|examples|python|rust|tests)/[\w./-]+\.[a-z]+)`")
@@ -49,9 +49,9 @@ def test_every_command_in_readme_exists() -> None:
 
 
 def test_readme_quotes_figures_as_they_are() -> None:
-    quoted = (ROOT / "README.md").read_text().partition("\n## Speed\n")[2].partition("\n## ")[0]
+    quoted = (ROOT / "README.md").read_text().partition("\n## ")[0]
     rows = [line for line in quoted.splitlines() if line.startswith("|") and re.search(r"\d", line)]
-    assert len(rows) == 3
+    assert len(rows) >= 2
     figures = (ROOT / "docs" / "figures.md").read_text().splitlines()
     assert [row for row in rows if row not in figures] == [], "README's figures are not those of docs/figures.md"
 

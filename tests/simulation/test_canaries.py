@@ -195,7 +195,7 @@ def test_missing_event_in_stream_is_detected(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_acknowledgement_without_layer_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def broken(shipper: Shipping, position: Any) -> None:
+    async def broken(shipping: Shipping, position: Any) -> None:
         return None
 
     monkeypatch.setattr(Shipping, "reached", broken)

@@ -102,7 +102,7 @@ class Week:
             await self.write(f"day{day}-{number}")
         self.layers[Role.PRIMARY].is_down = False
         if self.rests:
-            # Time for the pending list to reach the primary.
+            # Time for the primary to catch up.
             await asyncio.sleep(4 * CHECK_MS / 1_000)
             await self.stop()
         shutil.copytree(self.disk, self.backups / str(day))

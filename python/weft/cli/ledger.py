@@ -109,7 +109,7 @@ def pending(limit: int, coordinator: str | None, as_json: bool) -> None:
 @coordinator_option
 @json_option
 def stuck(retry: bool, limit: int, coordinator: str | None, as_json: bool) -> None:
-    """List the pending blobs that failed too often and are retried only on request."""
+    """List the pending blobs that failed too often."""
     with open_client(coordinator) as client:
         if not retry:
             _show_pending(client, limit, as_json, stuck=True, nothing="nothing is stuck")

@@ -1,6 +1,6 @@
 """The emergency layer: one server that stores blobs when no other layer takes them (`weft witness emergency`).
 
-Its blobs are on a single disk and are lost with it. Therefore the reconciler copies them to the primary as soon as
+Its blobs are on a single disk and are lost with it. Therefore they are copied to the primary as soon as
 possible.
 """
 

@@ -15,7 +15,7 @@ coordinator to the next: a put proposes a height above all that such a set has s
 height or a higher one, and the lowest height of the signers is the blob's.
 
 Below the threshold the layer reports itself as unavailable even if some validators answer, because no put could
-succeed. If it reported itself as slow, the router would never use another layer.
+succeed. If it reported itself as slow, writes would never go to another layer.
 """
 
 import asyncio
