@@ -6,21 +6,21 @@
 macro_rules! on_every_transport {
     ($($name:ident)*) => {
         mod tcp {
-            $(#[test] fn $name() { super::$name(super::world::pair_with(false)); })*
+            $(#[test] fn $name() { super::$name($crate::world::pair_with(false)); })*
         }
         mod tls {
-            $(#[test] fn $name() { super::$name(super::world::pair_under_tls()); })*
+            $(#[test] fn $name() { super::$name($crate::world::pair_under_tls()); })*
         }
         mod ipc {
             $(#[test] fn $name() {
-                let pair = super::world::pair_with(true);
+                let pair = $crate::world::pair_with(true);
                 assert_eq!(pair.to_owner.transport(), "ipc");
                 super::$name(pair);
             })*
         }
         mod rdma {
             $(#[test] fn $name() {
-                let pair = super::world::pair_by_rdma();
+                let pair = $crate::world::pair_by_rdma();
                 assert_eq!(pair.to_owner.transport(), "rdma");
                 super::$name(pair);
             })*

@@ -1,12 +1,11 @@
 //! Specific to the `tcpx` transport: blocks for another device, back-pressure, and the non-blocking lane.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::world::*;
 use weft_sys::memory::Span;
-use weft_sys::socket::Wait;
 use weft_transport::{
     Driven, Finished, Forgotten, Lane, Outcome, PARTS_HELD_MAX, Payload, Request, Server, Submission, Taken, TcpDriven,
     TcpxDriven, TcpxLane, TcpxOptions,
