@@ -48,8 +48,6 @@ from weft.runtime.waiting import wait_for_first
 
 T = TypeVar("T")
 
-"""How often the machine's load is read. A busy node sends heartbeats far more often."""
-
 # While this node still works on its target, the coordinator answers each heartbeat at once, with the target that the
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0

@@ -19,7 +19,7 @@ from weft.agent.gpu_meter import GpuReading
 from weft.dataplane.machine import measure_memory
 
 LOAD_EVERY_S: Final = 1.0
-"""How often heartbeats report the load."""
+"""How often the machine's load is read. A busy node sends heartbeats far more often."""
 _TICKS_MIN: Final = 20
 """The least processor time between two readings for a useful result: a fifth of a second on one processor."""
 

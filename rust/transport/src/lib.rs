@@ -30,7 +30,7 @@ pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOpt
 pub use connections::tls::{Authority, CertificateFault, Issued, Tls, TlsConfigError, TlsFault, TlsPart};
 pub use connections::upgrade::Upgrade;
 pub use identity::{Identity, PeerIdentity};
-pub use lender::extent::{Extent, PageState, Pages, written_bytes};
+pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::revocation::Bypass;
 pub use lender::serving::{
     Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server, ServerConfig, Ticket,

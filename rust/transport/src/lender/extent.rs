@@ -58,6 +58,31 @@ pub(crate) enum Memory {
     Owned(Arc<dyn Pages>),
 }
 
+/// What an extent answers to a request of [`Unflushed`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriterAnswer {
+    /// An earlier writer was stopped in the middle of a flush.
+    Torn,
+    /// No earlier writer was.
+    NotTorn,
+    /// The extent was never written, so the writer need not ask to keep further stripes.
+    NothingToKeep,
+    /// The writer must ask before it writes to further stripes.
+    AskAgain,
+    /// The earlier content is dropped.
+    Committed,
+}
+
+impl WriterAnswer {
+    /// The byte that stands for it on the wire.
+    pub fn byte(self) -> u8 {
+        match self {
+            Self::Torn | Self::NothingToKeep | Self::Committed => 1,
+            Self::NotTorn | Self::AskAgain => 0,
+        }
+    }
+}
+
 /// A writer that has opened the extent.
 #[derive(Clone, Copy)]
 struct Writer {
@@ -185,29 +210,30 @@ impl Extent {
     ///
     /// # Errors
     /// `NotSupported` for memory of other processes, and the refusals of [`UndoLog::keep`].
-    pub fn answer_writer(&self, request: Unflushed, generation: u64, stripes: &[u32]) -> Result<bool, Refusal> {
+    pub fn answer_writer(&self, request: Unflushed, generation: u64, stripes: &[u32]) -> Result<WriterAnswer, Refusal> {
         let Memory::Lent { .. } = &self.memory else {
             return Err(Refusal::new(Code::NotSupported, "this memory keeps no earlier content"));
         };
         let mut undo_log = self.undo_log.lock_unpoisoned();
         match request {
-            Unflushed::Ask => return Ok(self.torn.load(Ordering::Acquire) != 0),
+            Unflushed::Ask if self.torn.load(Ordering::Acquire) == 0 => return Ok(WriterAnswer::NotTorn),
+            Unflushed::Ask => return Ok(WriterAnswer::Torn),
             Unflushed::Keep | Unflushed::Begin if self.is_incomplete() => {
                 self.copying.unlogged_writer.store(generation, Ordering::Release);
-                return Ok(false);
+                return Ok(WriterAnswer::AskAgain);
             }
             Unflushed::Commit => {
                 *undo_log = None;
                 self.copying.unlogged_writer.store(0, Ordering::Release);
                 self.torn.store(0, Ordering::Release);
-                return Ok(true);
+                return Ok(WriterAnswer::Committed);
             }
             Unflushed::Keep | Unflushed::Begin => {}
         }
         let undo_log = undo_log.get_or_insert_with(|| UndoLog::new(generation, self, Arc::clone(&self.undo_log_file)));
         undo_log.flushing |= request == Unflushed::Begin;
         stripes.iter().try_for_each(|stripe| undo_log.keep(*stripe, self))?;
-        Ok(undo_log.was_empty)
+        Ok(if undo_log.was_empty { WriterAnswer::NothingToKeep } else { WriterAnswer::AskAgain })
     }
 
     /// Undoes what a writer of a generation below `lowest` wrote and did not flush. No such writer may be inside the

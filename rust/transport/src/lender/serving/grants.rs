@@ -8,7 +8,7 @@ use std::sync::Arc;
 use weft_wire::{Code, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents, decode_opening};
 
 use super::server_state::Shared;
-use crate::Extent;
+use crate::{Extent, WriterAnswer};
 
 /// A grant that was presented and accepted.
 pub struct Granted {
@@ -91,7 +91,7 @@ impl Shared {
                     return Err(read_only(&grant.region_id));
                 }
                 let _inside = extent.gate.enter(grant.generation)?;
-                extent.answer_writer(request, grant.generation, stripes).map(u8::from)
+                extent.answer_writer(request, grant.generation, stripes).map(WriterAnswer::byte)
             })
             .collect()
     }
