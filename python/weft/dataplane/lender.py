@@ -146,6 +146,17 @@ class Lender(Closeable):
         """
         self._server.keep_extents_in(folder)
 
+    def spill_to(self, folder: Path) -> None:
+        """Let later extents spill to the disk of this folder while the machine's programs need the memory.
+
+        They are served from there, and return to memory when there is room. Raises the system's error without threads.
+        """
+        self._server.spill_to(folder)
+
+    def spill_report(self) -> tuple[int, str | None]:
+        """The bytes that have spilled and not returned, and why extents cannot go to the disk, or None."""
+        return self._server.spill_report()
+
     def reserve_extent(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
         """Allocate and back an extent, which is zero until written. Raises NoMemory when the machine has no memory
         left.

@@ -27,3 +27,8 @@ def measure_memory(root: Path = Path("/")) -> MachineMemory:
     """The total memory, and how much can be lent without swapping: the kernel's estimate, limited by the cgroup."""
     total_bytes, available_bytes = _native.measure_memory(root)
     return MachineMemory(total_bytes=total_bytes, available_bytes=available_bytes)
+
+
+def measure_stalls(root: Path = Path("/")) -> float:
+    """The share of the last ten seconds in which a program waited for memory; 0 if the kernel does not say."""
+    return _native.measure_stalls(root)

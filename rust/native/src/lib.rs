@@ -48,6 +48,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(report::wire_vectors, module)?)?;
     module.add_function(wrap_pyfunction!(report::machine_report, module)?)?;
     module.add_function(wrap_pyfunction!(report::measure_memory, module)?)?;
+    module.add_function(wrap_pyfunction!(report::measure_stalls, module)?)?;
     module.add_function(wrap_pyfunction!(buffer::find_memory_by, module)?)?;
     module.add_function(wrap_pyfunction!(rdma::use_rdma, module)?)?;
     module.add_function(wrap_pyfunction!(rdma::rdma_report, module)?)?;

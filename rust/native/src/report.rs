@@ -101,6 +101,12 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     Ok(report)
 }
 
+/// The share of the last ten seconds in which a program waited for memory, according to the files below `root`.
+#[pyfunction]
+pub fn measure_stalls(root: PathBuf) -> f64 {
+    weft_sys::memory_left_for_others::stalled(&root)
+}
+
 /// How much memory this process may use, in total and now, according to the files below `root`.
 #[pyfunction]
 pub fn measure_memory(root: PathBuf) -> PyResult<(u64, u64)> {

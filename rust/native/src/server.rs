@@ -70,6 +70,17 @@ impl Server {
         self.engine.server().store().keep_extents_in(folder);
     }
 
+    /// Lets later extents spill to the disk of this folder while the machine's programs need the memory.
+    fn spill_to(&self, folder: PathBuf) -> PyResult<()> {
+        Ok(self.engine.server().store().spill_to(folder)?)
+    }
+
+    /// The bytes that are on the disk now, and why extents cannot go there.
+    fn spill_report(&self) -> (u64, Option<String>) {
+        let report = self.engine.server().store().spill_report();
+        (report.spilled_bytes, report.error)
+    }
+
     fn reserve_extent(
         &self,
         py: Python<'_>,

@@ -11,6 +11,7 @@ pub mod cpu;
 pub mod exit_status;
 pub mod files;
 pub mod fork;
+pub mod lent_memory;
 pub mod lock;
 pub mod memory;
 pub mod memory_left_for_others;

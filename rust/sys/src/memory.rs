@@ -186,6 +186,11 @@ impl Span {
         self.advise(libc::MADV_POPULATE_WRITE)
     }
 
+    /// Reads the pages of the range in, and maps them. Linux before 5.14 does not support this.
+    pub(crate) fn populate(self) -> io::Result<()> {
+        self.advise(libc::MADV_POPULATE_READ)
+    }
+
     /// Makes the range readable and writable; it must be whole pages.
     pub fn allow_writing(self) -> io::Result<()> {
         self.permit(MprotectFlags::READ | MprotectFlags::WRITE)
@@ -254,8 +259,11 @@ pub fn prefetch(spans: &[Span]) {
     }
 }
 
-/// Memory allocated in one call: little enough to finish between two signals of a profiler.
-const BACK_BYTES: usize = 64 << 20;
+/// Memory allocated in one call: little enough to finish between two signals of a profiler. Until a part is mapped,
+/// it looks like another program's memory, so it is also too little to make extents spill.
+const BACK_BYTES: usize = 4 << 20;
+/// What is available is read again after so much, because other programs may take memory meanwhile.
+const CHECK_BYTES: usize = 32 << 20;
 
 /// Pages mapped by this process, unmapped when dropped.
 #[derive(Debug)]
@@ -319,13 +327,27 @@ impl Mapping {
     /// # Errors
     /// `ENOSPC` or `ENOMEM` if the machine has too little memory, and then nothing stays allocated; out of descriptors.
     pub fn lendable(name: &str, len: usize) -> io::Result<Self> {
+        let mut mapping = Self::allocated(name, len)?;
+        // If sealing fails, the memory is still mapped, allocated and private, which is all that others may rely on.
+        mapping.is_shareable = mapping.seal(SealFlags::FUTURE_WRITE).is_ok();
+        Ok(mapping)
+    }
+
+    /// As [`lendable`](Self::lendable), with a descriptor that can write and punch holes. The seal against writing would
+    /// forbid that, so the memfd's permissions keep other users from opening it for writing.
+    pub(crate) fn with_holes(name: &str, len: usize) -> io::Result<(Self, OwnedFd)> {
+        let mut mapping = Self::allocated(name, len)?;
+        let writable = mapping.file.as_ref().expect("it has a memfd").try_clone()?;
+        mapping.is_shareable = fchmod(&writable, Mode::RUSR).is_ok() && mapping.seal(SealFlags::empty()).is_ok();
+        Ok((mapping, writable))
+    }
+
+    fn allocated(name: &str, len: usize) -> io::Result<Self> {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         let memfd = memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         rustix::fs::ftruncate(&memfd, len as u64)?;
-        let mut mapping = Self::shared(memfd, len)?;
+        let mapping = Self::shared(memfd, len)?;
         mapping.back()?;
-        // If sealing fails, the memory is still mapped, allocated and private, which is all that others may rely on.
-        mapping.is_shareable = mapping.seal().is_ok();
         Ok(mapping)
     }
 
@@ -355,9 +377,9 @@ impl Mapping {
         Ok(Self { base: base.cast(), len, file: Some(file), is_shareable: false, is_on_disk: false })
     }
 
-    fn seal(&mut self) -> io::Result<()> {
+    fn seal(&mut self, more: SealFlags) -> io::Result<()> {
         let writable = self.keep_for_reading()?;
-        let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE | SealFlags::SEAL;
+        let seals = SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL | more;
         Ok(fcntl_add_seals(writable, seals)?)
     }
 
@@ -372,29 +394,26 @@ impl Mapping {
     /// Allocates every page of a memfd mapping now, so that no later write can fail for lack of memory.
     fn back(&self) -> io::Result<()> {
         let memfd = self.file.as_ref().expect("only memfd mappings are backed ahead of use");
-        check_available(self.len)?;
         // A signal interrupts the call; whether the pages allocated so far are kept depends on the kernel version.
         // Allocating in parts lets a process with a timer make progress in either case.
         for offset in (0..self.len).step_by(BACK_BYTES) {
-            let part = BACK_BYTES.min(self.len - offset) as u64;
+            if offset.is_multiple_of(CHECK_BYTES) {
+                check_available(self.len - offset)?;
+            }
+            let part = self.span().part(offset, BACK_BYTES.min(self.len - offset)).expect("inside the mapping");
             let flags = rustix::fs::FallocateFlags::empty();
-            rustix::io::retry_on_intr(|| rustix::fs::fallocate(memfd, flags, offset as u64, part))?;
-        }
-        // This also fills the process's page table, so that serving never takes a minor fault.
-        loop {
-            // SAFETY: the range is our own mapping; populating does not change its content.
-            if unsafe { libc::madvise(self.base.cast(), self.len, libc::MADV_POPULATE_WRITE) } == 0 {
-                return Ok(());
-            }
-            let error = io::Error::last_os_error();
-            match error.raw_os_error() {
-                Some(libc::EINTR | libc::EAGAIN) => {}
-                // Linux before 5.14 does not support this. The pages are allocated, and each is mapped when first
-                // served.
-                Some(libc::EINVAL) => return Ok(()),
-                _ => return Err(error),
+            rustix::io::retry_on_intr(|| rustix::fs::fallocate(memfd, flags, offset as u64, part.len() as u64))?;
+            // This also fills the process's page table, so that serving never takes a minor fault.
+            while let Err(error) = part.advise(libc::MADV_POPULATE_WRITE) {
+                match error.raw_os_error() {
+                    Some(libc::EINTR | libc::EAGAIN) => {}
+                    // Linux before 5.14 does not support this. Each page is then mapped when it is first served.
+                    Some(libc::EINVAL) => break,
+                    _ => return Err(error),
+                }
             }
         }
+        Ok(())
     }
 
     /// Keeps forked children from inheriting the range.

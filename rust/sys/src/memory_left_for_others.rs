@@ -72,6 +72,31 @@ pub fn memory(root: &Path) -> Option<Memory> {
     Some(found)
 }
 
+/// The share of the last ten seconds in which a program waited for memory; 0 if the kernel does not say.
+///
+/// In a container, the top cgroup is the container's own, while `/proc` tells of the whole host.
+pub fn stalled(root: &Path) -> f64 {
+    let percent = ["sys/fs/cgroup/memory.pressure", "proc/pressure/memory"].iter().find_map(|name| {
+        // The first line is like `some avg10=1.50 avg60=0.80 ...`.
+        let lines = std::fs::read_to_string(root.join(name)).ok()?;
+        lines.split_whitespace().find_map(|word| word.strip_prefix("avg10="))?.parse::<f64>().ok()
+    });
+    percent.unwrap_or(0.0) / 100.0
+}
+
+/// The swap space to which the kernel can move this process's memory. It is 0 in a cgroup with a limit, where swapping
+/// is mostly forbidden.
+pub fn free_swap_bytes(root: &Path, memory: Memory) -> u64 {
+    let report = std::fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
+    let field = |name: &str| number_in(&report, name).unwrap_or(0) << 10;
+    if memory.total < field("MemTotal:") { 0 } else { field("SwapFree:") }
+}
+
+/// The shared memory that this process has mapped and that is not swapped out; `None` if the kernel does not say.
+pub fn own_shared_bytes() -> Option<u64> {
+    Some(number_in(&std::fs::read_to_string("/proc/self/status").ok()?, "RssShmem:")? << 10)
+}
+
 /// What a cgroup uses, without what the kernel takes back when the group needs memory. A container that has read many
 /// files is at its limit by the kernel's count, and yet has nearly all of its memory.
 fn used(folder: &Path, names: Names) -> u64 {

@@ -4,11 +4,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, IFlags, Mode, OFlags, fallocate, fstatfs, ioctl_setflags, open};
+use rustix::fs::{FallocateFlags, IFlags, Mode, OFlags, fallocate, fstat, fstatfs, ioctl_setflags, open};
 use rustix::io::retry_on_intr;
 
 /// File systems that are memory: tmpfs and ramfs, from linux/magic.h.
@@ -16,6 +16,9 @@ const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58F6];
 
 /// `BTRFS_SUPER_MAGIC`, from there too.
 const COPIES_ON_WRITE: i64 = 0x9123_683E;
+
+/// Disk space that a file which grows leaves to others.
+const LEFT_BYTES_MIN: u64 = 1 << 30;
 
 /// Such a file.
 #[derive(Debug)]
@@ -48,11 +51,26 @@ impl ScratchFile {
         if self.free_bytes() / 2 < len {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if fstatfs(&self.0)?.f_type == COPIES_ON_WRITE {
+        self.allocate(0, len)
+    }
+
+    /// Reserves the space for a range, and makes the file longer if it ends before.
+    ///
+    /// # Errors
+    /// `StorageFull` if less than a gibibyte would be left for others; the file system cannot reserve space.
+    pub fn reserve_part(&self, offset: u64, len: u64) -> io::Result<()> {
+        if self.free_bytes() < LEFT_BYTES_MIN + len {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has less than 1GiB left"));
+        }
+        self.allocate(offset, len)
+    }
+
+    fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
+        if fstatfs(&self.0)?.f_type == COPIES_ON_WRITE && fstat(&self.0)?.st_size == 0 {
             // It would need more space each time that it writes a page again.
             ioctl_setflags(&self.0, IFlags::NOCOW)?;
         }
-        Ok(retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, len))?)
+        Ok(retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), offset, len))?)
     }
 
     /// Writes `bytes` at `offset`.
@@ -74,6 +92,12 @@ impl ScratchFile {
     /// Gives the space of a range back. File systems that cannot do so keep it until it is written again.
     pub fn release(&self, offset: u64, len: u64) {
         let _ = fallocate(&self.0, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len);
+    }
+}
+
+impl AsFd for ScratchFile {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

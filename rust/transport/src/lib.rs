@@ -35,6 +35,7 @@ pub use lender::revocation::Bypass;
 pub use lender::serving::{
     Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server, ServerConfig, Ticket,
 };
+pub use lender::spilling::SpillReport;
 pub use lender::store::Store;
 pub use region::attached_region::{RegionSource, RegionSpec};
 pub use region::flush_writes::RegionSink;

@@ -138,7 +138,9 @@ impl AccessPolicy for Extents {
         let asked = AttachRequest::decode(record)?;
         let granted = self.0.examine(asked.index.into(), asked.life, asked.opening)?;
         let extent = &granted.extent;
-        let lent = extent.lent().and_then(|lent| lent.try_clone_to_owned().ok());
+        // A lane names its writer, and checks its gate at every read. A program that maps the extent into its window
+        // does neither.
+        let lent = extent.share(granted.writer != (0, 0));
         let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not handed over"))?;
         Ok(GrantedMemory {
             right: Right::Extent(Arc::clone(&extent.region_id), extent.index, granted.generation),
@@ -151,10 +153,10 @@ impl AccessPolicy for Extents {
         })
     }
 
-    /// Whether the extent still exists, under no newer generation.
+    /// Whether the extent still exists, under no newer generation, and has not spilled.
     fn holds(&self, right: &Right) -> bool {
         let Right::Extent(region_id, index, generation) = right else { return false };
         let extent = self.0.store().find(region_id, *index);
-        extent.is_some_and(|extent| extent.gate.generation() <= *generation)
+        extent.is_some_and(|extent| extent.gate.generation() <= *generation && extent.is_shared())
     }
 }

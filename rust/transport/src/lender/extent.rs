@@ -1,16 +1,18 @@
 //! One extent as a server serves it, with a record of which pages were ever written.
 //!
-//! An extent is memory this machine lends (a file on its disk or a memfd, reserved before it is announced) or a window
-//! of a process on this machine.
+//! An extent is memory this machine lends (reserved before it is announced) or a window of a process on this machine.
 
 use std::hash::{BuildHasher, RandomState};
-use std::os::fd::BorrowedFd;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
 use weft_sys::clock;
+use weft_sys::lent_memory::LentMemory;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
+use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_wire::{Code, Range, Refusal, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
@@ -51,10 +53,7 @@ pub trait Pages: Send + Sync {
 pub(crate) enum Memory {
     /// The content, followed by one bit for each page that was ever written. Both are in one file, so that a process
     /// on this host that maps it sees both.
-    Lent {
-        mapping: Mapping,
-        content: usize,
-    },
+    Lent(LentMemory),
     Owned(Arc<dyn Pages>),
 }
 
@@ -93,6 +92,12 @@ struct Writer {
     is_alone: bool,
 }
 
+/// The right to store bytes in an extent, until this is dropped.
+pub struct Storing<'a> {
+    _in_place: Option<RwLockReadGuard<'a, ()>>,
+    _turn: Option<MutexGuard<'a, ()>>,
+}
+
 /// An extent as it is served.
 pub struct Extent {
     /// The region it belongs to.
@@ -111,6 +116,8 @@ pub struct Extent {
     /// same number have the same content.
     pub(crate) torn: AtomicU64,
     pub(crate) copying: Copying,
+    /// The bytes that were stored so far.
+    pub(crate) stored_bytes: AtomicU64,
 }
 
 /// The state of an extent that is being copied from another lender while a writer continues. The writer writes to both
@@ -155,6 +162,7 @@ impl Extent {
             undo_log_file,
             torn: AtomicU64::new(0),
             copying: Copying::default(),
+            stored_bytes: AtomicU64::new(0),
         }
     }
 
@@ -211,7 +219,7 @@ impl Extent {
     /// # Errors
     /// `NotSupported` for memory of other processes, and the refusals of [`UndoLog::keep`].
     pub fn answer_writer(&self, request: Unflushed, generation: u64, stripes: &[u32]) -> Result<WriterAnswer, Refusal> {
-        let Memory::Lent { .. } = &self.memory else {
+        let Memory::Lent(_) = &self.memory else {
             return Err(Refusal::new(Code::NotSupported, "this memory keeps no earlier content"));
         };
         let mut undo_log = self.undo_log.lock_unpoisoned();
@@ -257,9 +265,33 @@ impl Extent {
         self.copying.is_under_way.load(Ordering::Acquire) || self.copying.is_spoiled.load(Ordering::Acquire)
     }
 
-    /// Waits for its turn to store bytes, if content is being copied here meanwhile.
-    pub fn storing(&self) -> Option<MutexGuard<'_, ()>> {
-        self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned())
+    /// Waits until bytes may be stored: no piece moves to or from the disk, and no content is being copied here.
+    pub fn storing(&self) -> Storing<'_> {
+        let _in_place = self.lent_memory().map(LentMemory::storing);
+        Storing { _in_place, _turn: self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned()) }
+    }
+
+    pub(crate) fn lent_memory(&self) -> Option<&LentMemory> {
+        match &self.memory {
+            Memory::Lent(memory) => Some(memory),
+            Memory::Owned(_) => None,
+        }
+    }
+
+    /// Moves a piece to the disk of `folder`; see [`LentMemory::spill`]. Processes on this host then read over TCP.
+    pub(crate) fn spill(&self, folder: &Path) -> io::Result<usize> {
+        let revoke = || self.gate.bypasses.release(&self.region_id, self.index);
+        self.lent_memory().map_or(Ok(0), |memory| memory.spill(folder, revoke))
+    }
+
+    /// Moves a piece back to memory; see [`LentMemory::unspill`].
+    pub(crate) fn unspill(&self) -> io::Result<usize> {
+        self.lent_memory().map_or(Ok(0), LentMemory::unspill)
+    }
+
+    /// The bytes that have spilled to the disk.
+    pub fn spilled_bytes(&self) -> u64 {
+        self.lent_memory().map_or(0, |memory| memory.spilled_bytes() as u64)
     }
 
     /// Stores content of another replica, whole pages from `offset` on, except where a writer has written since.
@@ -271,6 +303,7 @@ impl Extent {
         let span = self.part(range)?;
         for (index, bytes) in content.chunks_exact(PAGE_BYTES).enumerate() {
             let page = offset / PAGE_BYTES as u64 + index as u64;
+            let _in_place = self.lent_memory().map(LentMemory::storing);
             let _storing = self.copying.storing.lock_unpoisoned();
             if self.page(page) == PageState::Zero && bytes.iter().any(|byte| *byte != 0) {
                 span.part(index * PAGE_BYTES, PAGE_BYTES).expect("whole pages").copy_from(bytes);
@@ -302,12 +335,11 @@ impl Extent {
     }
 
     /// The whole memory, if keys to it may be handed out: it must be this machine's own and fully present. A window
-    /// whose pages come and go cannot be pinned.
+    /// whose pages come and go cannot be pinned. Lent memory never spills after this call.
     pub fn pinnable(&self) -> Option<Span> {
         match &self.memory {
             // Writes past this server could not be told from older content that is being copied here.
-            Memory::Lent { mapping, .. } if self.is_incomplete() || mapping.is_on_disk() => None,
-            Memory::Lent { .. } => Some(self.span()),
+            Memory::Lent(memory) => (!self.is_incomplete() && memory.pin()).then(|| memory.span()),
             Memory::Owned(pages) => (pages.is_plain() && !pages.is_on_gpu()).then(|| pages.span()),
         }
     }
@@ -318,17 +350,19 @@ impl Extent {
     }
 
     /// The descriptor through which a process on this host may read the extent, if there is one. It holds the content,
-    /// followed by the bitmap of pages that were ever written.
-    pub fn lent(&self) -> Option<BorrowedFd<'_>> {
-        match &self.memory {
-            Memory::Lent { mapping, .. } => mapping.lent().filter(|_| !self.is_incomplete()),
-            Memory::Owned(_) => None,
-        }
+    /// followed by the bitmap of pages that were ever written. See [`LentMemory::share`].
+    pub fn share(&self, is_revocable: bool) -> Option<OwnedFd> {
+        self.lent_memory().filter(|_| !self.is_incomplete())?.share(is_revocable)
+    }
+
+    /// Whether such a descriptor still shows the content.
+    pub fn is_shared(&self) -> bool {
+        self.lent_memory().is_some_and(LentMemory::is_shared)
     }
 
     fn span(&self) -> Span {
         match &self.memory {
-            Memory::Lent { mapping, content } => mapping.span().part(0, *content).expect("the content comes first"),
+            Memory::Lent(memory) => memory.span(),
             Memory::Owned(pages) => pages.span(),
         }
     }
@@ -360,8 +394,9 @@ impl Extent {
     /// Records that the pages of `range` have content. Call it before storing the bytes, so that no page is reported as
     /// zero while bytes land in it.
     pub fn mark_written(&self, range: Range) {
-        let Memory::Lent { mapping, content } = &self.memory else { return };
-        let written = mapping.words(*content);
+        let Memory::Lent(memory) = &self.memory else { return };
+        self.stored_bytes.fetch_add(range.length, Ordering::Relaxed);
+        let written = memory.written();
         let (first, last) = pages_of(range);
         for page in first..=last {
             let (word, bit) = (usize::try_from(page / 64).expect("a page index fits"), page % 64);
@@ -374,8 +409,8 @@ impl Extent {
     /// The state of one page.
     pub fn page(&self, page: u64) -> PageState {
         match &self.memory {
-            Memory::Lent { mapping, content } => {
-                let written = mapping.words(*content);
+            Memory::Lent(memory) => {
+                let written = memory.written();
                 let word = usize::try_from(page / 64).expect("a page index fits");
                 if written[word].load(Ordering::Acquire) & (1 << (page % 64)) == 0 {
                     PageState::Zero
@@ -407,9 +442,13 @@ impl Content for Extent {
         self.span().part(start, PAGE_BYTES).expect("inside the extent")
     }
 
+    fn storing(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.lent_memory().map(LentMemory::storing)
+    }
+
     fn is_empty(&self) -> bool {
-        let Memory::Lent { mapping, content } = &self.memory else { return false };
-        mapping.words(*content).iter().all(|word| word.load(Ordering::Acquire) == 0)
+        let Memory::Lent(memory) = &self.memory else { return false };
+        memory.written().iter().all(|word| word.load(Ordering::Acquire) == 0)
     }
 
     fn is_written(&self, page: u64) -> bool {
@@ -417,9 +456,9 @@ impl Content for Extent {
     }
 
     fn clear_written(&self, page: u64) {
-        let Memory::Lent { mapping, content } = &self.memory else { return };
+        let Memory::Lent(memory) = &self.memory else { return };
         let word = usize::try_from(page / 64).expect("a page index fits");
-        mapping.words(*content)[word].fetch_and(!(1 << (page % 64)), Ordering::Release);
+        memory.written()[word].fetch_and(!(1 << (page % 64)), Ordering::Release);
     }
 }
 

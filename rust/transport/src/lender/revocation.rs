@@ -34,6 +34,11 @@ impl Bypasses {
         self.0.write_unpoisoned().retain(|known| !Arc::ptr_eq(known, bypass));
     }
 
+    /// Revokes all direct access to one extent.
+    pub(crate) fn release(&self, region_id: &str, index: u32) {
+        self.0.read_unpoisoned().iter().for_each(|bypass| bypass.release(region_id, index));
+    }
+
     /// Calls `ask` with every bypass, even if it failed for an earlier one. Returns whether all calls succeeded.
     pub(crate) fn all(&self, ask: impl Fn(&dyn Bypass) -> bool) -> bool {
         let known = self.0.read_unpoisoned();

@@ -8,6 +8,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use weft_sys::clock;
+use weft_sys::lent_memory::LentMemory;
 use weft_sys::lock::RwLockExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES};
 use weft_wire::{Code, Refusal};
@@ -15,6 +16,7 @@ use weft_wire::{Code, Refusal};
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
 use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
+use crate::lender::spilling::{SpillReport, Spiller};
 use crate::lender::undo_log_file::UndoLogFile;
 
 /// Most extents of one server: a list that people can still read, and far more than one machine lends.
@@ -41,12 +43,30 @@ pub struct Store {
     undo_log_file: Arc<UndoLogFile>,
     /// The folder on whose disk extents are files; without one, they stay in memory.
     extent_folder: RwLock<Option<PathBuf>>,
+    spiller: RwLock<Option<Spiller>>,
 }
 
 impl Store {
     /// Sets the folder on whose disk the kernel may move the pages of later extents when programs need the memory.
     pub fn keep_extents_in(&self, folder: PathBuf) {
         *self.extent_folder.write_unpoisoned() = Some(folder);
+    }
+
+    /// Lets later extents spill to the disk of `folder` while the machine's programs need the memory.
+    ///
+    /// # Errors
+    /// Out of threads.
+    pub fn spill_to(&self, folder: PathBuf) -> io::Result<()> {
+        *self.spiller.write_unpoisoned() = Some(Spiller::start(folder)?);
+        Ok(())
+    }
+
+    /// What has spilled.
+    pub fn spill_report(&self) -> SpillReport {
+        self.spiller.read_unpoisoned().as_ref().map(Spiller::report).unwrap_or_else(|| SpillReport {
+            spilled_bytes: 0,
+            error: self.extent_folder.read_unpoisoned().is_none().then(|| "that is turned off".to_owned()),
+        })
     }
 
     /// Sets the folder on whose disk the earlier content of extents is kept until their writers flush.
@@ -127,20 +147,27 @@ impl Store {
         };
         let words_bytes = written_bytes(size_bytes);
         let whole = usize::try_from(words_bytes).ok().and_then(|words| len.checked_add(words));
-        let mapping = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
-        let mapping = mapping.and_then(|whole| self.allocate(whole)).map_err(no_memory)?;
-        self.insert(region_id, index, generation, Memory::Lent { mapping, content: len })
+        let whole = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
+        let memory = whole.and_then(|whole| self.allocate(whole, len)).map_err(no_memory)?;
+        self.insert(region_id, index, generation, Memory::Lent(memory))?;
+        if let Some((spiller, extent)) = self.spiller.read_unpoisoned().as_ref().zip(self.find(region_id, index)) {
+            spiller.add(&extent);
+        }
+        Ok(())
     }
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
-    fn allocate(&self, len: usize) -> io::Result<Mapping> {
+    fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
         if let Some(folder) = self.extent_folder.read_unpoisoned().as_deref() {
             match Mapping::on_disk(folder, len) {
                 Err(error) if error.kind() != io::ErrorKind::OutOfMemory => {}
-                allocated => return allocated,
+                allocated => return Ok(LentMemory::fixed(allocated?, content)),
             }
         }
-        Mapping::lendable("weft-extent", len)
+        if self.spiller.read_unpoisoned().is_some() {
+            return LentMemory::spillable("weft-extent", len, content);
+        }
+        Ok(LentMemory::fixed(Mapping::lendable("weft-extent", len)?, content))
     }
 
     /// Serves memory that another object owns.
@@ -218,10 +245,7 @@ impl Store {
                 }
             }
         }
-        self.bypasses.all(|bypass| {
-            bypass.release(region_id, index);
-            true
-        });
+        self.bypasses.release(region_id, index);
     }
 
     /// Registers `bypass`, to be told of every right that ends.

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, RwLockReadGuard};
 
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
@@ -27,6 +27,8 @@ pub(crate) trait Content {
     fn pages(&self) -> u64;
     /// The memory of one page.
     fn page(&self, page: u64) -> Span;
+    /// Keeps pages from moving to or from the disk, while bytes are stored.
+    fn storing(&self) -> Option<RwLockReadGuard<'_, ()>>;
     /// Whether no page was ever written.
     fn is_empty(&self) -> bool;
     /// Whether the page was ever written.
@@ -114,7 +116,10 @@ impl UndoLog {
                     continue;
                 };
                 match kept.content.as_ref().expect("it has pages").read_page(index, &mut bytes) {
-                    Ok(()) => content.page(page).copy_from(&bytes),
+                    Ok(()) => {
+                        let _storing = content.storing();
+                        content.page(page).copy_from(&bytes);
+                    }
                     Err(error) => result = Err(error),
                 }
             }
@@ -125,6 +130,7 @@ impl UndoLog {
 
 fn empty(page: u64, content: &dyn Content) {
     if content.is_written(page) {
+        let _storing = content.storing();
         zero(content.page(page));
         content.clear_written(page);
     }

@@ -1,0 +1,372 @@
+//! The memory behind an extent, which can *spill*: move to a file on the disk at the same addresses, and return later.
+//!
+//! Without swap, the kernel cannot reclaim a memfd. It can reclaim the pages of a file, but it also writes them to the
+//! disk while memory is free, and slows a writer down to the disk's speed. So an extent is a memfd until programs need
+//! the memory. Then its end is copied to a file, piece by piece. The file is mapped in the piece's place, and the piece
+//! becomes a hole in the memfd:
+//!
+//! ```text
+//! | content in the memfd | content in the file | bitmap of written pages, always in the memfd |
+//!                        ^ in_memory
+//! ```
+//!
+//! What if a thread reads a piece that moves? It sees the same bytes in both places, because stores wait meanwhile. What
+//! if another process has mapped the memfd? It would read zeros in a hole. So the caller first revokes the mappings that
+//! can be revoked, and memory with any other mapping stays where it is.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, RwLock, RwLockReadGuard};
+
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::retry_on_intr;
+use rustix::mm::{MapFlags, ProtFlags, mmap};
+
+use crate::lock::{MutexExt, RwLockExt};
+use crate::memory::{Mapping, PAGE_BYTES, Span};
+use crate::scratch_file::ScratchFile;
+
+/// How much moves at once. Stores wait for that long: a few milliseconds.
+pub const PIECE_BYTES: usize = 4 << 20;
+
+/// The bytes of the memfd whose locks stand for the two kinds of mappings.
+const REVOCABLE: libc::off_t = 0;
+const IRREVOCABLE: libc::off_t = 1;
+
+/// An extent's content, followed by one bit for each page that was ever written.
+#[derive(Debug)]
+pub struct LentMemory {
+    mapping: Mapping,
+    content: usize,
+    /// The memfd, opened for writing. `None` if this memory never spills.
+    memfd: Option<OwnedFd>,
+    /// The content up to here is in the memfd.
+    in_memory: AtomicUsize,
+    /// The file, while a part of the content is in it. Held while a piece moves.
+    file: Mutex<Option<ScratchFile>>,
+    /// Threads that store bytes hold it for reading, and the thread that moves a piece for writing.
+    stores: RwLock<()>,
+    access: Mutex<Access>,
+}
+
+/// Who may use the memory past this process's mapping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    /// Other processes may map it, and a device may pin it.
+    Open,
+    /// A device has pinned it, so it never spills.
+    Pinned,
+    /// It has spilled or is about to.
+    Closed,
+}
+
+impl LentMemory {
+    /// Memory that stays what `mapping` is. Its first `content` bytes are the content.
+    pub fn fixed(mapping: Mapping, content: usize) -> Self {
+        Self::new(mapping, content, None)
+    }
+
+    /// Allocates `len` bytes that can spill.
+    ///
+    /// # Errors
+    /// As [`Mapping::lendable`].
+    pub fn spillable(name: &str, len: usize, content: usize) -> io::Result<Self> {
+        let (mapping, memfd) = Mapping::with_holes(name, len)?;
+        Ok(Self::new(mapping, content, Some(memfd)))
+    }
+
+    fn new(mapping: Mapping, content: usize, memfd: Option<OwnedFd>) -> Self {
+        Self {
+            in_memory: AtomicUsize::new(content),
+            mapping,
+            content,
+            memfd,
+            file: Mutex::default(),
+            stores: RwLock::default(),
+            access: Mutex::new(Access::Open),
+        }
+    }
+
+    /// The content. Hold [`storing`](Self::storing) to change it.
+    pub fn span(&self) -> Span {
+        self.mapping.span().part(0, self.content).expect("the content comes first")
+    }
+
+    /// The bitmap of the pages that were ever written. Other pages are zero, and are not copied when they move.
+    pub fn written(&self) -> &[AtomicU64] {
+        self.mapping.words(self.content)
+    }
+
+    /// Keeps every page where it is, until the guard is dropped.
+    pub fn storing(&self) -> RwLockReadGuard<'_, ()> {
+        self.stores.read_unpoisoned()
+    }
+
+    /// The bytes that have spilled.
+    pub fn spilled_bytes(&self) -> usize {
+        self.content - self.in_memory.load(Ordering::Relaxed)
+    }
+
+    /// Keeps the memory from ever spilling, so that a device can pin it. Returns `false` if it is on the disk.
+    pub fn pin(&self) -> bool {
+        let mut access = self.access.lock_unpoisoned();
+        if *access == Access::Closed || self.mapping.is_on_disk() {
+            return false;
+        }
+        *access = Access::Pinned;
+        true
+    }
+
+    /// Whether the descriptor that [`share`](Self::share) returned still shows the content.
+    pub fn is_shared(&self) -> bool {
+        *self.access.lock_unpoisoned() != Access::Closed
+    }
+
+    /// A descriptor through which another process can read the memory, if there is one.
+    ///
+    /// The descriptor gets a lock that says whether the caller can revoke that process's mapping. The kernel keeps the
+    /// lock until the last mapping and the last copy of the descriptor are gone.
+    pub fn share(&self, is_revocable: bool) -> Option<OwnedFd> {
+        let access = self.access.lock_unpoisoned();
+        let descriptor = self.mapping.lent().filter(|_| *access != Access::Closed)?;
+        if self.memfd.is_none() {
+            return descriptor.try_clone_to_owned().ok();
+        }
+        let own = OwnedFd::from(File::open(format!("/proc/self/fd/{}", descriptor.as_raw_fd())).ok()?);
+        lock(&own, libc::F_OFD_SETLK, libc::F_RDLCK, if is_revocable { REVOCABLE } else { IRREVOCABLE }).ok()?;
+        Some(own)
+    }
+
+    /// Whether another process has mapped the memory.
+    pub fn is_mapped_by_others(&self) -> bool {
+        self.memfd.as_ref().is_some_and(|memfd| is_locked(memfd, REVOCABLE) || is_locked(memfd, IRREVOCABLE))
+    }
+
+    /// Moves the last piece that is in memory to the disk of `folder`. Returns its size, or 0 if nothing can move.
+    /// `revoke` is called before the first piece moves, and must end the revocable mappings of other processes.
+    ///
+    /// # Errors
+    /// The disk has too little space or cannot reserve it. The piece stays in memory then.
+    pub fn spill(&self, folder: &Path, revoke: impl FnOnce()) -> io::Result<usize> {
+        let mut file = self.file.lock_unpoisoned();
+        let end = self.in_memory.load(Ordering::Relaxed);
+        let Some(memfd) = self.memfd.as_ref().filter(|_| end > 0) else { return Ok(0) };
+        let piece = (end - 1) / PIECE_BYTES * PIECE_BYTES..end;
+        let (offset, len) = (piece.start as u64, piece.len() as u64);
+        let file = match &mut *file {
+            Some(file) => {
+                file.reserve_part(offset, len)?;
+                file
+            }
+            None if self.is_held(memfd) => return Ok(0),
+            None => {
+                let new = ScratchFile::on_disk(folder)?;
+                new.reserve_part(offset, len)?;
+                if !self.close(memfd) {
+                    return Ok(0);
+                }
+                revoke();
+                file.insert(new)
+            }
+        };
+        self.move_piece(&piece, file.as_fd())?;
+        self.in_memory.store(piece.start, Ordering::Relaxed);
+        fallocate(memfd, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?;
+        Ok(piece.len())
+    }
+
+    /// Moves the first piece that is on the disk back to memory. Returns its size, or 0 if none is there.
+    ///
+    /// # Errors
+    /// The machine has too little memory, or the disk is broken. The piece stays on the disk then.
+    pub fn unspill(&self) -> io::Result<usize> {
+        let mut file = self.file.lock_unpoisoned();
+        let (Some(memfd), Some(on_disk)) = (&self.memfd, &*file) else { return Ok(0) };
+        let start = self.in_memory.load(Ordering::Relaxed);
+        let piece = start..self.content.min(start + PIECE_BYTES);
+        if !piece.is_empty() {
+            let (offset, len) = (piece.start as u64, piece.len() as u64);
+            retry_on_intr(|| fallocate(memfd, FallocateFlags::empty(), offset, len))?;
+            // Read it before stores have to wait. Old kernels lack this advice, and the copy then reads the disk.
+            let _ = self.part(&piece).populate();
+            self.move_piece(&piece, memfd.as_fd())?;
+            self.in_memory.store(piece.end, Ordering::Relaxed);
+            let _ = self.part(&piece).populate();
+            on_disk.release(offset, len);
+        }
+        if piece.end == self.content {
+            *file = None;
+            *self.access.lock_unpoisoned() = Access::Open;
+        }
+        Ok(piece.len())
+    }
+
+    /// Whether a device or a mapping that cannot be revoked uses the memory.
+    fn is_held(&self, memfd: &OwnedFd) -> bool {
+        *self.access.lock_unpoisoned() == Access::Pinned || is_locked(memfd, IRREVOCABLE)
+    }
+
+    /// Stops sharing the memory. Returns `false` if it [is held](Self::is_held) by now.
+    fn close(&self, memfd: &OwnedFd) -> bool {
+        let mut access = self.access.lock_unpoisoned();
+        if *access == Access::Pinned || is_locked(memfd, IRREVOCABLE) {
+            return false;
+        }
+        *access = Access::Closed;
+        true
+    }
+
+    /// Copies a piece to the same offset of `target`, which has zeros there, and maps that in its place.
+    fn move_piece(&self, piece: &Range<usize>, target: BorrowedFd<'_>) -> io::Result<()> {
+        let _alone = self.stores.write_unpoisoned();
+        let pages = piece.start / PAGE_BYTES..piece.end / PAGE_BYTES;
+        let is_written = |page: &usize| self.written()[page / 64].load(Ordering::Acquire) >> (page % 64) & 1 != 0;
+        if let Some((first, last)) = pages.clone().find(is_written).zip(pages.rev().find(is_written)) {
+            let used = first * PAGE_BYTES..(last + 1) * PAGE_BYTES;
+            // SAFETY: every thread that stores into the content holds `stores` for reading, so none does now.
+            write_all_at(target, unsafe { self.part(&used).bytes() }, used.start)?;
+        }
+        let (at, rights) = (self.part(piece), ProtFlags::READ | ProtFlags::WRITE);
+        // SAFETY: the range is a part of our own mapping, and no Rust reference into it exists. The kernel replaces it
+        // in one step, by pages with the same content.
+        unsafe {
+            mmap(at.base().cast(), at.len(), rights, MapFlags::SHARED | MapFlags::FIXED, target, piece.start as u64)?
+        };
+        Ok(())
+    }
+
+    fn part(&self, range: &Range<usize>) -> Span {
+        self.span().part(range.start, range.len()).expect("inside the content")
+    }
+}
+
+/// Sets or tests a lock on one byte that belongs to the open file, not to a process. Returns the kind that was found.
+fn lock(file: &OwnedFd, command: libc::c_int, kind: libc::c_int, byte: libc::off_t) -> io::Result<libc::c_int> {
+    let (l_type, l_whence) = (kind as libc::c_short, libc::SEEK_SET as libc::c_short);
+    let mut lock = libc::flock { l_type, l_whence, l_start: byte, l_len: 1, l_pid: 0 };
+    // SAFETY: the descriptor is live, and both commands take a pointer to this structure.
+    let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) };
+    if result == 0 { Ok(lock.l_type.into()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn is_locked(file: &OwnedFd, byte: libc::off_t) -> bool {
+    !matches!(lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, byte), Ok(libc::F_UNLCK))
+}
+
+fn write_all_at(target: BorrowedFd<'_>, mut bytes: &[u8], mut offset: usize) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let count = retry_on_intr(|| rustix::io::pwrite(target, bytes, offset as u64))?;
+        if count == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+        (bytes, offset) = (&bytes[count..], offset + count);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use rustix::fs::fstat;
+
+    use super::*;
+    use crate::view::View;
+
+    /// The last piece is a short one.
+    const CONTENT: usize = 2 * PIECE_BYTES + 3 * PAGE_BYTES;
+
+    fn memory() -> LentMemory {
+        LentMemory::spillable("lent", CONTENT + PAGE_BYTES, CONTENT).expect("memory")
+    }
+
+    fn spill(memory: &LentMemory) -> usize {
+        // The folder of this crate, because the one for temporary files may be in memory.
+        let pieces = std::iter::repeat_with(|| memory.spill(Path::new(env!("CARGO_MANIFEST_DIR")), || ()));
+        pieces.map(|moved| moved.expect("the disk has room")).take_while(|moved| *moved > 0).sum()
+    }
+
+    fn unspill(memory: &LentMemory) {
+        while memory.unspill().expect("memory") > 0 {}
+    }
+
+    fn store(memory: &LentMemory, page: usize, value: u64) {
+        let _storing = memory.storing();
+        memory.written()[page / 64].fetch_or(1 << (page % 64), Ordering::Release);
+        memory.part(&(page * PAGE_BYTES..CONTENT)).copy_from(&value.to_le_bytes());
+    }
+
+    fn load(memory: &LentMemory, page: usize) -> u64 {
+        let mut bytes = [0; 8];
+        memory.part(&(page * PAGE_BYTES..CONTENT)).copy_to(&mut bytes);
+        u64::from_le_bytes(bytes)
+    }
+
+    fn allocated(memory: &LentMemory) -> usize {
+        fstat(memory.memfd.as_ref().expect("a memfd")).expect("it is open").st_blocks as usize * 512
+    }
+
+    #[test]
+    fn spilling_frees_the_memory_and_keeps_the_content() {
+        let (memory, last) = (memory(), CONTENT / PAGE_BYTES - 1);
+        store(&memory, 5, 55);
+        store(&memory, last, 77);
+        assert_eq!((spill(&memory), memory.spilled_bytes()), (CONTENT, CONTENT));
+        assert!(allocated(&memory) <= 2 << 20, "only the bitmap stays, in a huge page at most");
+        assert!(memory.share(true).is_none() && !memory.is_shared() && !memory.pin());
+        store(&memory, 1500, 66);
+        unspill(&memory);
+        assert!(allocated(&memory) > CONTENT && memory.is_shared());
+        assert_eq!([4, 5, 1500, last].map(|page| load(&memory, page)), [0, 55, 66, 77]);
+    }
+
+    #[test]
+    fn no_store_is_lost_while_pieces_move() {
+        let (memory, is_done) = (memory(), AtomicBool::new(false));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for _ in 0..5 {
+                    spill(&memory);
+                    unspill(&memory);
+                }
+                is_done.store(true, Ordering::Release);
+            });
+            for round in (1..).take_while(|_| !is_done.load(Ordering::Acquire)) {
+                for page in (0..CONTENT / PAGE_BYTES).step_by(7) {
+                    assert_eq!(load(&memory, page), round - 1, "page {page}");
+                    store(&memory, page, round);
+                }
+            }
+        });
+    }
+
+    #[test]
+    fn memory_stays_while_a_mapping_cannot_be_revoked() {
+        let memory = memory();
+        let view = View::take(memory.share(false).expect("a descriptor"), 0, CONTENT).expect("it cannot shrink");
+        assert_eq!((spill(&memory), memory.is_mapped_by_others()), (0, true));
+        drop(view);
+        assert!(!memory.is_mapped_by_others());
+        let _revocable = memory.share(true);
+        assert!(memory.is_mapped_by_others());
+        assert_eq!(spill(&memory), CONTENT);
+    }
+
+    #[test]
+    fn pinned_memory_stays() {
+        let memory = memory();
+        assert!(memory.pin());
+        assert_eq!(spill(&memory), 0);
+    }
+
+    #[test]
+    fn memory_stays_shared_without_a_disk() {
+        let memory = memory();
+        assert!(memory.spill(Path::new("/dev/shm"), || panic!("nothing moves")).is_err());
+        assert!(memory.is_shared() && memory.spilled_bytes() == 0);
+    }
+}

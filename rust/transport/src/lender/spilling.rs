@@ -1,0 +1,350 @@
+//! Gives lent memory back to the machine's programs, before the kernel has to kill a process for it.
+//!
+//! A thread reads how much memory is available, more often when little is. If programs will soon have taken it, the
+//! thread spills extents to the disk (see [`LentMemory`]). It does not wait for the disk: the kernel can reclaim a file's
+//! pages, and makes a program wait for them. When there has been room for a while, the extents return to memory.
+//!
+//! What if a program is faster than this thread for long? With swap, the kernel moves pages itself. Without it, the
+//! kernel kills the node. So there, *quiet* extents, which are hardly written to, spill ahead of need, slowly, until
+//! the rest could spill in time. They stay in the kernel's cache and are read as fast as before. An extent returns to
+//! memory as soon as it is written to again, because the kernel would slow its writer down to the disk's speed.
+//!
+//! It is not a task of the node's event loop, because a program can take a gigabyte in less time than that may need for
+//! a turn. Moving extents to other machines takes seconds, and is left to the node and the coordinator.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use weft_sys::lent_memory::{LentMemory, PIECE_BYTES};
+use weft_sys::lock::MutexExt;
+use weft_sys::memory_left_for_others::{Memory, free_swap_bytes, memory, own_shared_bytes, stalled};
+use weft_sys::scratch_file::ScratchFile;
+
+use crate::Extent;
+
+/// The part of all memory that stays available, with its bounds. `agent/memory_offer.py` has the same, and offers less.
+const RESERVE_PART: u64 = 32;
+const RESERVE_MIN: u64 = 16 << 20;
+const RESERVE_MAX: u64 = 256 << 20;
+/// If programs wait for memory for more of their time than the first, this part of all memory does not count as
+/// available. The kernel counts cached files, also those that programs read all the time.
+const STALLED_MAX: f64 = 0.1;
+const STALLED_PART: u64 = 8;
+/// Programs are expected to take this many times as much again as they took in the last [`GROWTH_TIME`]. A program
+/// takes memory up to four times as fast as it spills, so spilling needs that head start.
+const GROWTH_TIMES: u64 = 4;
+const GROWTH_TIME: Duration = Duration::from_secs(1);
+/// Programs that take memory at this rate find the reserve untouched at the next reading.
+const TAKEN_BYTES_PER_S_MAX: f64 = 8e9;
+/// A reading takes about 0.2 ms.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How long there must be room before extents return. It doubles each time that they spill again soon, which keeps a
+/// program that runs every minute from wearing the disk.
+const CALM_FIRST: Duration = Duration::from_secs(10);
+const CALM_LONGEST: Duration = Duration::from_secs(600);
+
+/// An extent is quiet if less than this was stored in each second of the time that follows. That time doubles whenever a
+/// quiet extent is written to again, so one that is written now and then is not copied again and again.
+const QUIET_BYTES_MAX: u64 = 256 << 10;
+const QUIET_FIRST: Duration = Duration::from_secs(30);
+const QUIET_LONGEST: Duration = Duration::from_secs(4 * 3600);
+/// The pause after each piece that spills ahead of need. That leaves most of a disk to the owner.
+const PAUSE_AHEAD: Duration = Duration::from_millis(50);
+
+/// What to do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Spill,
+    /// There is room for extents that have spilled.
+    Unspill,
+    Wait,
+}
+
+/// Decides from readings of the machine's memory. It has no clock and does no I/O.
+#[derive(Debug)]
+struct Forecast {
+    /// What would have been available without lending, at each reading of the last [`GROWTH_TIME`].
+    idle: VecDeque<(Instant, u64)>,
+    short_at: Option<Instant>,
+    has_returned: bool,
+    calm: Duration,
+}
+
+impl Forecast {
+    fn new() -> Self {
+        Self { idle: VecDeque::new(), short_at: None, has_returned: false, calm: CALM_FIRST }
+    }
+
+    /// `lent` is the memory that extents take now. New extents must not look like a program that grows.
+    fn next(&mut self, memory: Memory, lent: u64, stalled: f64, now: Instant) -> Step {
+        let idle = memory.available + lent;
+        while self.idle.front().is_some_and(|(at, _)| now - *at > GROWTH_TIME) {
+            self.idle.pop_front();
+        }
+        let grown = self.idle.iter().map(|(_, before)| before.saturating_sub(idle)).max().unwrap_or(0);
+        self.idle.push_back((now, idle));
+        let in_use = if stalled > STALLED_MAX { memory.total / STALLED_PART } else { 0 };
+        let (reserve, left) = (reserve(memory), memory.available.saturating_sub(GROWTH_TIMES * grown + in_use));
+        let since_short = self.short_at.map_or(Duration::MAX, |at| now - at);
+        if left < reserve {
+            if std::mem::take(&mut self.has_returned) {
+                self.calm = if since_short < 2 * CALM_LONGEST { CALM_LONGEST.min(2 * self.calm) } else { CALM_FIRST };
+            }
+            self.short_at = Some(now);
+            Step::Spill
+        } else if since_short >= self.calm && left >= reserve * 3 / 2 + PIECE_BYTES as u64 {
+            self.has_returned = self.short_at.is_some();
+            Step::Unspill
+        } else {
+            Step::Wait
+        }
+    }
+}
+
+fn reserve(memory: Memory) -> u64 {
+    (memory.total / RESERVE_PART).clamp(RESERVE_MIN, RESERVE_MAX)
+}
+
+/// The time until the next reading.
+fn pause(memory: Memory) -> Duration {
+    let spare = memory.available.saturating_sub(reserve(memory));
+    Duration::from_secs_f64(spare as f64 / TAKEN_BYTES_PER_S_MAX).clamp(PAUSE_MIN, PAUSE_MAX)
+}
+
+/// Tells whether an extent is quiet, from the bytes that were stored in it.
+#[derive(Debug)]
+struct Activity {
+    counted: (Instant, u64),
+    written_at: Instant,
+    quiet_after: Duration,
+}
+
+impl Activity {
+    fn new(now: Instant) -> Self {
+        Self { counted: (now, 0), written_at: now, quiet_after: QUIET_FIRST }
+    }
+
+    fn is_quiet(&mut self, stored_bytes: u64, now: Instant) -> bool {
+        if stored_bytes - self.counted.1 >= QUIET_BYTES_MAX {
+            if now - self.written_at >= self.quiet_after {
+                self.quiet_after = QUIET_LONGEST.min(2 * self.quiet_after);
+            }
+            (self.written_at, self.counted) = (now, (now, stored_bytes));
+        } else if now - self.counted.0 >= Duration::from_secs(1) {
+            self.counted = (now, stored_bytes);
+        }
+        now - self.written_at >= self.quiet_after
+    }
+}
+
+/// An extent that still exists, during one look.
+struct Seen {
+    extent: Arc<Extent>,
+    is_quiet: bool,
+}
+
+/// What has spilled.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpillReport {
+    /// The bytes that are on the disk now.
+    pub spilled_bytes: u64,
+    /// Why extents cannot go to the disk; `None` if they can, as far as is known.
+    pub error: Option<String>,
+}
+
+/// The thread of one lender. It ends when this is dropped, and sleeps while there is no extent.
+pub(crate) struct Spiller {
+    shared: Arc<Shared>,
+    waker: SyncSender<()>,
+}
+
+struct Shared {
+    folder: PathBuf,
+    /// In the order in which they were reserved. The newest spill first, and return last.
+    extents: Mutex<Vec<(Weak<Extent>, Activity)>>,
+    error: Mutex<Option<String>>,
+    spilled_bytes: AtomicU64,
+}
+
+impl Spiller {
+    /// Starts the thread, which spills to the disk of `folder`.
+    pub fn start(folder: PathBuf) -> io::Result<Self> {
+        let tried = ScratchFile::on_disk(&folder).and_then(|file| file.reserve_part(0, 1));
+        let error = Mutex::new(tried.err().map(|error| error.to_string()));
+        let shared = Arc::new(Shared { folder, extents: Mutex::default(), error, spilled_bytes: 0.into() });
+        let (waker, woken) = sync_channel(1);
+        let own = Arc::clone(&shared);
+        std::thread::Builder::new().name("weft-spill".to_owned()).spawn(move || own.run(&woken))?;
+        Ok(Self { shared, waker })
+    }
+
+    /// Lets an extent spill from now on.
+    pub fn add(&self, extent: &Arc<Extent>) {
+        self.shared.extents.lock_unpoisoned().push((Arc::downgrade(extent), Activity::new(Instant::now())));
+        // If the channel is full, the thread wakes up anyway.
+        let _ = self.waker.try_send(());
+    }
+
+    pub fn report(&self) -> SpillReport {
+        let error = self.shared.error.lock_unpoisoned().clone();
+        SpillReport { spilled_bytes: self.shared.spilled_bytes.load(Ordering::Relaxed), error }
+    }
+}
+
+impl Shared {
+    fn run(&self, woken: &Receiver<()>) {
+        let mut forecast = Forecast::new();
+        loop {
+            let is_alive = match self.look(&mut forecast) {
+                Some(pause) => woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected),
+                None => woken.recv().is_ok(),
+            };
+            if !is_alive {
+                return;
+            }
+        }
+    }
+
+    /// Reads the memory, and moves a piece if that is due. Returns the time until the next look; `None` without extents.
+    fn look(&self, forecast: &mut Forecast) -> Option<Duration> {
+        let (root, now) = (Path::new("/"), Instant::now());
+        let seen = self.living(now);
+        let all = || seen.iter().map(|one| &*one.extent);
+        self.spilled_bytes.store(all().map(Extent::spilled_bytes).sum(), Ordering::Relaxed);
+        if seen.is_empty() {
+            return None;
+        }
+        // A process without a free descriptor cannot read them.
+        let Some((memory, lent)) = memory(root).zip(own_shared_bytes()) else { return Some(PAUSE_MAX) };
+        // Whether so much lent memory could not leave as fast as a program takes what is available.
+        let is_exposed = |lent: u64| lent > memory.available / GROWTH_TIMES && lent > free_swap_bytes(root, memory);
+        let step = forecast.next(memory, lent, stalled(root), now);
+        if step == Step::Spill && self.spill(all()) {
+            return Some(Duration::ZERO);
+        }
+        if step == Step::Unspill {
+            // With twice as much, so that a quiet extent does not go back and forth.
+            let returns = |one: &&Seen| !one.is_quiet || !is_exposed(2 * (lent + PIECE_BYTES as u64));
+            let mut returning = seen.iter().filter(|one| one.extent.spilled_bytes() > 0).filter(returns);
+            if returning.any(|one| one.extent.unspill().is_ok_and(|moved| moved > 0)) {
+                return Some(Duration::ZERO);
+            }
+        }
+        // Programs of this machine that have mapped an extent would have to read it over TCP.
+        let quiet = seen.iter().filter(|one| one.is_quiet).map(|one| &*one.extent);
+        let unmapped = quiet.filter(|extent| !extent.lent_memory().is_some_and(LentMemory::is_mapped_by_others));
+        if is_exposed(lent) && self.spill(unmapped) {
+            return Some(PAUSE_AHEAD.min(pause(memory)));
+        }
+        let is_all_spilled = all().all(|extent| extent.spilled_bytes() == extent.size_bytes());
+        Some(if is_all_spilled { PAUSE_MAX } else { pause(memory) })
+    }
+
+    fn living(&self, now: Instant) -> Vec<Seen> {
+        let mut seen = Vec::new();
+        self.extents.lock_unpoisoned().retain_mut(|(extent, activity)| {
+            let Some(extent) = extent.upgrade() else { return false };
+            let is_quiet = activity.is_quiet(extent.stored_bytes.load(Ordering::Relaxed), now);
+            seen.push(Seen { extent, is_quiet });
+            true
+        });
+        seen
+    }
+
+    /// Spills a piece's worth, which may be several small extents. Returns whether anything moved.
+    fn spill<'a>(&self, extents: impl DoubleEndedIterator<Item = &'a Extent>) -> bool {
+        let mut moved = 0;
+        for extent in extents.rev().filter(|extent| extent.spilled_bytes() < extent.size_bytes()) {
+            let spilled = extent.spill(&self.folder);
+            *self.error.lock_unpoisoned() = spilled.as_ref().err().map(ToString::to_string);
+            let Ok(bytes) = spilled else { break };
+            moved += bytes;
+            if moved >= PIECE_BYTES {
+                break;
+            }
+        }
+        moved > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// A machine of 8 GiB, whose reserve is 256 MiB.
+    struct Machine(Forecast, Instant);
+
+    impl Machine {
+        fn new() -> Self {
+            Self(Forecast::new(), Instant::now())
+        }
+
+        fn after(&mut self, ms: u64, available_mib: u64, lent_mib: u64) -> Step {
+            self.1 += Duration::from_millis(ms);
+            self.0.next(Memory { total: 8192 * MIB, available: available_mib * MIB }, lent_mib * MIB, 0.0, self.1)
+        }
+    }
+
+    #[test]
+    fn fast_program_makes_extents_spill_early() {
+        let mut machine = Machine::new();
+        machine.after(0, 4000, 2000);
+        assert_ne!(machine.after(100, 3500, 2000), Step::Spill, "a program that takes an eighth finds enough");
+        assert_eq!(machine.after(100, 3000, 2000), Step::Spill);
+        assert_eq!(machine.after(1100, 3000, 2000), Step::Wait, "it has stopped growing");
+    }
+
+    #[test]
+    fn slow_program_makes_extents_spill_at_the_reserve() {
+        let mut machine = Machine::new();
+        assert!((300..4000).rev().all(|available| machine.after(200, available, 2000) != Step::Spill));
+        assert_eq!(machine.after(2000, 250, 2000), Step::Spill);
+    }
+
+    #[test]
+    fn programs_that_wait_for_memory_make_extents_spill() {
+        let memory = Memory { total: 8192 * MIB, available: 1000 * MIB };
+        assert_eq!(Forecast::new().next(memory, 0, 0.5, Instant::now()), Step::Spill);
+        assert_ne!(Forecast::new().next(memory, 0, 0.05, Instant::now()), Step::Spill);
+    }
+
+    #[test]
+    fn extent_is_quiet_later_each_time_that_it_is_written_to() {
+        let (mut now, mut stored) = (Instant::now(), 0);
+        let mut activity = Activity::new(now);
+        let waited_s = [(); 3].map(|()| {
+            stored += MIB;
+            assert!(!activity.is_quiet(stored, now));
+            (1..).find(|_| {
+                (now, stored) = (now + Duration::from_secs(1), stored + 8192);
+                activity.is_quiet(stored, now)
+            })
+        });
+        assert_eq!(waited_s, [30, 60, 120].map(Some));
+    }
+
+    #[test]
+    fn new_extents_are_not_growth() {
+        let mut machine = Machine::new();
+        machine.after(0, 6000, 0);
+        assert_ne!(machine.after(500, 600, 5400), Step::Spill);
+    }
+
+    #[test]
+    fn extents_return_later_each_time() {
+        let mut machine = Machine::new();
+        let waited_s = [(); 4].map(|()| {
+            assert_eq!(machine.after(1000, 100, 0), Step::Spill);
+            (1..).find(|_| machine.after(1000, 4000, 0) == Step::Unspill)
+        });
+        assert_eq!(waited_s, [10, 20, 40, 80].map(Some));
+    }
+}
