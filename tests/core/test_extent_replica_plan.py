@@ -131,6 +131,60 @@ def test_region_without_replicas_loses_extents_of_removed_node(lending: Callable
     assert settle(core) == []
 
 
+def lend(core: CoreHarness, node_id: str, stripes: int) -> None:
+    node = core.state.nodes.get(NodeId(node_id))
+    assert node is not None
+    core.execute(AdmitBeat(node_id=node.node_id, incarnation=node.incarnation, lend_bytes=stripes * STRIPE_BYTES))
+
+
+def test_only_the_difference_moves_off_node_that_lends_less(lending: Callable[..., CoreHarness]) -> None:
+    # The node a holds two extents, of 2 and 6 stripes.
+    core = core_with_region(lending, 10, 1, 8, 2, 0)
+    lend(core, "c", 20)
+    lend(core, "a", 7)
+    assert not is_at_rest(core.state, region_of(core))
+    assert settle(core).count("PlanExtentCopy") == 1
+    assert holders(core) == ["c", "b", "a"]
+    assert is_at_rest(core.state, region_of(core))
+
+
+def test_extent_that_fits_elsewhere_moves_although_it_is_too_small(lending: Callable[..., CoreHarness]) -> None:
+    core = core_with_region(lending, 10, 1, 8, 2, 0)
+    lend(core, "c", 3)
+    lend(core, "a", 3)
+    settle(core)
+    assert holders(core) == ["c", "b", "a"]
+
+
+def test_copy_on_node_that_stops_lending_is_given_up(lending: Callable[..., CoreHarness]) -> None:
+    core = core_with_region(lending, 2, 1, 2, 0, 0)
+    for node_id, stripes in (("b", 20), ("c", 4), ("a", 0)):
+        lend(core, node_id, stripes)
+    [planned] = due(core.state, [region_of(core)], Counter(), Seen(reports=reports(core, state="reserved")))
+    core.execute(planned)
+    lend(core, "b", 0)
+    assert settle(core)[:2] == ["DropReplica", "PlanExtentCopy"]
+    assert holders(core) == ["c"]
+
+
+def test_extent_moves_to_avoided_node_last(lending: Callable[..., CoreHarness]) -> None:
+    core = core_with_region(lending, 2, 1, 2, 0, 0)
+    for node_id, stripes in (("b", 20), ("c", 4), ("a", 0)):
+        lend(core, node_id, stripes)
+    settle(core, Seen(avoided={NodeId("b")}))
+    assert holders(core) == ["c"]
+
+
+@pytest.mark.parametrize(("stripes", "replicas", "held_by_a"), [(8, 1, 0), (10, 1, 2), (4, 2, 0), (6, 2, 4)])
+def test_avoided_node_gets_only_what_does_not_fit_on_others(
+    lending: Callable[..., CoreHarness], stripes: int, replicas: int, held_by_a: int
+) -> None:
+    core = lending(20, 4, 4)
+    avoided = frozenset({NodeId("a")})
+    core.execute(PlanRegion(name=NAME, size_bytes=stripes * STRIPE_BYTES, replicas=replicas, avoided=avoided))
+    assert sum(extent.stripes for extent in region_of(core).held_by(NodeId("a"))) == held_by_a
+
+
 def test_extents_move_off_drained_node(lending: Callable[..., CoreHarness]) -> None:
     core = core_with_region(lending, 4, 1, 4, 4, 4)
     before = held_memory(core.state, NodeId("a"), frozenset())

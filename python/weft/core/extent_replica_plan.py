@@ -10,9 +10,11 @@ For each extent of a usable region, in this order:
        left that still has the flushed content if the writer ends without another flush
 
 A replica is good unless its node is drained or lends nothing any more. A node that is about to leave lends nothing, so
-its extents move too. If nothing is due, the list is empty, and planning again gives the same.
+its extents move too. From a node that lends less than it holds, only as many move as make up the difference. If nothing
+is due, the list is empty, and planning again gives the same.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import cached_property
@@ -38,6 +40,9 @@ EXTENT_COPIES_MAX: Final = 16
 """Copies of extents in the making at once: enough to use several machines, few enough to leave them time for work."""
 EXTENT_COPIES_PER_NODE_MAX: Final = 2
 """The same for each node."""
+_URGENT_COPIES_MAX: Final = 64
+"""The first copy of an extent whose several replicas are all about to go does not wait for others. That happens when
+an office shuts its machines down."""
 
 _NOT_BUSY: Mapping[NodeId, int] = MappingProxyType({})
 
@@ -49,7 +54,7 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     `paused` are extents of which a replica or copy was just given up, so that the next copy waits a little, and
     `failed_at` names the nodes of those. `moves` are extents that should be on another node. `stuck` are regions whose
     copies have waited long for a program to use the newest layout. `relieved` are the nodes that take extents of each
-    region last.
+    region last, and before them come the `avoided` ones.
     """
 
     silent: frozenset[NodeId] = frozenset()
@@ -60,14 +65,16 @@ class Seen(msgspec.Struct, frozen=True, kw_only=True):
     moves: Mapping[tuple[RegionId, int], Move] = {}
     stuck: Set[RegionId] = frozenset()
     relieved: RelievedNodes = {}
+    avoided: Set[NodeId] = frozenset()
 
 
 class _Takers:
-    """The nodes that can take extents."""
+    """The nodes that can take extents, and the extents that they should take from nodes which hold too much."""
 
     def __init__(self, view: View, silent: frozenset[NodeId]) -> None:
         self._view = view
         self._silent = silent
+        self._excess: dict[NodeId, set[tuple[RegionId, int]]] = {}
 
     @cached_property
     def by_room(self) -> list[Node]:
@@ -75,13 +82,43 @@ class _Takers:
         able = [node for node in self._view.nodes.values() if can_lend(node, self._silent) and not node.drained]
         return sorted(able, key=lambda node: (-node.free_bytes, node.node_id))
 
+    def is_excess(self, region: Region, extent: Extent, replica: Replica) -> bool:
+        """Whether a replica should move because its node lends less than it holds."""
+        if not (excess_bytes := _excess_bytes(self._view, replica)):
+            return False
+        if replica.node_id not in self._excess:
+            self._excess[replica.node_id] = self._choose_excess(replica.node_id, excess_bytes)
+        return (region.region_id, extent.index) in self._excess[replica.node_id]
+
+    def _choose_excess(self, node_id: NodeId, excess_bytes: int) -> set[tuple[RegionId, int]]:
+        """The extents that are moving already, then the fewest others that have room elsewhere."""
+        chosen, movable = set(), []
+        for held in target_extents(self._view, node_id):
+            region, extent = held.region, held.extent
+            if held.copy is not None or region.state not in USABLE_STATES:
+                continue
+            is_copied = len(extent.replicas) > region.replicas_wanted
+            if is_copied or any(copy.index == extent.index for copy in region.copies):
+                chosen.add((region.region_id, extent.index))
+                excess_bytes -= extent.size_bytes
+            elif _taker(self._view, region, extent, self):
+                movable.append((extent.size_bytes, region.region_id, extent.index))
+        movable.sort()
+        while excess_bytes > 0 and movable:
+            # The smallest that is enough, or else the largest.
+            size_bytes, region_id, index = movable.pop(min(bisect_left(movable, (excess_bytes,)), len(movable) - 1))
+            chosen.add((region_id, index))
+            excess_bytes -= size_bytes
+        return chosen
+
 
 def is_at_rest(view: View, region: Region) -> bool:
     """Whether nothing can be due for a region: every extent has the wanted number of replicas, all on good nodes."""
     if region.state not in USABLE_STATES or region.copies:
         return region.state not in USABLE_STATES
     return all(
-        len(extent.replicas) == region.replicas_wanted and all(_is_good(view, replica) for replica in extent.replicas)
+        len(extent.replicas) == region.replicas_wanted
+        and all(_is_good(view, replica) and not _excess_bytes(view, replica) for replica in extent.replicas)
         for extent in region.layout.extents()
         if extent.index not in region.lost_extents
     )
@@ -151,18 +188,28 @@ def _due_for(
             there.remove(replica)
             yield _drop(region, extent, replica.node_id, error)
     move = seen.moves.get((region.region_id, extent.index))
-    good = [replica for replica in there if _is_good(view, replica) and not _leaves(replica, move)]
+    good = [
+        replica
+        for replica in there
+        if _is_good(view, replica) and not _leaves(replica, move) and not takers.is_excess(region, extent, replica)
+    ]
     copies = [copy for copy in region.copies if copy.index == extent.index]
     for copy in copies:
         if len(good) >= region.replicas_wanted and not copy.is_filling:
             yield _drop(region, extent, copy.replica.node_id, "it is not needed any more")
+        elif (
+            _is_there(view, copy.replica) and not _is_good(view, copy.replica) and not _has_content(region, copy, seen)
+        ):
+            # Its machine may be about to sleep. Writers and other copies would wait until it counts as offline.
+            yield _drop(region, extent, copy.replica.node_id, "its node lends nothing any more")
         elif (command := _next_step(view, region, copy, seen)) is not None:
             yield command
         elif not there and not copy.is_filling:
             yield _drop(region, extent, copy.replica.node_id, "no node with its content is online")
     is_paused = (region.region_id, extent.index) in seen.paused or region.region_id in seen.stuck
     is_short = len(good) + len(copies) < region.replicas_wanted
-    if there and is_short and not is_paused and busy.total() < EXTENT_COPIES_MAX:
+    is_urgent = region.replicas_wanted > 1 and not copies and not any(_is_good(view, replica) for replica in there)
+    if there and is_short and not is_paused and busy.total() < (_URGENT_COPIES_MAX if is_urgent else EXTENT_COPIES_MAX):
         taker = _taker(view, region, extent, takers, busy, seen)
         if move is not None and len(good) == len(there) - 1 and any(_leaves(replica, move) for replica in there):
             taker = view.nodes.get(move.target)
@@ -222,6 +269,12 @@ def _next_step(view: View, region: Region, copy: ExtentCopy, seen: Seen) -> Comm
     return None
 
 
+def _has_content(region: Region, copy: ExtentCopy, seen: Seen) -> bool:
+    """Whether a copy's node reports that it has fetched everything."""
+    report = seen.reports.get(copy.replica.node_id)
+    return copy.is_filling and report is not None and (region.region_id, copy.index) in report.ready
+
+
 def _writers(view: View, region: Region) -> list[AttachmentId]:
     """The attachments that write to a region."""
     return [
@@ -254,6 +307,7 @@ def _taker(
     }
     failed_at = None if seen is None else seen.failed_at.get((region.region_id, extent.index))
     relieved = frozenset[NodeId]() if seen is None else seen.relieved.get(region.region_id, frozenset())
+    avoided = frozenset[NodeId]() if seen is None else seen.avoided
     able = [
         node
         for node in takewhile(lambda node: node.free_bytes >= extent.size_bytes, takers.by_room)
@@ -267,6 +321,7 @@ def _taker(
             node.node_id == failed_at,
             node.node_id in relieved,
             node.zone in zones,
+            node.node_id in avoided,
             -node.free_bytes,
             node.node_id,
         ),
@@ -294,6 +349,12 @@ def _is_good(view: View, replica: Replica) -> bool:
     """Whether a replica may stay where it is."""
     node = view.nodes.get(replica.node_id)
     return _is_there(view, replica) and node is not None and not node.drained and node.lend_bytes > 0
+
+
+def _excess_bytes(view: View, replica: Replica) -> int:
+    """How much more a replica's node holds than it lends."""
+    node = view.nodes.get(replica.node_id)
+    return 0 if node is None else max(0, node.reserved_bytes - node.lend_bytes)
 
 
 def _drop(region: Region, extent: Extent, node_id: NodeId, reason: str) -> DropReplica:

@@ -48,6 +48,9 @@ from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES, stripes_for
 REGION_NAMES_MAX: Final = 65_536
 """Regions in a cluster: as many as the coordinator can list well."""
 
+_PREFERRED, _AVOIDED, _BESIDE = range(3)
+"""The order in which a region uses lenders."""
+
 _RegionEvent = (
     RegionReady | RegionFailed | ExtentsLost | RegionSealed | RegionUnsealed | RegionDeletionBegun | RegionRemoved
 )
@@ -121,29 +124,37 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
 
 
 def _choose_lenders(view: View, command: PlanRegion, unusable: frozenset[NodeId]) -> list[Room]:
-    """The lenders with the most room. Those on the borrower's machine only add what the others have no room for."""
+    """The lenders with the most room.
+
+    Avoided lenders only add what the others have no room for, and after them those on the borrower's machine.
+    """
     lenders_max = command.lenders_max or REGION_LENDERS_MAX
 
-    def choose(*, is_beside: bool | None = None) -> list[Room]:
-        able = (node for node in by_free_memory(view) if can_lend(node, unusable))
-        wanted = (node for node in able if is_beside is None or is_on(node, command.borrower) is is_beside)
-        return [_room(node) for node in islice(wanted, lenders_max)]
+    def rank(node: Node) -> int:
+        is_beside = command.borrower is not None and is_on(node, command.borrower)
+        return _BESIDE if is_beside else _AVOIDED if node.node_id in command.avoided else _PREFERRED
 
-    if command.borrower is None:
-        return choose()
-    chosen = choose(is_beside=False)
-    missing = stripes_for(command.size_bytes) - room_for(chosen, command.replicas)
-    if missing <= 0:
+    def choose(*ranks: int) -> list[Room]:
+        able = (node for node in by_free_memory(view) if can_lend(node, unusable) and rank(node) in ranks)
+        return [_room(node) for node in islice(able, lenders_max)]
+
+    def missing(rooms: list[Room]) -> int:
+        return stripes_for(command.size_bytes) - room_for(rooms, command.replicas)
+
+    chosen = choose(_PREFERRED)
+    if (missing_stripes := missing(chosen)) <= 0:
         return chosen
-    if command.replicas > 1:
-        # Replicas need partners of their own size, so a lender that adds a little would add nothing.
-        return choose()
-    for room in choose(is_beside=True):
-        share = min(room.stripes, missing)
-        missing -= share
-        chosen.append(room._replace(stripes=share))
-    chosen = sorted((room for room in chosen if room.stripes), key=lambda room: -room.stripes)
-    return chosen if len(chosen) <= lenders_max else choose()
+    # Replicas need partners of their own size, so a lender that adds a little would add nothing.
+    if command.replicas == 1:
+        for room in (*choose(_AVOIDED), *choose(_BESIDE)):
+            share = min(room.stripes, missing_stripes)
+            missing_stripes -= share
+            chosen.append(room._replace(stripes=share))
+        chosen = sorted((room for room in chosen if room.stripes), key=lambda room: -room.stripes)
+        if len(chosen) <= lenders_max:
+            return chosen
+    chosen = choose(_PREFERRED, _AVOIDED)
+    return chosen if missing(chosen) <= 0 else choose(_PREFERRED, _AVOIDED, _BESIDE)
 
 
 def decide_confirm_region(view: View, command: ConfirmRegion, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001

@@ -121,7 +121,8 @@ class PlanRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Plan a region over the lent memory, but not on the nodes in `cut_off`, which others cannot reach.
 
     `lenders_max` None means the default limit. `borrower` is the host name of the machine that the region is to
-    relieve: its own lenders take only what does not fit elsewhere.
+    relieve: its own lenders take only what does not fit elsewhere. Before them come the `avoided` nodes, which may
+    soon need their memory back.
     """
 
     name: RegionName
@@ -131,6 +132,7 @@ class PlanRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     temporary: bool = False
     cut_off: frozenset[NodeId] = frozenset()
     borrower: str | None = None
+    avoided: frozenset[NodeId] = frozenset()
 
 
 class ConfirmRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -57,6 +57,7 @@ class RegionHandlers:
             replicas=call.body.replicas,
             temporary=call.body.temporary,
             cut_off=self._reachability.cut_off(),
+            avoided=self._beats.avoided,
             borrower=call.body.borrower,
         )
         try:

@@ -89,6 +89,7 @@ class Heartbeats:
         self._reports: dict[NodeId, LenderReport] = {}
         self._heard_at_ms: dict[NodeId, int] = {}
         self._offline: set[NodeId] = set()
+        self._avoided: set[NodeId] = set()
         self._known_at_ms: dict[RegionId, int] = {}
         self._verdict: tuple[int, SilenceVerdict] = (-1, NO_VERDICT)
         self._waiting: dict[NodeId, asyncio.Future[Ended]] = {}
@@ -120,6 +121,11 @@ class Heartbeats:
     def heard(self) -> Mapping[NodeId, LastHeartbeat]:
         """The latest heartbeat of each node."""
         return self._heard
+
+    @property
+    def avoided(self) -> frozenset[NodeId]:
+        """The nodes that may soon need their memory back: they did so or slept lately, or run on a battery."""
+        return frozenset(self._avoided)
 
     @property
     def next_wait_ms(self) -> int:
@@ -270,6 +276,7 @@ class Heartbeats:
             same_life = earlier.report.incarnation == report.incarnation
             earlier = earlier._replace(before=None) if same_life else None
         self._reports[node_id] = report
+        (self._avoided.add if counters.get("avoided") else self._avoided.discard)(node_id)
         self._heard[node_id] = LastHeartbeat(report, counters, self._clock.monotonic_ms(), earlier)
         self._mark_heard(node_id)
         self._changes.notice_beat(node_id)
@@ -418,6 +425,7 @@ class Heartbeats:
     def _forget(self, node_id: NodeId) -> None:
         self._heard.pop(node_id, None)
         self._reports.pop(node_id, None)
+        self._avoided.discard(node_id)
         self._heard_at_ms.pop(node_id, None)
         self._offline.discard(node_id)
         self._release(node_id, Ended.CHANGED)

@@ -107,7 +107,7 @@ class Extents:
         state = self._writer.state
         concerned = [one for one in self._regions(self._copying) if _takes_part(one, node_id)]
         node = state.nodes.get(node_id)
-        if not concerned and not (node is not None and node.lend_bytes == 0 and node_id in state.holdings):
+        if not concerned and not (node is not None and node.reserved_bytes > node.lend_bytes):
             return
         # A copy that ends makes room for others, so the first regions that wait are looked at too.
         waiting = islice((region_id for region_id in self._restless if region_id not in self._copying), _LOOK_AHEAD)
@@ -119,7 +119,7 @@ class Extents:
         failing, self._failing = self._failing, {}
         self._restless.update(failing)
         state = self._writer.state
-        self._restless.update(dict.fromkeys(self._moves.plan(state, self._reachability.unusable(), self._paused())))
+        self._restless.update(dict.fromkeys(self._moves.plan(state, self._no_targets(), self._paused())))
         if not self._restless:
             return []
         moving = {region_id for region_id, _ in self._moves.wanted}
@@ -138,10 +138,14 @@ class Extents:
     @property
     def is_idle(self) -> bool:
         """Whether nothing is due, now or after a pause."""
-        if not self._moves.is_idle(self._writer.state, self._reachability.unusable()):
+        if not self._moves.is_idle(self._writer.state, self._no_targets()):
             return False
         seen = structs.replace(self._seen(), paused=frozenset())
         return not due(self._writer.state, self._regions(self._restless), self._busy(), seen)
+
+    def _no_targets(self) -> frozenset[NodeId]:
+        """The nodes to which no extent moves that may as well stay where it is."""
+        return self._reachability.unusable() | self._beats.avoided
 
     def _note_drop(self, event: ExtentReplicaDropped) -> None:
         """Have an extent wait before its next copy, longer each time. The limit keeps the table small.
@@ -192,6 +196,7 @@ class Extents:
             moves=self._moves.wanted,
             stuck=self._stuck(),
             relieved=self._moves.relieved,
+            avoided=self._beats.avoided,
         )
 
 
