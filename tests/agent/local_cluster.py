@@ -21,6 +21,7 @@ from weft.agent.memory_server import Memory
 from weft.agent.node import Agent
 from weft.agent.objects.service import Stock
 from weft.agent.settings import NodeSettings
+from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
 from weft.coordinator.app import Coordinator
 from weft.coordinator_client.coordinator_api import CoordinatorApi as Questions
@@ -116,6 +117,9 @@ class FakeMemory:
         """Return the device that the test has set."""
         return self.rdma, "the device came or went"
 
+    def spill_report(self) -> tuple[int, str | None]:
+        return 0, None
+
     def counters(self) -> Mapping[str, int]:
         return {"bytes_served": 0}
 
@@ -193,6 +197,8 @@ class LocalCluster:
     """The GPUs of that machine."""
     memory: dict[str, MemoryReading] = field(default_factory=dict)
     """The memory of nodes' machines; those without a reading always offer all that they may lend."""
+    power: dict[str, PowerState] = field(default_factory=dict)
+    """What tells nodes that their machines are about to sleep."""
     _order: Iterator[int] = field(default_factory=itertools.count)
 
     async def ask(self, flow: Flow[T]) -> T:
@@ -234,6 +240,9 @@ class LocalCluster:
             memories.append(memory)
             return memory
 
+        async def read_memory() -> MemoryReading | None:
+            return self.memory.get(name)
+
         stop = asyncio.Event()
         node = Agent(
             msgspec.structs.replace(node_settings(name, lend_mib, cloud), gpus=self.gpus),
@@ -246,7 +255,8 @@ class LocalCluster:
             status_log=StatusLog(announce=announced.append, remark=remarks.append),
             read_load=lambda: self.load,
             read_gpus=lambda: self.gpus,
-            read_memory=lambda: self.memory.get(name),
+            read_memory=read_memory,
+            power=self.power.get(name),
         )
         started = RunningNode(name, stop, asyncio.ensure_future(node.run(stop)), announced, remarks, memories)
         self.nodes.append(started)

@@ -1,12 +1,16 @@
 """A node whose machine's programs need its memory hands its extents to others."""
 
+import asyncio
 from pathlib import Path
+
+import pytest
 
 from tests.agent.local_cluster import MIB, LocalCluster, wait_for_value
 from tests.agent.test_node import run
 from weft.agent.memory_offer import MemoryReading
-from weft.agent.memory_watch import read_memory
+from weft.agent.memory_watch import MachineMeter, read_battery
 from weft.client import ClusterInfo
+from weft.coordinator_client.system_clock import AsyncSystemClock
 
 BUSY = MemoryReading(total_bytes=800 * MIB, available_bytes=10 * MIB)
 
@@ -31,6 +35,21 @@ def test_extents_leave_busy_machine() -> None:
     run(scenario)
 
 
+def test_new_region_avoids_laptop_on_battery() -> None:
+    async def scenario(local: LocalCluster) -> None:
+        local.memory["laptop"] = MemoryReading(total_bytes=800 * MIB, available_bytes=700 * MIB, battery=0.9)
+        await local.start("laptop")
+        await local.start("desk")
+        region = await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+        assert [extent.replicas[0].node_id for extent in region.layout.bands[0].extents] == ["desk"]
+
+    run(scenario)
+
+
+def read_memory(root: Path) -> MemoryReading | None:
+    return asyncio.run(MachineMeter(AsyncSystemClock(), root).read())
+
+
 def test_memory_of_machine_is_read(tmp_path: Path) -> None:
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/pressure").mkdir()
@@ -39,11 +58,32 @@ def test_memory_of_machine_is_read(tmp_path: Path) -> None:
     (tmp_path / "proc/self/status").write_text("Name:\tweft\nRssFile:\t  256 kB\nRssShmem:\t  4 kB\n")
     (tmp_path / "proc/pressure/memory").write_text("some avg10=12.50 avg60=0 avg300=0 total=1\n")
     assert read_memory(tmp_path) == MemoryReading(
-        total_bytes=1 << 20, available_bytes=512 << 10, cached_bytes=256 << 10, pinned_bytes=4 << 10, stalled=0.125
+        total_bytes=1 << 20, available_bytes=512 << 10, lent_bytes=4 << 10, stalled=0.125
     )
 
 
 def test_memory_of_this_machine_is_read() -> None:
-    reading = read_memory()
+    reading = read_memory(Path("/"))
     assert reading is not None
-    assert reading.available_bytes > reading.cached_bytes > 0
+    assert reading.total_bytes > reading.available_bytes > 0
+
+
+@pytest.mark.parametrize(
+    ("supplies", "charge"),
+    [
+        ([], None),
+        (["ONLINE=0", "STATUS=Discharging PRESENT=1 CAPACITY=40"], 0.4),
+        (["ONLINE=1", "STATUS=Charging CAPACITY=10"], None),
+        (["ONLINE=1", "STATUS=Discharging CAPACITY=90"], None),
+        (["SCOPE=Device STATUS=Discharging CAPACITY=5"], None),
+        (["SCOPE=Device ONLINE=1", "STATUS=Discharging CAPACITY=40"], 0.4),
+        (["ONLINE=0", "STATUS=Discharging PRESENT=0 CAPACITY=0"], None),
+        (["STATUS=Discharging CAPACITY=6", "STATUS=Unknown CAPACITY=95"], 0.95),
+        (["STATUS=Discharging"], 1.0),
+    ],
+)
+def test_battery_is_read(tmp_path: Path, supplies: list[str], charge: float | None) -> None:
+    for number, supply in enumerate(supplies):
+        (folder := tmp_path / f"sys/class/power_supply/{number}").mkdir(parents=True)
+        (folder / "uevent").write_text("".join(f"POWER_SUPPLY_{line}\n" for line in supply.split()))
+    assert read_battery(tmp_path) == charge

@@ -29,9 +29,13 @@ def test_default_node_lends_nothing_on_loopback(tmp_path: Path) -> None:
     assert (result.url, result.cluster_name) == ("http://127.0.0.1:8080", "weft")
 
 
-def test_lending_more_than_available_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(Misconfigured, match=r"12\.0 GiB is more .* 8\.0 GiB of 16\.0 GiB"):
-        settings(tmp_path, lend="12GiB")
+def test_lending_more_than_machine_has_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(Misconfigured, match=r"20\.0 GiB is more .* 16\.0 GiB, of which 8\.0 GiB"):
+        settings(tmp_path, lend="20GiB")
+
+
+def test_node_starts_while_programs_use_what_it_may_lend(tmp_path: Path) -> None:
+    assert settings(tmp_path, lend="12GiB").lend_bytes == 12 << 30
 
 
 def test_public_address_requires_secret(tmp_path: Path) -> None:

@@ -1,26 +1,41 @@
 """A machine that lends gives its memory to its owner's program at once, and the regions on it stay whole."""
 
 import os
+import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
 
+import numpy as np
 import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from tests.waiting import wait_until
+from weft.cli.demo.cluster import DemoNode
 from weft.cli.run.control_group import ControlGroup, new_group
+from weft.client import MemberBody
 from weft.model.errors import NotSupported
 
 pytestmark = pytest.mark.process
 
-LIMIT = 240 * MIB
-HELD = 224 * MIB
-"""Of a region. The other lenders have 128 MiB, so 96 MiB or more are on the owner's machine."""
-OWNERS = 180 * MIB
+LIMIT = 400 * MIB
+HELD = 192 * MIB
+OWNERS = 300 * MIB
 """Of the owner's program, which fits only if lent pages leave."""
-PROGRAM = f"held = bytearray(b'x') * {OWNERS}; print(len(held), flush=True); input()"
+PROGRAM = """
+import sys, time
+held, pause_s = [], float(sys.argv[2])
+for _ in range(int(sys.argv[1]) // (10 << 20)):
+    held.append(b"x" * (10 << 20))
+    time.sleep(pause_s)
+print("has it", flush=True)
+input()
+"""
 
 
 @pytest.fixture
@@ -36,31 +51,162 @@ def machine() -> Iterator[ControlGroup]:
     group.end()
 
 
-def holders(region: weft.Region) -> set[str]:
-    """Return the nodes that hold a part of a region now."""
-    extents = [extent for band in region.refresh().layout.bands for extent in band.extents]
-    return {replica.node_id for extent in extents for replica in extent.replicas}
+def lend(pool: Pool, machine: ControlGroup, **environment: str) -> DemoNode:
+    """Start the node of the owner's machine."""
+    node = pool.lend("owners", 256, **environment)
+    (machine.folder / "cgroup.procs").write_text(str(node.child.process.pid))
+    return node
 
 
-def test_owners_program_gets_lent_memory(pool: Pool, machine: ControlGroup) -> None:
-    owners = pool.lend("owners", 256, WEFT_LEND_TO_DISK="on")
-    (machine.folder / "cgroup.procs").write_text(str(owners.child.process.pid))
-    content = content_of(HELD)
-    region = pool.filled("kept", content)
+@contextmanager
+def owners_program(machine: ControlGroup, pause_s: float = 0.0) -> Iterator[None]:
+    """Run a program that takes the machine's memory, with a pause after each 10 MiB, and keeps it until the end."""
     with subprocess.Popen(
-        [sys.executable, "-c", PROGRAM],
+        [sys.executable, "-c", PROGRAM, str(OWNERS), str(pause_s)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
         preexec_fn=machine.add_this_process,
     ) as program:
         assert program.stdout is not None
-        assert program.stdout.readline() == f"{OWNERS}\n", "the kernel ended the owner's program"
-        with region.attach("read") as memory:
-            assert memory.read(0, HELD) == content, "no other machine has room, and the region is not whole"
-        pool.lend("roomy", 512)
-        wait_until(lambda: "owners" not in holders(region))
+        assert program.stdout.readline() == "has it\n", "the kernel ended the owner's program"
+        yield
         program.communicate("\n", timeout=DEADLINE_S)
-    assert (program.returncode, owners.child.process.poll()) == (0, None)
-    with region.attach("read") as memory:
+    assert program.returncode == 0
+
+
+def owners(pool: Pool) -> MemberBody:
+    """Return what the coordinator says of the owner's machine."""
+    return next(member for member in pool.cluster.describe().members if member.node_id == "owners")
+
+
+def holders(region: weft.Region) -> set[str]:
+    """Return the nodes that hold a part of a region now."""
+    extents = [extent for band in region.refresh().layout.bands for extent in band.extents]
+    return {replica.node_id for extent in extents for replica in extent.replicas}
+
+
+def written_bytes(node: DemoNode) -> int:
+    """Return how much a node has written to files on disks."""
+    return int(Path(f"/proc/{node.child.process.pid}/io").read_text().partition("\nwrite_bytes:")[2].split()[0])
+
+
+def compare_with_copy(region: weft.Region, content: bytes, stop: threading.Event) -> int:
+    """Write and read a region and a copy in ordinary memory alike, until `stop`. Return the number of wrong words."""
+    copy, chance, wrong = np.frombuffer(content, "u8").copy(), np.random.default_rng(1), 0
+    with region.attach("exclusive", local="8MiB") as memory:
+        table = memory.numpy("u8")
+        while not stop.wait(0.01):
+            written, read = chance.integers(len(copy), size=(2, 100))
+            table[written] = copy[written] = chance.integers(1 << 62, size=100, dtype="u8")
+            wrong += int((table[read] != copy[read]).sum())
+            memory.flush()
+        del table
+    with region.attach("exclusive") as memory:
+        return wrong + int((np.frombuffer(memory.read(0, len(content)), "u8") != copy).sum())
+
+
+@pytest.mark.parametrize(
+    ("pause_s", "replicas"),
+    [(0.0, 1), *(pytest.param(*case, marks=pytest.mark.long) for case in ((0.0, 2), (0.1, 1), (0.1, 2)))],
+)
+def test_owners_program_gets_lent_memory(pool: Pool, machine: ControlGroup, pause_s: float, replicas: int) -> None:
+    node, content = lend(pool, machine), content_of(HELD)
+    if replicas == 2:
+        pool.lend("second", 256)
+    region = pool.cluster.region("kept", size=HELD, lenders=replicas, replicas=replicas)
+    with region.attach("exclusive") as memory:
+        memory.write(0, content)
+    assert written_bytes(node) < 4 * MIB, "lent memory goes to the disk although the owner needs nothing"
+    stop = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        wrong_words = threads.submit(compare_with_copy, region, content, stop)
+        try:
+            with owners_program(machine, pause_s):
+                wait_until(lambda: owners(pool).spilled_bytes and owners(pool).given_back_bytes)
+                assert "owners" in holders(region), "no other machine has room"
+                pool.lend("roomy", 512)
+                wait_until(lambda: "owners" not in holders(region))
+        finally:
+            stop.set()
+        assert wrong_words.result() == 0
+    assert node.child.process.poll() is None
+
+
+@pytest.mark.long
+def test_memory_returns_from_disk_and_is_lent_again(pool: Pool, machine: ControlGroup) -> None:
+    lend(pool, machine)
+    region, content = pool.cluster.region("kept", size=HELD, lenders=1), content_of(HELD)
+    with region.attach("exclusive") as memory:
+        memory.write(0, content)
+    stop = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        wrong_words = threads.submit(compare_with_copy, region, content, stop)
+        try:
+            with owners_program(machine):
+                wait_until(lambda: owners(pool).spilled_bytes and owners(pool).lend_bytes < HELD)
+            wait_until(lambda: not owners(pool).spilled_bytes and owners(pool).lend_bytes == 256 * MIB)
+        finally:
+            stop.set()
+        assert wrong_words.result() == 0
+
+
+@pytest.mark.long
+def test_quiet_extent_spills_ahead_of_need_and_returns_for_writer(pool: Pool, machine: ControlGroup) -> None:
+    lend(pool, machine)
+    region, content = pool.cluster.region("kept", size=HELD, lenders=1), content_of(HELD)
+    with region.attach("exclusive") as memory:
+        memory.write(0, content)
+    wait_until(lambda: owners(pool).spilled_bytes > HELD // 2, deadline_s=90)
+    assert (owners(pool).lend_bytes, owners(pool).given_back_bytes) == (256 * MIB, 0)
+    with region.attach("exclusive") as memory:
+        memory.write(0, content[: 4 * MIB])
+        memory.flush()
+        wait_until(lambda: not owners(pool).spilled_bytes)
+        assert memory.read(0, HELD) == content
+
+
+@pytest.mark.long
+def test_extents_that_are_always_files_stay_whole(pool: Pool, machine: ControlGroup) -> None:
+    lend(pool, machine, WEFT_LEND_TO_DISK="on")
+    content = content_of(HELD + 128 * MIB)
+    region = pool.filled("kept", content)
+    with owners_program(machine), region.attach("read") as memory:
+        assert memory.read(0, len(content)) == content
+
+
+@pytest.mark.long
+def test_node_is_killed_before_owners_program(pool: Pool, machine: ControlGroup) -> None:
+    node = lend(pool, machine, WEFT_LEND_TO_DISK="off")
+    pool.cluster.region("kept", size=HELD, lenders=1)
+    with owners_program(machine):
+        assert node.child.process.wait(DEADLINE_S) == -9
+
+
+@pytest.mark.long
+@pytest.mark.skipif(shutil.which("stress-ng") is None, reason="needs stress-ng")
+@pytest.mark.parametrize(
+    "stressor",
+    [
+        "--vm 1 --vm-bytes 280M --vm-keep --vm-method all",
+        "--vm 2 --vm-bytes 280M --vm-populate",
+        "--vm 4 --vm-bytes 280M --vm-locked --vm-keep",
+        "--mmap 1 --mmap-bytes 280M",
+        "--mremap 1 --mremap-bytes 140M",
+        "--memfd 1 --memfd-bytes 140M",
+        "--shm 1 --shm-bytes 16M --shm-objs 8",
+        "--memrate 1 --memrate-bytes 280M",
+    ],
+)
+def test_stress_ng_as_owner(pool: Pool, machine: ControlGroup, stressor: str, tmp_path: Path) -> None:
+    node, content = lend(pool, machine), content_of(HELD)
+    region = pool.cluster.region("kept", size=HELD, lenders=1)
+    with region.attach("exclusive") as memory:
+        memory.write(0, content)
+    command = ["stress-ng", *stressor.split(), "--verify", "--oomable", "--no-oom-adjust", "--timeout", "4"]
+    subprocess.run(command, cwd=tmp_path, preexec_fn=machine.add_this_process, timeout=60, check=True)
+    events = next(path for name in ("memory.events", "memory.oom_control") if (path := machine.folder / name).exists())
+    assert "oom_kill 0" in events.read_text().splitlines()
+    assert written_bytes(node) > 0, "the stressor did not need lent memory"
+    with region.attach("exclusive") as memory:
         assert memory.read(0, HELD) == content

@@ -19,13 +19,14 @@ from weft.agent.following_http import FollowingHttp
 from weft.agent.gpu_meter import GpuMeter
 from weft.agent.load import LoadMeter
 from weft.agent.memory_server import Listen, Memory, NativeMemory
-from weft.agent.memory_watch import read_memory
+from weft.agent.memory_watch import MachineMeter
 from weft.agent.node import Agent
 from weft.agent.objects.changed_hostname import adopt
 from weft.agent.objects.scrubbing import SCRUB_EVERY_MS
 from weft.agent.objects.service import NativeStock
 from weft.agent.objects.store import Store
 from weft.agent.settings import NodeSettings, read_settings
+from weft.agent.sleep_watch import Logind
 from weft.agent.status_log import StatusLog
 from weft.client.announced_address import find_host
 from weft.client.local_nodes import mark_local_node
@@ -41,7 +42,7 @@ from weft.runtime.output import ignore_output_errors
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--lend", default="0", metavar="SIZE", help="Memory to lend, such as 4GiB; a borrower lends nothing.")
+@click.option("--lend", default="0", metavar="SIZE", help="The most memory to lend, such as 4GiB; by default none.")
 @click.option("--name", metavar="NAME", help="This node's name; by default the hostname.")
 @click.option("--host", metavar="ADDRESS", help="The address at which other machines reach this one; found by itself.")
 @click.option(
@@ -118,24 +119,30 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, find
         loop.add_signal_handler(number, stop.set)
     http = FollowingHttp(settings.url, find_url, AsyncHttpxHttp)
     renewing = asyncio.create_task(_renew_certificate(), name="certificate")
+    clock, logind = AsyncSystemClock(), Logind() if settings.lend_bytes else None
+    following = asyncio.create_task(logind.run(), name="logind") if logind is not None else None
     try:
         await Agent(
             settings,
             token=config.client_token(os.environ),
             http=http,
             listen=_listener(settings, store),
-            clock=AsyncSystemClock(),
+            clock=clock,
             chance=secrets.SystemRandom(),
             status_log=StatusLog(announce=_announce, remark=_remark),
             read_token=_reread_token,
             read_load=LoadMeter(read_gpus=gpus.read).read,
             read_gpus=gpus.read,
             find_abandoned=all_abandoned,
-            read_memory=read_memory,
+            read_memory=MachineMeter(clock).read,
+            power=logind,
+            now_ms=_now_ms,
             find_host=(lambda: find_host(http.url, settings.given_host)) if settings.host_changes else None,
         ).run(stop)
     finally:
         renewing.cancel()
+        if following is not None:
+            following.cancel()
         await http.close()
 
 
@@ -192,16 +199,18 @@ def _lend_ipc(lender: Lender) -> None:
 
 
 def _use_disk(lender: Lender, *, is_pinned: bool) -> None:
-    """Keep the earlier content of regions on disk, and extents too if the user lets them go there.
+    """Keep the earlier content of regions on disk, and extents too, as `WEFT_LEND_TO_DISK` says.
 
     Without a folder there, all of it stays in memory. So do extents that an RDMA device pins.
     """
-    lends_to_disk = config.choice_of(os.environ, "WEFT_LEND_TO_DISK", ("off", "on")) == "on"
+    choice = config.choice_of(os.environ, "WEFT_LEND_TO_DISK", ("auto", "off", "on"))
     with contextlib.suppress(Misconfigured):
         folder = config.make_directory(config.data_directory(os.environ))
         lender.keep_undo_in(folder)
-        if lends_to_disk and not is_pinned:
+        if choice == "on" and not is_pinned:
             lender.keep_extents_in(folder)
+        elif choice != "off":
+            lender.spill_to(folder)
 
 
 def _listener(settings: NodeSettings, store: Store | None) -> Listen:

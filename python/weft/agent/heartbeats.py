@@ -13,6 +13,8 @@ import statistics
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from msgspec import structs
+
 from weft.agent.engines import Engines
 from weft.agent.extent_plan import CopySource, Holdings, WantedExtent
 from weft.agent.extent_worker import ReservationWorker
@@ -30,6 +32,7 @@ from weft.api.heartbeat import (
     BeatReply,
     ExtentReport,
     ExtentSource,
+    Lending,
     Observations,
     PeerReport,
     UnreachablePeer,
@@ -98,10 +101,11 @@ class HeartbeatSender:
         self.draining_acknowledged = asyncio.Event()
         self.moved = asyncio.Event()
         self._draining = False
-        self._is_offer_news = False
+        self._offer_changes = 0
+        self._reported_changes = 0
         self._is_leaving = False
-        self._lend_bytes_max = lend_bytes
-        self._given_back_bytes = 0
+        self._is_paused = False
+        self._lending = Lending(lend_bytes_max=lend_bytes)
         self._engines = engines
         self._wait_ms_max = wait_ms_max
         self._read_load = read_load
@@ -136,7 +140,8 @@ class HeartbeatSender:
         draining = self._draining
         pool_report = self._engines.report(draining=draining) if self._engines is not None else None
         left_behind = self._engines is not None and self._engines.is_behind
-        offers = self._is_offer_news
+        offers = self._offer_changes != self._reported_changes
+        offer_changes = self._offer_changes
         is_urgent = eager or left_behind or offers or (draining and not self.draining_acknowledged.is_set())
         longest_ms = self._next_wait_ms if wait_ms is None else wait_ms
         body = self._body(0 if is_urgent else min(longest_ms, self._wait_ms_max), task_report, pool_report)
@@ -161,8 +166,7 @@ class HeartbeatSender:
             asked.cancel()
             # A cancelled heartbeat must be finished before the next is sent, or two would race for the same connection.
             await asyncio.wait((asked,))
-        if offers:
-            self._is_offer_news = False
+        self._reported_changes = offer_changes
         if draining:
             self.draining_acknowledged.set()
         if self._object_worker is not None and task_report is not None:
@@ -183,25 +187,31 @@ class HeartbeatSender:
         """Replace a waiting heartbeat by a new one."""
         self._reservation_worker.changed.set()
 
-    def offer(self, lend_bytes: int) -> None:
-        """Report another amount from now on, because of this machine's own programs. With 0, extents move to others.
-
-        A node that is about to leave offers nothing any more.
-        """
-        if self._is_leaving:
-            return
-        if not lend_bytes:
-            self._given_back_bytes += self._holdings.reserved_bytes
-        self._report_offer(lend_bytes)
+    def offer(self, lend_bytes: int, lending: Lending) -> None:
+        """Report this amount from now on. If the node holds more, the coordinator moves the difference to others."""
+        is_news = lend_bytes != self._lend_bytes or lending.avoided != self._lending.avoided
+        self._lend_bytes, self._lending = lend_bytes, lending
+        if is_news:
+            self._report_offer()
 
     def lend_nothing(self) -> None:
         """Have the coordinator move this node's extents to others. `moved` is set when no more can be moved."""
         self._is_leaving = True
-        self.moved.clear()
-        self._report_offer(0)
+        self.pause_lending()
 
-    def _report_offer(self, lend_bytes: int) -> None:
-        self._lend_bytes, self._is_offer_news = lend_bytes, True
+    def pause_lending(self) -> None:
+        """As `lend_nothing`, until `resume_lending`."""
+        self._is_paused = True
+        self.moved.clear()
+        self._report_offer()
+
+    def resume_lending(self) -> None:
+        """Report the offer again, unless the node is about to leave."""
+        self._is_paused = False
+        self._report_offer()
+
+    def _report_offer(self) -> None:
+        self._offer_changes += 1
         self._reservation_worker.changed.set()
 
     async def _apply_reply(self, reply: BeatReply) -> None:
@@ -248,7 +258,7 @@ class HeartbeatSender:
             generation=self._holdings.generation,
             wait_ms=wait_ms,
             observations=Observations(
-                lend_bytes=self._lend_bytes,
+                lend_bytes=0 if self._is_leaving or self._is_paused else self._lend_bytes,
                 draining=self._draining,
                 pools=None if pool_report is None else pool_report.pools,
                 seats=None if pool_report is None else pool_report.seats,
@@ -256,17 +266,13 @@ class HeartbeatSender:
                 extents=self._extents(),
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
-                counters=dict(self._memory.counters()) | self._lending_counters(),
+                counters=dict(self._memory.counters()) | structs.asdict(self._lending),
                 stats=self._stats(peers),
                 store=self._object_worker.report(task_report)
                 if self._object_worker is not None and task_report is not None
                 else None,
             ),
         )
-
-    def _lending_counters(self) -> dict[str, int]:
-        """The most that this node may lend, and the size of the extents that it gave back to its machine's programs."""
-        return {"lend_bytes_max": self._lend_bytes_max, "given_back_bytes": self._given_back_bytes}
 
     def _stats(self, peers: Sequence[PeerReport]) -> StatsBody | None:
         """The machine's load, read at most once a second. Its latency is the median over the measured peers."""

@@ -72,6 +72,9 @@ class Memory(Protocol):
     def counters(self) -> Mapping[str, int]:
         """Counters of the served requests."""
 
+    def spill_report(self) -> tuple[int, str | None]:
+        """The bytes of extents that have spilled to the disk, and why extents cannot go there, or None."""
+
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         """Set the registered endpoints of all nodes."""
 
@@ -166,6 +169,10 @@ class NativeMemory:
 
     def counters(self) -> Mapping[str, int]:
         return self._lender.counters()
+
+    def spill_report(self) -> tuple[int, str | None]:
+        spilled_bytes, error = self._lender.spill_report()
+        return spilled_bytes, error if self._rdma is None else "the RDMA device pins it"
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         self._lender.learn(records)

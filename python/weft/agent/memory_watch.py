@@ -1,74 +1,152 @@
-"""Watches the memory of the machine, and tells the coordinator how much of it the node offers."""
+"""Watches the memory and the battery of the machine, and tells the coordinator how much the node offers."""
 
 import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from weft.agent.extent_plan import Holdings
+from weft.agent.heartbeats import HeartbeatSender
 from weft.agent.memory_offer import MemoryOffer, MemoryReading
+from weft.agent.memory_server import Memory
+from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
+from weft.api.heartbeat import Lending
 from weft.coordinator_client.interfaces import AsyncClock
-from weft.dataplane.machine import measure_memory
+from weft.dataplane.machine import measure_memory, measure_stalls
 from weft.model.sizes import format_size
 
 _LOOK_S: Final = 0.5
 """Short enough to begin a move before a program that grows slowly has taken everything."""
+_BATTERY_S: Final = 30.0
+"""The firmware of some laptops takes a tenth of a second to report the battery."""
+
+ReadMemory = Callable[[], Awaitable[MemoryReading | None]]
+"""Reads the machine's memory; None if the kernel does not provide it."""
 
 
-class ReadMemory(Protocol):
-    """Reads the machine's memory; None if the kernel does not provide it."""
+class MemoryWatch:
+    """The offer of one incarnation of a node."""
 
-    def __call__(self) -> MemoryReading | None: ...
+    def __init__(
+        self,
+        read: ReadMemory,
+        *,
+        lend_bytes: int,
+        holdings: Holdings,
+        memory: Memory,
+        heartbeats: HeartbeatSender,
+        power: PowerState | None,
+        clock: AsyncClock,
+        now_ms: Callable[[], int],
+        status_log: StatusLog,
+    ) -> None:
+        self._read = read
+        self._offer = MemoryOffer(lend_bytes)
+        self._lend_bytes = lend_bytes
+        self._holdings = holdings
+        self._memory = memory
+        self._heartbeats = heartbeats
+        self._clock = clock
+        self._status_log = status_log
+        self._now_ms = now_ms
+        self._since_ms = now_ms()
+        self._is_giving_back = False
+        self._power = power
+        self._announcements = 0 if power is None else power.announcements
 
+    async def run(self) -> None:
+        """Offer what the machine's programs leave, until cancelled."""
+        while True:
+            await self._clock.sleep(_LOOK_S)
+            await self.look()
 
-class Offering(Protocol):
-    """Where the offer goes: the heartbeats."""
+    async def look(self) -> None:
+        """Read the machine once, and pass on what follows from it."""
+        if (reading := await self._read()) is None:
+            return
+        offer, held_bytes = self._offer, self._holdings.reserved_bytes
+        spilled_bytes, spill_error = self._memory.spill_report()
+        if self._power is not None and self._power.announcements != self._announcements:
+            self._announcements = self._power.announcements
+            offer.note_sleep(self._clock.now_s())
+        before_bytes = offer.offered_bytes
+        if offer.update(reading, held_bytes, self._clock.now_s(), can_spill=spill_error is None) != before_bytes:
+            self._since_ms = self._now_ms()
+            self._remark(held_bytes, has_risen=offer.offered_bytes > before_bytes, spill_error=spill_error)
+        lending = Lending(
+            lend_bytes_max=self._lend_bytes,
+            lends_since_ms=self._since_ms,
+            given_back_bytes=offer.given_back_bytes,
+            spilled_bytes=spilled_bytes,
+            on_battery=int(reading.battery is not None),
+            avoided=int(offer.is_avoided),
+        )
+        self._heartbeats.offer(offer.offered_bytes, lending)
 
-    def offer(self, lend_bytes: int) -> None:
-        """Report from now on that the node lends this much."""
-
-
-async def watch_memory(
-    read: ReadMemory, lend_bytes: int, holdings: Holdings, heartbeats: Offering, clock: AsyncClock, log: StatusLog
-) -> None:
-    """Offer what the machine's programs leave, until cancelled."""
-    offer = MemoryOffer(lend_bytes)
-    while True:
-        await clock.sleep(_LOOK_S)
-        reading = await asyncio.to_thread(read)
-        before = offer.offered_bytes
-        if reading is None or offer.update(reading, holdings.reserved_bytes, clock.now_s()) == before:
-            continue
-        heartbeats.offer(offer.offered_bytes)
-        if offer.offered_bytes:
-            log.remark(f"this machine has memory to spare again, and lends up to {format_size(offer.offered_bytes)}")
-        else:
-            log.remark(
-                f"programs of this machine need its memory; the {format_size(holdings.reserved_bytes)} of regions here "
-                "move to machines with room"
+    def _remark(self, held_bytes: int, *, has_risen: bool, spill_error: str | None) -> None:
+        """Say when the node begins to give memory back, and when that is over."""
+        offered_bytes = self._offer.offered_bytes
+        if not self._is_giving_back and not has_risen and offered_bytes < held_bytes:
+            self._is_giving_back = True
+            meanwhile = "to its disk until then" if spill_error is None else f"cannot go to its disk: {spill_error}"
+            self._status_log.remark(
+                f"this machine can lend less than the {format_size(held_bytes)} of regions here; "
+                f"the rest moves to machines with room, and {meanwhile}"
+            )
+        elif self._is_giving_back and has_risen and offered_bytes >= held_bytes:
+            self._is_giving_back = False
+            self._status_log.remark(
+                f"this machine has memory to spare again, and lends up to {format_size(offered_bytes)}"
             )
 
 
-def read_memory(root: Path = Path("/")) -> MemoryReading | None:
-    """Read the memory of the machine and its control groups, and this process's part, from the files below `root`."""
-    try:
-        memory = measure_memory(root)
-        status = dict(line.split(":", 1) for line in (root / "proc/self/status").read_text().splitlines())
-        return MemoryReading(
-            total_bytes=memory.total_bytes,
-            available_bytes=memory.available_bytes,
-            cached_bytes=int(status["RssFile"].split()[0]) << 10,
-            pinned_bytes=int(status["RssShmem"].split()[0]) << 10,
-            stalled=_read_stalled(root),
-        )
-    except (OSError, ValueError, LookupError):
+class MachineMeter:
+    """Reads the machine from the kernel's files below `root`."""
+
+    def __init__(self, clock: AsyncClock, root: Path = Path("/")) -> None:
+        self._clock = clock
+        self._root = root
+        self._battery: float | None = None
+        self._battery_at_s = float("-inf")
+
+    async def read(self) -> MemoryReading | None:
+        """Read the memory of the machine and its control groups, and this process's part."""
+        return await asyncio.to_thread(self._read, self._clock.now_s())
+
+    def _read(self, now_s: float) -> MemoryReading | None:
+        if now_s - self._battery_at_s >= _BATTERY_S:
+            self._battery, self._battery_at_s = read_battery(self._root), now_s
+        try:
+            memory = measure_memory(self._root)
+            status = (self._root / "proc/self/status").read_bytes()
+            return MemoryReading(
+                total_bytes=memory.total_bytes,
+                available_bytes=memory.available_bytes,
+                lent_bytes=int(status.partition(b"RssShmem:")[2].split()[0]) << 10,
+                stalled=measure_stalls(self._root),
+                battery=self._battery,
+            )
+        except (OSError, ValueError, LookupError):
+            return None
+
+
+def read_battery(root: Path) -> float | None:
+    """The share of the charge that is left in the fullest battery, if the machine runs on its batteries.
+
+    The files are those of the kernel's `sysfs-class-power`. The batteries of mice and keyboards have the scope
+    `Device`. A battery may discharge while the machine is plugged in, to stay below a limit of its charge.
+    """
+    supplies = []
+    for path in (root / "sys/class/power_supply").glob("*/uevent"):
+        with contextlib.suppress(OSError):
+            lines = path.read_text(errors="replace").splitlines()
+            supply = dict(line.removeprefix("POWER_SUPPLY_").partition("=")[::2] for line in lines)
+            if supply.get("SCOPE") != "Device" and supply.get("PRESENT") != "0":
+                supplies.append(supply)
+    is_plugged_in = any(supply.get("ONLINE", "0") != "0" for supply in supplies)
+    if is_plugged_in or not any(supply.get("STATUS") == "Discharging" for supply in supplies):
         return None
-
-
-def _read_stalled(root: Path) -> float:
-    """The share from a line like `some avg10=1.50 avg60=0.80 ...`; 0 on kernels without pressure stall information."""
-    try:
-        line = (root / "proc/pressure/memory").read_text(encoding="ascii").partition("\n")[0]
-        return float(line.partition("avg10=")[2].split()[0]) / 100
-    except (OSError, ValueError, IndexError):
-        return 0.0
+    charges = [int(percent) for supply in supplies if (percent := supply.get("CAPACITY", "")).isdigit()]
+    return max(charges, default=100) / 100

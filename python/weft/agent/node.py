@@ -22,10 +22,11 @@ from weft.agent.heartbeats import FlowRunner, HeartbeatSender
 from weft.agent.load import Load
 from weft.agent.membership import find_or_found, join, leave, publish
 from weft.agent.memory_server import Listen, Memory
-from weft.agent.memory_watch import ReadMemory, watch_memory
+from weft.agent.memory_watch import MemoryWatch, ReadMemory
 from weft.agent.objects.worker import ObjectWorker
 from weft.agent.rtt_probe import RttProbe
 from weft.agent.settings import NodeSettings
+from weft.agent.sleep_watch import PowerState, watch_sleep
 from weft.agent.status_log import StatusLog
 from weft.client.announced_address import ADDRESS_CHECK_MS
 from weft.config import join_address
@@ -74,12 +75,17 @@ class Agent:
         find_host: Callable[[], str] | None = None,
         find_abandoned: Callable[[], Sequence[str]] | None = None,
         read_memory: ReadMemory | None = None,
+        power: PowerState | None = None,
+        now_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """`find_host` returns the address at which others reach this machine now. Without it, that never changes.
 
         `find_abandoned` lists what killed programs of this machine have left attached. Without `read_memory`, the node
-        always offers all that it may lend.
+        always offers all that it may lend. `power` tells when the machine is about to sleep or shut down.
+        `now_ms` is the wall clock, for people.
         """
+        self._power = power
+        self._now_ms = now_ms
         self._read_memory = read_memory
         self._find_host = find_host
         self._find_abandoned = find_abandoned
@@ -161,7 +167,7 @@ class Agent:
                 tasks += [object_worker.run_tasks(), object_worker.scrub()]
             if engines is not None:
                 tasks.append(engines.watch())
-            tasks += self._watches(memory, holdings, heartbeats)
+            tasks += await self._watches(memory, holdings, heartbeats)
             tasks += [
                 self._send_heartbeats(heartbeats, cluster_id, memory.port),
                 reservation_worker.run_fences(),
@@ -176,10 +182,10 @@ class Agent:
             ready_to_go.cancel()
             await memory.close()
 
-    def _watches(
+    async def _watches(
         self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender
     ) -> list[Coroutine[Any, Any, None]]:
-        """The tasks that follow changes of this machine: its devices, address, programs and free memory."""
+        """The tasks that follow changes of this machine: its devices, address, programs, free memory and power."""
         tasks: list[Coroutine[Any, Any, None]] = []
         if memory.looks_for_rdma:
             tasks.append(self._watch_rdma(memory))
@@ -189,9 +195,22 @@ class Agent:
             abandoned = AbandonedRegions(self._find_abandoned, self._coordinator, self._runner, self._clock)
             tasks.append(abandoned.run())
         if self._read_memory is not None and (lend_bytes := self._settings.lend_bytes):
-            tasks.append(
-                watch_memory(self._read_memory, lend_bytes, holdings, heartbeats, self._clock, self._status_log)
+            watch = MemoryWatch(
+                self._read_memory,
+                lend_bytes=lend_bytes,
+                holdings=holdings,
+                memory=memory,
+                heartbeats=heartbeats,
+                power=self._power,
+                clock=self._clock,
+                now_ms=self._now_ms,
+                status_log=self._status_log,
             )
+            # The first heartbeat must not offer memory that programs use.
+            await watch.look()
+            tasks.append(watch.run())
+        if self._power is not None:
+            tasks.append(watch_sleep(self._power, holdings, heartbeats, self._clock, self._status_log))
         return tasks
 
     async def _drained(

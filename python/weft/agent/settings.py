@@ -124,10 +124,10 @@ def _lent(lend: str, memory: MachineMemory) -> int:
             "made of; give a unit, such as 3GiB, or 0 to lend nothing",
             variable="--lend",
         )
-    if lend_bytes > memory.available_bytes:
+    if lend_bytes > memory.total_bytes:
         raise Misconfigured(
-            f"--lend {format_size(lend_bytes)} is more than this machine has available: "
-            f"{format_size(memory.available_bytes)} of {format_size(memory.total_bytes)}; lend less, or free some",
+            f"--lend {format_size(lend_bytes)} is more than this machine has: {format_size(memory.total_bytes)}, "
+            f"of which {format_size(memory.available_bytes)} are available; lend less",
             variable="--lend",
         )
     return lend_bytes

@@ -97,6 +97,22 @@ class SeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     replica_id: PoolIdText
 
 
+class Lending(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node says about its offer. These travel among its `counters`, which coordinators of all versions take.
+
+    It has offered what it does now since `lends_since_ms`, by its own clock. `given_back_bytes` sums up what its
+    extents lost to its machine's programs, and `spilled_bytes` of them are on its disk now. The last two are 0 or 1.
+    A node that is `avoided` gets only what does not fit on others.
+    """
+
+    lend_bytes_max: int = 0
+    lends_since_ms: int = 0
+    given_back_bytes: int = 0
+    spilled_bytes: int = 0
+    on_battery: int = 0
+    avoided: int = 0
+
+
 class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """What a node reports. `extents` is always the complete list.
 

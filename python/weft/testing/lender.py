@@ -57,6 +57,7 @@ class LenderDouble:
         self.fence_fails = Fault(chance)
         self.stalls = Fault(chance)
         self.room_bytes = room_bytes
+        self.spill_report: Callable[[], tuple[int, str | None]] = lambda: (0, None)
         self._port = port
         self._key = grant_key(secret)
         self._clock = clock

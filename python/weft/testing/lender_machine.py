@@ -8,6 +8,7 @@ from typing import Final
 
 from weft.agent.cloud_settings import CloudSettings
 from weft.agent.engines import Engines
+from weft.agent.memory_offer import MemoryReading
 from weft.agent.memory_server import Memory
 from weft.agent.node import Agent
 from weft.agent.settings import NodeSettings
@@ -23,6 +24,7 @@ from weft.testing.lender import LenderDouble
 from weft.testing.loop import SimulatedLoop
 from weft.testing.network import Network, SimulatedHttp
 from weft.testing.object_store import Shelf, StockDouble
+from weft.testing.owner import Owner
 from weft.testing.process import Process
 
 PORT_FIRST: Final = 50_051
@@ -56,6 +58,8 @@ class SimulatedMachine:
         self.name = name
         self.rack = Rack(self.host_of(order)) if cloud else None
         self.lend_bytes = lend_bytes
+        self.owner: Owner | None = None
+        """Without an owner, the machine never needs its memory."""
         self.clock = ProcessClock(loop, started_s=10.0 * order)
         self.process: Process | None = None
         self.node: asyncio.Task[None] | None = None
@@ -80,6 +84,11 @@ class SimulatedMachine:
     def is_running(self) -> bool:
         """Whether the agent runs and is not leaving."""
         return self.process is not None and self.process.alive and not self.leaving
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of its extents."""
+        return self.memory.held_bytes if self.memory is not None else 0
 
     @staticmethod
     def host_of(order: int) -> str:
@@ -132,6 +141,9 @@ class SimulatedMachine:
             chance=process.chance,
             status_log=StatusLog(announce=self._note, remark=self.remarks.append),
             watch_engines=partial(Engines, read=self._handoffs, is_alive=self._is_alive),
+            read_memory=self._read_memory if self.owner is not None else None,
+            power=self.owner.power if self.owner is not None else None,
+            now_ms=self.clock.now_ms,
         )
         try:
             await node.run(stop)
@@ -144,6 +156,9 @@ class SimulatedMachine:
             self.process = None
             process.alive = False
             self._forget()
+
+    async def _read_memory(self) -> MemoryReading | None:
+        return self.owner.read(self.held_bytes) if self.owner is not None else None
 
     def _forget(self) -> None:
         if self.memory is not None:
@@ -173,6 +188,8 @@ class SimulatedMachine:
                 stock=self.stock,
                 find=lambda node_id, incarnation: self._find_memory(process, node_id, incarnation),
             )
+            if self.owner is not None:
+                self.memory.spill_report = self.owner.spill_report
             return self.memory
 
         return listen  # type: ignore[return-value]

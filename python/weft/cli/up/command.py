@@ -51,7 +51,7 @@ _OPTIONS = (
         help="Join that cluster instead of beginning one; - asks for the text. Without @HOST, it is searched on the "
         "local network.",
     ),
-    click.option("--lend", metavar="SIZE", help="Memory to lend; by default half of what is free."),
+    click.option("--lend", metavar="SIZE", help="The most memory to lend; by default what is idle."),
     click.option("--name", metavar="NAME", help="This node's name; by default the hostname."),
     click.option("--host", metavar="ADDRESS", help="The address at which other machines reach this one."),
     click.option(
@@ -305,8 +305,8 @@ def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list
 
 
 def _share_bytes() -> int:
-    """Half of the free memory, in whole stripes. It stays free until a region needs it."""
-    return measure_memory().available_bytes // 2 // STRIPE_BYTES * STRIPE_BYTES
+    """The most that a node lends of what is idle, in whole stripes. An eighth of the memory stays for cached files."""
+    return measure_memory().total_bytes * 7 // 8 // STRIPE_BYTES * STRIPE_BYTES
 
 
 def _notify_service_manager() -> None:
