@@ -1,6 +1,7 @@
 """`weft top` and `weft status` fit a terminal of 80 columns and 24 lines."""
 
 import io
+import time
 
 from msgspec import structs
 from rich.console import Console, RenderableType
@@ -104,6 +105,10 @@ def test_top_shows_memory_given_back() -> None:
     [lending, busy] = [line for line in lines if "gave back 999.0 GiB" in line]
     assert "512.0 MiB of 1.0 GiB" in lending
     assert "lends nothing" in busy
+    nodes[0] = structs.replace(nodes[0], lend_bytes_max=4 * GIB)
+    assert "machine-0 could lend 4.0 GiB, lends 1.0 GiB, gave back 999.0 GiB" in printed(
+        draw(structs.replace(shown, nodes=nodes), lines=24)
+    )
 
 
 def cluster_of(*members: MemberBody) -> ClusterInfo:
@@ -137,8 +142,14 @@ def test_status_says_which_machine_needs_its_memory() -> None:
     busy = structs.replace(member, lend_bytes_max=2 * GIB, given_back_bytes=GIB)
     # A node of an earlier version says neither.
     cluster = cluster_of(member, busy)
-    assert given_back(cluster) == [
-        "desk could lend 2.0 GiB, lends 0 bytes, and has given back 1.0 GiB to its own programs"
+    assert given_back(cluster) == ["desk could lend 2.0 GiB, lends nothing, gave back 1.0 GiB"]
+    at_ms = round(time.mktime((2025, 3, 4, 9, 30, 0, 0, 0, -1))) * 1_000
+    laptop = structs.replace(busy, lend_bytes=GIB, lends_since_ms=at_ms, spilled_bytes=GIB, on_battery=True)
+    assert given_back(cluster_of(laptop)) == [
+        (
+            "desk could lend 2.0 GiB, lends 1.0 GiB since 2025-03-04 09:30, gave back 1.0 GiB, "
+            "has 1.0 GiB on its disk, runs on its battery"
+        )
     ]
 
 

@@ -56,8 +56,9 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
 
     `trouble` says why other nodes cannot reach it, and what to do; it is empty if they can.
 
-    `lend_bytes` is less than `lend_bytes_max` while programs of the node's machine need the memory. For them it has
-    given back extents of `given_back_bytes` since it started. Both are 0 for nodes that do not say.
+    `lend_bytes` is less than `lend_bytes_max` while programs of the node's machine need the memory, and has been
+    the same since `lends_since_ms`. The node has given back `given_back_bytes` of its extents since it started, and
+    `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not say.
     """
 
     node_id: str | int
@@ -74,6 +75,9 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     trouble: str = ""
     lend_bytes_max: int = 0
     given_back_bytes: int = 0
+    lends_since_ms: int = 0
+    spilled_bytes: int = 0
+    on_battery: bool = False
 
 
 class ClusterInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -204,6 +208,9 @@ def member_to_body(
         trouble=trouble,
         lend_bytes_max=counters.get("lend_bytes_max", 0),
         given_back_bytes=counters.get("given_back_bytes", 0),
+        lends_since_ms=counters.get("lends_since_ms", 0),
+        spilled_bytes=counters.get("spilled_bytes", 0),
+        on_battery=bool(counters.get("on_battery")),
     )
 
 

@@ -33,8 +33,8 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
 class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A machine: what it lends, and how much of that regions hold.
 
-    `trouble` says why other machines cannot reach it, and what to do. `given_back_bytes` is the size of the extents
-    that it has given back, since it started, because its own programs needed the memory.
+    `trouble` says why other machines cannot reach it, and what to do. The fields after it are those of a member of
+    the cluster. They are 0 while the machine lends all that it may, and has never given memory back.
     """
 
     id: str
@@ -44,6 +44,10 @@ class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):
     held_bytes: int
     trouble: str = ""
     given_back_bytes: int = 0
+    lend_bytes_max: int = 0
+    lends_since_ms: int = 0
+    spilled_bytes: int = 0
+    on_battery: bool = False
 
 
 class BusyNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,12 +1,15 @@
 """How commands name the state of a node and of a region: the words of the page at /ui."""
 
+import time
 from typing import Final
 
-from weft.client import ClusterInfo, RegionInfo, RegionOverview
+from weft.client import ClusterInfo, MemberBody, NodeOverview, RegionInfo, RegionOverview
 from weft.model.sizes import format_size
 
 _WORDS: Final = {"active": "online", "leaving": "draining", "failed": "offline"}
 _NAMED_MAX: Final = 3
+_TIME_MS_MAX: Final = 1 << 47
+"""Nodes report times by their own clocks, and later ones are no dates."""
 _UNREACHABLE: Final = "unreachable"
 """The state of a region of which a part is only on machines that do not answer."""
 
@@ -36,11 +39,30 @@ def overview_state(region: RegionOverview) -> str:
 def given_back(cluster: ClusterInfo) -> list[str]:
     """The nodes whose machines need their memory now or needed it before, a sentence for each."""
     return [
-        f"{member.node_id} could lend {format_size(member.lend_bytes_max)}, lends {format_size(member.lend_bytes)}, "
-        f"and has given back {format_size(member.given_back_bytes)} to its own programs"
-        for member in cluster.members
-        if member.given_back_bytes or member.lend_bytes < member.lend_bytes_max
+        f"{member.node_id} {words}" for member in cluster.members if (words := lending_words(member, member.lend_bytes))
     ]
+
+
+def lending_words(node: MemberBody | NodeOverview, lend_bytes: int) -> str:
+    """What a machine could lend, lends and gave back. Empty if it has always lent all that it may."""
+    if not (node.given_back_bytes or node.spilled_bytes or node.on_battery or lend_bytes < node.lend_bytes_max):
+        return ""
+    parts = [
+        f"could lend {format_size(node.lend_bytes_max)}" if node.lend_bytes_max else "",
+        f"lends {format_size(lend_bytes) if lend_bytes else 'nothing'}{_since(node.lends_since_ms)}",
+        f"gave back {format_size(node.given_back_bytes)}" if node.given_back_bytes else "",
+        f"has {format_size(node.spilled_bytes)} on its disk" if node.spilled_bytes else "",
+        "runs on its battery" if node.on_battery else "",
+    ]
+    return ", ".join(part for part in parts if part)
+
+
+def _since(at_ms: int) -> str:
+    """The local time of day, and the date unless it is today."""
+    if not 0 < at_ms < _TIME_MS_MAX:
+        return ""
+    then = time.localtime(at_ms // 1_000)
+    return time.strftime(" since %H:%M" if then[:3] == time.localtime()[:3] else " since %Y-%m-%d %H:%M", then)
 
 
 def troubles(cluster: ClusterInfo) -> list[str]:

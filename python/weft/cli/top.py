@@ -12,7 +12,7 @@ from rich.text import Text
 
 from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, open_client
 from weft.cli.output import console, format_count, print_json
-from weft.cli.state_words import overview_state
+from weft.cli.state_words import lending_words, overview_state
 from weft.client import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
 from weft.model.errors import WeftError
 from weft.model.region import GUEST_PREFIX
@@ -32,6 +32,8 @@ _COLOURS: Final = {
 _BAR: Final = 12
 _HOLDERS_WIDTH: Final = 28
 _TROUBLES_MAX: Final = 2
+_LENDING_PART: Final = 5
+"""The part of the screen for machines that lend less than they may."""
 _HEADINGS: Final = 8
 """Lines that are neither nodes, regions nor events."""
 
@@ -71,6 +73,8 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
     assert cluster is not None, "the whole summary has the totals"
     guests = _guests(regions)
     room = max(3, lines - _HEADINGS - (guests is not None))
+    lending = _lending(nodes)[: room // _LENDING_PART]
+    room -= len(lending)
     region_lines = min(len(regions), room // 3)
     log_lines = min(len(shown.log or []), room // 3)
     node_lines = max(1, room - region_lines - log_lines)
@@ -83,6 +87,7 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
     if trouble:
         parts.append(Text(trouble, style="red", overflow="ellipsis", no_wrap=True))
     parts.append(_nodes(nodes[:node_lines], traffic))
+    parts += lending
     troubles = [node.trouble for node in nodes if node.trouble]
     parts += [Text(one, style="red") for one in troubles[:_TROUBLES_MAX]]
     if regions:
@@ -132,7 +137,9 @@ def _nodes(nodes: list[NodeOverview], traffic: dict[str, float]) -> Table:
     for node in nodes:
         share = node.held_bytes / node.lent_bytes if node.lent_bytes else 0.0
         filled = round(min(1.0, share) * _BAR)
-        held = f"{'█' * filled}{'░' * (_BAR - filled)} {format_size(node.held_bytes)} of {format_size(node.lent_bytes)}"
+        # With both the bar and what it gave back, a row would be wider than 80 columns.
+        bar = "" if node.given_back_bytes else f"{'█' * filled}{'░' * (_BAR - filled)} "
+        held = f"{bar}{format_size(node.held_bytes)} of {format_size(node.lent_bytes)}"
         table.add_row(
             Text(node.id),
             _state(node.status),
@@ -140,6 +147,15 @@ def _nodes(nodes: list[NodeOverview], traffic: dict[str, float]) -> Table:
             Text(f"{format_size(round(traffic[node.id]))}/s" if node.id in traffic else "-"),
         )
     return table
+
+
+def _lending(nodes: list[NodeOverview]) -> list[Text]:
+    """A line for each machine that lends less than it may, or did so before. The latest change comes first."""
+    return [
+        Text(f"{node.id} {words}", style="dim", overflow="ellipsis", no_wrap=True)
+        for node in sorted(nodes, key=lambda node: -node.lends_since_ms)
+        if node.lend_bytes_max and (words := lending_words(node, node.lent_bytes))
+    ]
 
 
 def _given_back(node: NodeOverview) -> str:

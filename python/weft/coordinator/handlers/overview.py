@@ -23,7 +23,7 @@ from weft.coordinator.handlers.overview_rows import (
     NewestEvents,
     RegionRows,
     describe_busy,
-    describe_given_back,
+    describe_lending,
     describe_loads,
     describe_nodes,
 )
@@ -203,14 +203,14 @@ class OverviewHandlers:
         """The nodes, made again only if one of them can have changed."""
         state, silent = self._writer.state, self._beats.silent()
         lost, troubles = self._beats.verdict().lost, self._reachability.troubles
-        given_back = describe_given_back(self._beats.heard)
-        key = (state.marks.position, silent, frozenset(lost), troubles, given_back)
+        lending = describe_lending(state, self._beats.heard)
+        key = (state.marks.position, silent, frozenset(lost), troubles, lending)
         if self._nodes.key != key:
             nodes = list(state.nodes.values())
             self._nodes = _Nodes(
                 key=key,
                 # JSON already, because encoding a thousand rows takes longer than all else here.
-                rows=msgspec.Raw(self._encode(describe_nodes(state, silent, lost, troubles, given_back))),
+                rows=msgspec.Raw(self._encode(describe_nodes(state, silent, lost, troubles, lending))),
                 online=sum(node.active for node in nodes) - len(lost),
                 lent_bytes=sum(node.lend_bytes for node in nodes),
                 held_bytes=sum(node.reserved_bytes for node in nodes),

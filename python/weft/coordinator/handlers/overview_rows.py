@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from weft.api.heartbeat import Lending
 from weft.api.overview import BusyNode, LogLine, NodeLoad, NodeOverview, RegionOverview
 from weft.coordinator.handlers.regions import silent_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
@@ -46,13 +47,13 @@ def describe_nodes(
     silent: Collection[NodeId],
     lost: Collection[NodeId],
     troubles: Mapping[NodeId, str],
-    given_back: Mapping[NodeId, int],
+    lending: Mapping[NodeId, Lending],
 ) -> list[NodeOverview]:
     """The nodes in order of name, those in trouble first."""
     rows = [
-        msgspec.structs.replace(
+        _with_lending(
             _describe_node(node, state.endpoints.get(node.node_id), silent, lost, troubles.get(node.node_id, "")),
-            given_back_bytes=given_back.get(node.node_id, 0),
+            lending.get(node.node_id),
         )
         for node in state.nodes.values()
     ]
@@ -83,10 +84,29 @@ def _describe_node(
     )
 
 
-def describe_given_back(heard: Mapping[NodeId, LastHeartbeat]) -> dict[NodeId, int]:
-    """The size of the extents that nodes gave back for their machines' programs, without the nodes that gave none."""
-    sizes = ((node_id, last.counters.get("given_back_bytes", 0)) for node_id, last in heard.items())
-    return {node_id: size_bytes for node_id, size_bytes in sizes if size_bytes}
+def _with_lending(row: NodeOverview, lending: Lending | None) -> NodeOverview:
+    if lending is None:
+        return row
+    return msgspec.structs.replace(
+        row,
+        given_back_bytes=lending.given_back_bytes,
+        lend_bytes_max=lending.lend_bytes_max,
+        lends_since_ms=lending.lends_since_ms,
+        spilled_bytes=lending.spilled_bytes,
+        on_battery=bool(lending.on_battery),
+    )
+
+
+def describe_lending(state: State, heard: Mapping[NodeId, LastHeartbeat]) -> dict[NodeId, Lending]:
+    """What nodes say about their offers, without those that simply lend all that they may."""
+    return {
+        node_id: msgspec.convert(counters, Lending)
+        for node_id, (_, counters, _, _) in heard.items()
+        if counters.get("given_back_bytes")
+        or counters.get("spilled_bytes")
+        or counters.get("on_battery")
+        or ((node := state.nodes.get(node_id)) is not None and node.lend_bytes < counters.get("lend_bytes_max", 0))
+    }
 
 
 def describe_busy(
