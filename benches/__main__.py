@@ -1,5 +1,5 @@
 """`make bench`: paging, far memory, transfers under both congestion controls, under TLS and between neighbours, the
-registry, the control plane, journals, commitments, receipts, replicas, unpacking and slow links.
+registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender, unpacking and slow links.
 
 It prints a table and writes all samples as JSON.
 
@@ -13,7 +13,19 @@ import platform
 import time
 from pathlib import Path
 
-from benches import budgets, commitments, control, journals, neighbours, receipts, registry, replicas, tls, unpack
+from benches import (
+    budgets,
+    commitments,
+    control,
+    journals,
+    neighbours,
+    owner,
+    receipts,
+    registry,
+    replicas,
+    tls,
+    unpack,
+)
 from benches.far import orders, unchanged
 from benches.far import suite as far
 from benches.links import suite as links
@@ -93,6 +105,7 @@ SUITES = {
     "commitments": commitments.run,
     "receipts": receipts.run,
     "replicas": replicas.run,
+    "owner": owner.run,
     "unpack": unpack.run,
     "far": far.run,
     "programs": unchanged.run,
