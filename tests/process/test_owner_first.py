@@ -166,6 +166,19 @@ def test_quiet_extent_spills_ahead_of_need_and_returns_for_writer(pool: Pool, ma
         assert memory.read(0, HELD) == content
 
 
+def test_extent_in_a_programs_window_does_not_spill(pool: Pool, machine: ControlGroup) -> None:
+    lend(pool, machine)
+    pool.cluster.region("older", size=HELD - 16 * MIB, lenders=1)
+    # The newest extent would spill first, and the mapping would then show zeros.
+    region, content = pool.cluster.region("newer", size=8 * MIB, lenders=1), content_of(8 * MIB)
+    assert holders(region) == {"owners"}
+    with region.attach("exclusive") as memory:
+        memory.write(0, content)
+    with region.seal().attach("read") as memory, owners_program(machine):
+        wait_until(lambda: owners(pool).spilled_bytes)
+        assert memory.numpy("u1").tobytes() == content
+
+
 @pytest.mark.long
 def test_extents_that_are_always_files_stay_whole(pool: Pool, machine: ControlGroup) -> None:
     lend(pool, machine, WEFT_LEND_TO_DISK="on")
