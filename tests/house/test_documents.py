@@ -14,7 +14,7 @@ DOCUMENTS = sorted([ROOT / "README.md", ROOT / "benches" / "README.md", *(ROOT /
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 NAMED_FILE = re.compile(r"`((?:benches|containers|examples|python|rust|tests)/[\w./-]+\.[a-z]+)`")
-SHELL_LINE = re.compile(r"^(make|weft) ([a-z-]+)", re.MULTILINE)
+SHELL_LINE = re.compile(r"(?:^|`)(make|weft) ([a-z-]+)", re.MULTILINE)
 
 
 def anchors_of(text: str) -> set[str]:
