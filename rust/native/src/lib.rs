@@ -5,6 +5,7 @@
 
 mod allocation;
 mod buffer;
+mod cache;
 mod connection;
 mod endpoint;
 mod errors;
@@ -66,6 +67,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(tls::make_authority, module)?)?;
     module.add_function(wrap_pyfunction!(tls::issue_certificate, module)?)?;
     module.add_class::<server::Server>()?;
+    module.add_class::<cache::CacheClient>()?;
     module.add_class::<window::Window>()?;
     module.add_class::<private_pages::PrivatePages>()?;
     module.add_class::<numpy_allocator::ArrayAllocator>()?;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -24,6 +24,8 @@ pub struct Server {
     /// Keeps the endpoint alive, which ends with its last reference.
     endpoint: Py<Endpoint>,
     closed: AtomicBool,
+    /// The memory that extents and caches may take together.
+    lendable_bytes: AtomicU64,
 }
 
 #[pymethods]
@@ -31,7 +33,7 @@ impl Server {
     #[new]
     fn new(endpoint: Bound<'_, Endpoint>) -> Self {
         let engine = Arc::clone(&endpoint.get().engine);
-        Self { engine, endpoint: endpoint.unbind(), closed: AtomicBool::new(false) }
+        Self { engine, endpoint: endpoint.unbind(), closed: AtomicBool::new(false), lendable_bytes: AtomicU64::new(0) }
     }
 
     #[getter]
@@ -81,6 +83,28 @@ impl Server {
         (report.spilled_bytes, report.error)
     }
 
+    /// Lets the caches use what the extents leave of this much memory.
+    fn set_lendable(&self, py: Python<'_>, lendable_bytes: u64) {
+        self.lendable_bytes.store(lendable_bytes, Ordering::Relaxed);
+        py.detach(|| self.fit_caches(0));
+    }
+
+    /// Removes caches, and frees their memory.
+    fn drop_caches(&self, py: Python<'_>, ids: Vec<u64>) {
+        py.detach(|| self.engine.server().store().caches().retain(|id| !ids.contains(&id)));
+    }
+
+    /// The counts of each cache, by its id.
+    fn cache_counts(&self, py: Python<'_>) -> Vec<(u64, [u64; 7])> {
+        let counts = py.detach(|| self.engine.server().store().caches().counts());
+        counts.into_iter().map(|(id, counts)| (id, counts.to_array())).collect()
+    }
+
+    /// The memory that the caches take.
+    fn cache_bytes(&self) -> usize {
+        self.engine.server().store().caches().backed_bytes()
+    }
+
     fn reserve_extent(
         &self,
         py: Python<'_>,
@@ -90,6 +114,7 @@ impl Server {
         generation: u64,
     ) -> PyResult<()> {
         self.check_open()?;
+        py.detach(|| self.fit_caches(size_bytes));
         py.detach(|| self.engine.server().store().reserve(region_id, index, size_bytes, generation))
             .map_err(|refusal| errors::refusal(&refusal))
     }
@@ -104,6 +129,7 @@ impl Server {
         generation: u64,
     ) -> PyResult<()> {
         self.check_open()?;
+        py.detach(|| self.fit_caches(size_bytes));
         py.detach(|| self.engine.server().store().reserve_copy(region_id, index, size_bytes, generation))
             .map_err(|refusal| errors::refusal(&refusal))
     }
@@ -216,6 +242,13 @@ impl Server {
     fn extent(&self, region_id: &str, index: u32) -> PyResult<Arc<Extent>> {
         let found = self.engine.server().store().find(region_id, index);
         found.ok_or_else(|| errors::raise("extent_lost", &format!("extent {index} of {region_id} is not held"), &[]))
+    }
+
+    /// Limits the caches to what the extents leave, with one of this size that is about to be reserved.
+    fn fit_caches(&self, coming_bytes: u64) {
+        let store = self.engine.server().store();
+        let held_bytes = coming_bytes + store.list().iter().map(|(_, _, size_bytes, _)| size_bytes).sum::<u64>();
+        store.caches().set_limit(self.lendable_bytes.load(Ordering::Relaxed).saturating_sub(held_bytes) as usize);
     }
 
     fn check_open(&self) -> PyResult<()> {

@@ -9,12 +9,15 @@
 
 #![forbid(unsafe_code)]
 
+mod cache;
 mod connections;
 mod identity;
 mod lender;
 mod region;
 mod transport_error;
 
+pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
+pub use cache::index::{CacheCounts, Caches};
 pub use connections::compression::Compression;
 pub use connections::fast_path::{FastLane, FastPath, PathError, Posted};
 pub use connections::lane::{Lane, Reply, Request, ask, question};

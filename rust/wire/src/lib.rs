@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 mod advert;
+mod cache_request;
 mod code;
 mod compressed_record;
 mod control_message;
@@ -21,6 +22,7 @@ mod stripes_to_keep;
 mod wire_error;
 
 pub use advert::{Advert, ExtentName};
+pub use cache_request::{BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, KEY_BYTES_MAX, RESERVED_BLOCKS};
 pub use code::{Code, Refusal};
 pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};

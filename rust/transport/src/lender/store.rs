@@ -13,6 +13,7 @@ use weft_sys::lock::RwLockExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES};
 use weft_wire::{Code, Refusal};
 
+use crate::Caches;
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
 use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
@@ -41,12 +42,18 @@ pub struct Store {
     table: RwLock<Table>,
     bypasses: Arc<Bypasses>,
     undo_log_file: Arc<UndoLogFile>,
+    caches: Arc<Caches>,
     /// The folder on whose disk extents are files; without one, they stay in memory.
     extent_folder: RwLock<Option<PathBuf>>,
     spiller: RwLock<Option<Spiller>>,
 }
 
 impl Store {
+    /// The caches, which use what the extents leave of the lent memory.
+    pub fn caches(&self) -> &Arc<Caches> {
+        &self.caches
+    }
+
     /// Sets the folder on whose disk the kernel may move the pages of later extents when programs need the memory.
     pub fn keep_extents_in(&self, folder: PathBuf) {
         *self.extent_folder.write_unpoisoned() = Some(folder);

@@ -59,6 +59,11 @@ enum Phase {
         header: Header,
         landing: Incoming,
     },
+    /// A write brings this many more bytes of blocks.
+    Fill {
+        request: u64,
+        left: usize,
+    },
     Discard {
         header: Header,
         left: u64,
@@ -136,7 +141,7 @@ impl Connection {
 
     /// When the connection ends unless something moves.
     pub fn deadline(&self) -> Option<Instant> {
-        self.deadline
+        self.deadline.or(self.session.cache.deadline())
     }
 
     /// Whether it waits for the answer to a message. If its socket reports an event meanwhile, the peer is gone.
@@ -172,7 +177,7 @@ impl Connection {
 
     /// Whether an answer or a payload is partly transferred.
     pub fn is_mid_transfer(&self) -> bool {
-        self.outgoing.is_some() || matches!(self.phase, Phase::Land { .. } | Phase::Collect { .. })
+        self.outgoing.is_some() || matches!(self.phase, Phase::Land { .. } | Phase::Fill { .. } | Phase::Collect { .. })
     }
 
     /// Moves whatever can move without blocking.
@@ -324,6 +329,18 @@ impl Connection {
                 self.landed(shared, landed);
                 Ok(true)
             }
+            Phase::Fill { request, left } => {
+                let (request, part) = (*request, available.min(*left));
+                if part > 0 {
+                    self.session.cache.take(&self.input[self.start..self.start + part]);
+                }
+                (*left, self.start) = (*left - part, self.start + part);
+                if *left > 0 {
+                    return Ok(false);
+                }
+                self.answer(shared, request, Answer::Frame(Header::new(Kind::Reply, request), Vec::new()));
+                Ok(true)
+            }
             Phase::Discard { header, left, refusal } => {
                 let part = (*left).min(available as u64);
                 *left -= part;
@@ -356,6 +373,7 @@ impl Connection {
                 self.phase = Phase::Collect { header, body: vec![0; length], filled: 0 };
             }
             Intake::Land(target) => self.phase = Phase::Land { header, landing: Incoming::new(target) },
+            Intake::Fill => self.phase = Phase::Fill { request: header.request, left: header.length as usize },
             Intake::Discard(refusal) => {
                 self.phase = Phase::Discard { header, left: header.payload_bytes(), refusal: Some(refusal) };
             }
@@ -405,6 +423,10 @@ impl Connection {
                     self.landed(shared, landed);
                     return Ok(true);
                 }
+                Phase::Fill { left, .. } => {
+                    *left -= self.session.cache.receive(&mut self.stream, *left)?;
+                    return Ok(true);
+                }
                 Phase::Collect { body, filled, .. } if body.len() - *filled > INPUT_BYTES => {
                     let got = self.stream.receive(&[Span::of(&mut body[*filled..])], Wait::No)?;
                     *filled += got;
@@ -437,11 +459,15 @@ impl Connection {
             _ => Phase::Head,
         };
         let answer = stage(answer);
-        let mut staged = None;
+        let (mut staged, mut held) = (None, Vec::new());
         let (mut header, body, parts, keep) = match answer {
             Answer::Frame(header, body) => (header, body, Spans::new(), None),
             Answer::Bytes { header, parts, extent, generation } => {
                 (header, Vec::new(), parts, Some((extent, generation)))
+            }
+            Answer::Blocks { header, parts, blocks } => {
+                held = blocks;
+                (header, Vec::new(), parts, None)
             }
             Answer::FromGpu { header, part, buffer, rest } => {
                 staged = Some((buffer, rest));
@@ -470,7 +496,7 @@ impl Connection {
             // Most answers leave in one send. If this one does not, its time starts then.
             self.deadline = None;
         }
-        self.outgoing = Some(Outgoing { head, parts, sent: 0, length, keep, staged });
+        self.outgoing = Some(Outgoing { head, parts, sent: 0, length, keep, _blocks: held, staged });
     }
 
     /// Sends what it can of the answer. Returns whether anything moved.

@@ -21,5 +21,6 @@ mod without_rdma;
 pub use counters::Counters;
 pub use grants::Granted;
 pub use inbox::{Inbox, Message, MessageSink, Ticket};
+pub(crate) use requests::Answer;
 pub use server::{Server, ServerConfig};
 pub use without_rdma::RESERVED_TOPICS;

@@ -12,6 +12,7 @@ use weft_wire::{Code, HEADER_BYTES, Refusal};
 use super::gpu_payload::GpuAnswer;
 use super::requests::Answer;
 use crate::Extent;
+use crate::cache::pages::Block;
 
 /// An answer being sent.
 pub struct Outgoing {
@@ -25,6 +26,8 @@ pub struct Outgoing {
     pub length: usize,
     /// The extent that `parts` belong to, and the generation that its gate must still admit.
     pub keep: Option<(Arc<Extent>, u64)>,
+    /// The blocks of a cache that `parts` belong to.
+    pub _blocks: Vec<Arc<Block>>,
     /// The buffer behind `parts`, and the parts that follow, of an answer from GPU memory.
     pub staged: Option<(Arc<Staged>, Box<GpuAnswer>)>,
 }

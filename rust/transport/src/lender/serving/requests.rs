@@ -8,8 +8,8 @@ use std::sync::{Arc, Weak};
 use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
-    ClientHello, ClientProof, Code, FEATURE_COMPRESSION, Flags, Header, Hello, Kind, PAGE_BYTES, Range, Refusal,
-    Rights, SPARSE_PAGES_MAX, ServerHello, Unflushed, WireError,
+    CacheOperation, ClientHello, ClientProof, Code, FEATURE_COMPRESSION, Flags, Header, Hello, Kind, PAGE_BYTES,
+    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, ServerHello, Unflushed, WireError,
 };
 
 use super::Counters;
@@ -19,6 +19,8 @@ use super::inbox::{Message, MessageSink, Ticket};
 use super::incoming_writes::Target;
 use super::server_state::Shared;
 use super::without_rdma::RESERVED_TOPICS;
+use crate::cache::pages::Block;
+use crate::cache::serving::CacheSession;
 use crate::{Compression, Extent, PageState, PeerIdentity};
 
 /// Most grants one connection may have open: every extent of a large region, for the attachments of a few processes.
@@ -49,6 +51,8 @@ pub enum Intake {
     Answer(Answer),
     /// Receive it into an extent.
     Land(Target),
+    /// Receive it into the blocks that the session has reserved.
+    Fill,
     /// Receive and drop it, then refuse.
     Discard(Refusal),
 }
@@ -67,6 +71,15 @@ pub enum Answer {
         extent: Arc<Extent>,
         /// The generation with which the extent was opened.
         generation: u64,
+    },
+    /// A head and bytes directly from blocks of a cache.
+    Blocks {
+        /// The head.
+        header: Header,
+        /// The memory to send, in order.
+        parts: Spans,
+        /// Keep the memory in place.
+        blocks: Vec<Arc<Block>>,
     },
     /// A head and the first part of the bytes, which were copied out of a GPU; the rest follows.
     FromGpu {
@@ -94,12 +107,21 @@ pub struct Session {
     stage: Stage,
     handles: Vec<Handle>,
     compression_agreed: bool,
+    /// Its unfinished request for blocks.
+    pub cache: CacheSession,
 }
 
 impl Session {
     /// The session of a new connection `connection` in loop `event_loop`.
     pub fn new(event_loop: usize, connection: u64) -> Self {
-        Self { event_loop, connection, stage: Stage::Fresh, handles: Vec::new(), compression_agreed: false }
+        Self {
+            event_loop,
+            connection,
+            stage: Stage::Fresh,
+            handles: Vec::new(),
+            compression_agreed: false,
+            cache: CacheSession::default(),
+        }
     }
 
     /// Whether the peer proved the secret.
@@ -130,6 +152,9 @@ impl Session {
                 Ok(answer) => answer,
                 Err(refusal) => Answer::Refuse(refusal),
             }),
+            Kind::Write if header.handle == RESERVED_BLOCKS => {
+                self.cache.check_write(header.length).map_or_else(Intake::Discard, |()| Intake::Fill)
+            }
             Kind::Write => match self.write(shared, header, ranges) {
                 Ok(target) => Intake::Land(target),
                 Err(refusal) => Intake::Discard(refusal),
@@ -237,6 +262,10 @@ impl Session {
     fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Answer {
         let Stage::Known(peer) = &self.stage else { unreachable!("judge lets only known peers send messages") };
         Counters::add(&shared.counters.messages, 1);
+        if let Some(operation) = CacheOperation::of_topic(header.tag) {
+            let answer = self.cache.answer(shared.store.caches(), operation, header.request, &payload);
+            return answer.unwrap_or_else(Answer::Refuse);
+        }
         if let Some(request) = Unflushed::of_topic(header.tag) {
             return match shared.answer_writer(request, &payload) {
                 Ok(answer) => {

@@ -1,0 +1,106 @@
+//! `CacheClient` for Python.
+
+use std::time::Duration;
+
+use pyo3::prelude::*;
+use pyo3::types::{PyBytes, PyString};
+use weft_sys::memory::Span;
+use weft_transport::{CacheLender, KeyedSpan};
+use weft_wire::KEY_BYTES_MAX;
+
+use crate::buffer::Held;
+use crate::connection::{connect_options, identity};
+use crate::errors;
+use crate::host_names::resolve;
+
+/// How long connecting may take in the background.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const SPIN_US: u64 = 50;
+
+type Objects<'py> = Vec<Bound<'py, PyAny>>;
+
+/// The client of one cache. No call raises for a lender.
+#[pyclass(frozen, module = "weft._native")]
+pub struct CacheClient(weft_transport::CacheClient);
+
+#[pymethods]
+impl CacheClient {
+    #[new]
+    #[pyo3(signature = (*, cluster_id, secret, name, incarnation, congestion, patience_ms))]
+    fn new(
+        cluster_id: &[u8],
+        secret: &[u8],
+        name: String,
+        incarnation: u64,
+        congestion: Option<String>,
+        patience_ms: u64,
+    ) -> PyResult<Self> {
+        let identity = identity(cluster_id, secret, name, incarnation)?;
+        let patience = Duration::from_millis(patience_ms);
+        let options = connect_options(congestion, SPIN_US, CONNECT_TIMEOUT.max(patience));
+        Ok(Self(weft_transport::CacheClient::new(identity, options, patience)))
+    }
+
+    /// `lenders` are node, host, port, weight and share. One whose host has no address is left out.
+    fn set_lenders(&self, py: Python<'_>, cache: u64, lenders: Vec<(String, String, u16, u64, u64)>) {
+        let lender = |(node, host, port, weight, share_bytes): (String, String, u16, u64, u64)| {
+            Some(CacheLender { address: resolve(&node, &host, port).ok()?.address, node, weight, share_bytes })
+        };
+        py.detach(|| self.0.set_lenders(cache, lenders.into_iter().filter_map(lender).collect()));
+    }
+
+    fn connect(&self, py: Python<'_>) {
+        py.detach(|| self.0.connect());
+    }
+
+    fn exists(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<bool>> {
+        Ok(self.sizes(py, keys)?.iter().map(Option::is_some).collect())
+    }
+
+    fn sizes(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<Option<u64>>> {
+        let blocks = keyed(&keys, None)?;
+        Ok(py.detach(|| self.0.sizes(&blocks)))
+    }
+
+    fn remove(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<bool>> {
+        let blocks = keyed(&keys, None)?;
+        Ok(py.detach(|| self.0.remove(&blocks)).iter().map(Option::is_some).collect())
+    }
+
+    fn get(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>) -> PyResult<Vec<bool>> {
+        let held = buffers.iter().map(Held::writable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        Ok(py.detach(|| self.0.get(&blocks)))
+    }
+
+    fn put(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>, lasts_ms: u64) -> PyResult<Vec<bool>> {
+        let held = buffers.iter().map(Held::readable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        Ok(py.detach(|| self.0.put(&blocks, lasts_ms)))
+    }
+
+    /// Each lender with its counts, or with the reason why it did not answer.
+    fn counts(&self, py: Python<'_>) -> Vec<(String, Vec<u64>, Option<String>)> {
+        let counts = py.detach(|| self.0.counts()).into_iter();
+        counts.map(|(node, counts)| (node, counts.clone().unwrap_or_default(), counts.err())).collect()
+    }
+}
+
+fn keyed<'a>(keys: &'a [Bound<'_, PyAny>], buffers: Option<&[Held]>) -> PyResult<Vec<KeyedSpan<'a>>> {
+    if let Some(count) = buffers.map(<[Held]>::len).filter(|count| *count != keys.len()) {
+        return Err(errors::argument(&format!("there are {} keys and {count} buffers; give one for each", keys.len())));
+    }
+    let block = |(index, key): (usize, &'a Bound<'_, PyAny>)| {
+        let key = match (key.cast::<PyString>(), key.cast::<PyBytes>()) {
+            (Ok(text), _) => text.to_str()?.as_bytes(),
+            (_, Ok(bytes)) => bytes.as_bytes(),
+            _ => return Err(errors::argument(&format!("keys[{index}] must be str or bytes, not {}", key.get_type()))),
+        };
+        if key.len() > KEY_BYTES_MAX {
+            let advice = "use a hash of it";
+            return Err(errors::argument(&format!("keys[{index}] has more than {KEY_BYTES_MAX} bytes; {advice}")));
+        }
+        Ok(KeyedSpan { key, span: buffers.map_or(Span::of_const(&[]), |buffers| buffers[index].span()) })
+    };
+    keys.iter().enumerate().map(block).collect()
+}

@@ -1,0 +1,13 @@
+//! Caches: blocks under keys, in memory of lenders that may vanish.
+//!
+//! The `client` chooses a block's lender from its key, and asks nobody else. There, `serving` answers a connection's
+//! requests from the `index`, whose blocks lie in `pages`.
+//!
+//! A block owns its pages until its last user lets go of it: the index, an answer that is being sent, or the connection
+//! that is writing it. So no reader sees pages that another block took over, and a writer that was stopped and goes on
+//! can only write to its own. Nothing of this depends on time.
+
+pub(crate) mod client;
+pub(crate) mod index;
+pub(crate) mod pages;
+pub(crate) mod serving;
