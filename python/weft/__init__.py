@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from weft.model.version import VERSION
 
 if TYPE_CHECKING:
+    from weft.client.cache import Cache
     from weft.client.cluster import Cluster, connect
     from weft.client.regions.attachment import Attachment
     from weft.client.regions.region import Region
@@ -35,6 +36,7 @@ __all__ = [
     "Advert",
     "AsyncClient",
     "Attachment",
+    "Cache",
     "Client",
     "Cluster",
     "Endpoint",
@@ -60,6 +62,7 @@ _MODULES: Final = {
     "Advert": "weft.dataplane.endpoint",
     "AsyncClient": "weft.coordinator_client.client",
     "Attachment": "weft.client.regions.attachment",
+    "Cache": "weft.client.cache",
     "Client": "weft.coordinator_client.client",
     "Cluster": "weft.client.cluster",
     "Endpoint": "weft.client.transfers.endpoint",

@@ -31,6 +31,7 @@ from weft.coordinator_client.interfaces import Request, Response
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
 from weft.journal import MemoryJournal
+from weft.model.cache import CacheCounts
 from weft.model.errors import Disconnected, NoMemory, TimedOut, Unreachable
 from weft.model.ids import NodeId
 from weft.telemetry import Log
@@ -119,6 +120,9 @@ class FakeMemory:
 
     def spill_report(self) -> tuple[int, str | None]:
         return 0, None
+
+    async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
+        return {}
 
     def counters(self) -> Mapping[str, int]:
         return {"bytes_served": 0}

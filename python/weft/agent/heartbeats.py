@@ -44,6 +44,7 @@ from weft.coordinator_client.endpoint_list import Directory
 from weft.coordinator_client.flow import Flow, run_async
 from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import TransportReport
+from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import InvalidField
 from weft.model.ids import Generation, Incarnation, NodeId, RegionId, parse_incarnation, spell_incarnation
@@ -55,7 +56,7 @@ T = TypeVar("T")
 # node already has. So the next heartbeat waits for a change here, for at most this long.
 _BUSY_S = 1.0
 
-_LATER_FIELDS = frozenset({"stats", "torn", "provisional", "unreachable"})
+_LATER_FIELDS = frozenset({"stats", "torn", "provisional", "unreachable", "caches"})
 """What coordinators of earlier versions do not know. They refuse a heartbeat that has it."""
 
 
@@ -112,6 +113,7 @@ class HeartbeatSender:
         self._load: Load | None = None
         self._load_at_s = float("-inf")
         self._unknown_fields = set[str]()
+        self._caches: dict[int, CacheCounts] = {}
         self._object_worker = object_worker
         self._node_id = node_id
         self._incarnation = incarnation
@@ -135,6 +137,7 @@ class HeartbeatSender:
         if self._holdings.behind:
             await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
         self._reservation_worker.changed.clear()
+        self._caches = await self._memory.report_caches(self._lend_bytes)
         task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None
         eager = self._holdings.behind or (self._object_worker is not None and self._object_worker.tasks.is_eager)
         draining = self._draining
@@ -173,6 +176,8 @@ class HeartbeatSender:
             self._object_worker.apply_reply(task_report, reply.store)
         if self._engines is not None and pool_report is not None:
             self._engines.apply_reply(pool_report, lacks_pools=reply.lacks_pools)
+        if reply.drop_caches:
+            await self._memory.drop_caches(reply.drop_caches)
         await self._apply_reply(reply)
         if body.observations.lend_bytes == 0 and not reply.moving:
             self.moved.set()
@@ -268,6 +273,7 @@ class HeartbeatSender:
                 unreachable=self._unreachable(),
                 counters=dict(self._memory.counters()) | structs.asdict(self._lending),
                 stats=self._stats(peers),
+                caches=None if "caches" in self._unknown_fields else self._caches,
                 store=self._object_worker.report(task_report)
                 if self._object_worker is not None and task_report is not None
                 else None,

@@ -25,6 +25,7 @@ from weft.dataplane import (
 )
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
+from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
 
 
@@ -68,6 +69,12 @@ class Memory(Protocol):
 
     async def release_extent(self, region_id: str, index: int) -> None:
         """Release an extent's memory."""
+
+    async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
+        """Let the caches use what the extents leave of this much memory, and return their counts by id."""
+
+    async def drop_caches(self, ids: Sequence[int]) -> None:
+        """Remove caches, and free their memory."""
 
     def counters(self) -> Mapping[str, int]:
         """Counters of the served requests."""
@@ -166,6 +173,15 @@ class NativeMemory:
 
     async def release_extent(self, region_id: str, index: int) -> None:
         await asyncio.to_thread(self._lender.release_extent, region_id, index)
+
+    async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
+        # Giving gigabytes back takes a while. Most nodes hold no cache, and need no thread for this.
+        if not self._lender.server.cache_bytes():
+            return self._lender.report_caches(lendable_bytes)
+        return await asyncio.to_thread(self._lender.report_caches, lendable_bytes)
+
+    async def drop_caches(self, ids: Sequence[int]) -> None:
+        await asyncio.to_thread(self._lender.server.drop_caches, ids)
 
     def counters(self) -> Mapping[str, int]:
         return self._lender.counters()

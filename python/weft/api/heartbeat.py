@@ -11,6 +11,7 @@ from weft.api.fields import Count, IncarnationText, NodeIdText, ObjectHashText, 
 from weft.api.nodes import StatsBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
+from weft.model.cache import CacheCounts
 from weft.model.engine_pool import POOLS_MAX
 from weft.model.object import REPLICA_COUNT_MAX
 
@@ -121,7 +122,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 
     `peers` are a few of its peers, those with the most bytes moved first. `unreachable` are those of them that it could
     not reach; None means that it did not try. `stats` is the machine's load. `counters`
-    only grow during one incarnation.
+    only grow during one incarnation. `caches` has the counts of each cache that the node holds, by its id.
 
     `seats` is set if `pools` is not the complete list, because that would not fit into one heartbeat. It names all
     pools; for those without a description, the one from an earlier heartbeat is still valid.
@@ -138,6 +139,7 @@ class Observations(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     counters: Annotated[dict[Text, Count], Meta(max_length=256)] = {}
     stats: StatsBody | None = None
     store: StoreReport | None = None
+    caches: Annotated[dict[Count, CacheCounts], Meta(max_length=REPORT_COUNT_MAX)] | None = None
 
 
 class BeatBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -217,7 +219,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     `generation` grows with every change, by any amount. `lacks_pools` means that the coordinator has no description of
     some pools that the heartbeat names. `next_wait_ms` is how long the next heartbeat should ask to wait. It is longer
     in a large cluster, to limit the number of heartbeats per second. `moving` is how many of a leaving node's extents
-    are still being moved to others.
+    are still being moved to others. `drop_caches` are the ids of reported caches that the node is to remove.
     """
 
     generation: int
@@ -230,6 +232,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     lacks_pools: bool = False
     next_wait_ms: int = 0
     moving: int = 0
+    drop_caches: list[int] = []
 
 
 HEARTBEAT: Final[tuple[Route, ...]] = (

@@ -4,6 +4,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from weft.api.caches import CacheSummary
 from weft.api.errors import Family
 from weft.api.ledger import LedgerInfo
 from weft.api.receipts import CommitteeInfo, ReceiptLine
@@ -132,6 +133,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     loads: list[NodeLoad] | None = None
     history: History | None = None
     regions: list[RegionOverview] | None = None
+    caches: list[CacheSummary] | None = None
     log: list[LogLine] | None = None
     ledger: LedgerInfo | None = None
     receipts: ReceiptsOverview | None = None

@@ -53,8 +53,8 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def takes_slashes(self) -> bool:
-        """Whether an escaped slash in the path belongs to a parameter: a key, or the name of a region."""
-        return self.any_key or self.path.startswith("/regions/{name}")
+        """Whether an escaped slash in the path belongs to a parameter: a key, or the name of a region or cache."""
+        return self.any_key or self.path.startswith(("/regions/{name}", "/caches/{name}"))
 
     @property
     def outcomes(self) -> tuple[type[WeftError], ...]:

@@ -6,6 +6,7 @@ document lists the routes in the order of this table.
 
 from typing import Final
 
+from weft.api.caches import CACHES
 from weft.api.cluster import CLUSTER
 from weft.api.endpoints import ENDPOINTS
 from weft.api.engine_nodes import ENGINE_NODES
@@ -37,6 +38,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *PLACEMENT,
     *OBJECTS,
     *NAMES,
+    *CACHES,
     *LEDGER,
     *EVENTS,
     *OVERVIEW,

@@ -15,6 +15,7 @@ from weft.cli.lazy_group import LazyGroup
 
 _MODULES: Final = {
     "bench": "weft.cli.bench:bench",
+    "cache": "weft.cli.cache:cache",
     "coordinator": "weft.cli.servers:coordinator",
     "demo": "weft.cli.demo.command:demo",
     "doctor": "weft.cli.doctor.command:doctor",
@@ -44,7 +45,7 @@ _MODULES: Final = {
 _SECTIONS: Final = {
     "Begin": ("demo", "up", "join", "down", "service", "doctor"),
     "Look": ("status", "top", "ui", "events"),
-    "Data": ("run", "guest", "region", "put", "get", "object", "mount"),
+    "Data": ("run", "guest", "region", "cache", "put", "get", "object", "mount"),
     "Operate": ("node", "coordinator", "witness", "ledger", "receipt", "tls", "placement", "schedule", "bench"),
 }
 _MEANT: Final = {

@@ -2,18 +2,20 @@
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 
 import click
 from msgspec import Struct
 from rich.table import Table
 
+from weft.cli.cache import cache_table
 from weft.cli.connection import connect, coordinator_option, end_without_nodes, json_option
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.state_words import given_back, node_state, region_state, troubles
-from weft.client import ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
+from weft.client import CacheSummary, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
+from weft.model.errors import NotFound
 from weft.model.sizes import format_size
 
 
@@ -23,6 +25,7 @@ class Status(Struct, frozen=True, kw_only=True):
     cluster: ClusterInfo
     endpoints: dict[str, EndpointInfo]
     regions: RegionList
+    caches: list[CacheSummary]
 
 
 @click.command()
@@ -30,9 +33,18 @@ class Status(Struct, frozen=True, kw_only=True):
 @coordinator_option
 @json_option
 def status(peers: bool, coordinator: str | None, as_json: bool) -> None:
-    """Show the nodes and the regions."""
+    """Show the nodes, the regions and the caches."""
     with connect(coordinator) as cluster, nullcontext() if as_json else end_without_nodes(cluster):
-        shown = Status(cluster=cluster.describe(), endpoints=cluster.endpoints().endpoints, regions=cluster.capacity())
+        caches = []
+        # A coordinator of an earlier version has no such route.
+        with suppress(NotFound):
+            caches = cluster.caches()
+        shown = Status(
+            cluster=cluster.describe(),
+            endpoints=cluster.endpoints().endpoints,
+            regions=cluster.capacity(),
+            caches=caches,
+        )
     if as_json:
         print_json(shown)
         return
@@ -47,6 +59,8 @@ def status(peers: bool, coordinator: str | None, as_json: bool) -> None:
         out.print(trouble, soft_wrap=True)
     if shown.regions.regions:
         out.print(_region_table(shown.regions.regions))
+    if shown.caches:
+        out.print(cache_table(shown.caches))
     if peers:
         out.print(_peer_table(shown))
         for reason in _reasons(shown):

@@ -3,6 +3,7 @@
 Descriptions of clusters, regions and objects are the coordinator's own message types.
 """
 
+from weft.api.caches import CacheSummary
 from weft.api.cluster import ClusterInfo, MemberBody, PeerInfo
 from weft.api.endpoints import EndpointInfo
 from weft.api.events import EventInfo, encode_event
@@ -11,6 +12,7 @@ from weft.api.objects import ObjectInfo, ObjectList
 from weft.api.overview import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
 from weft.api.receipts import CommitteeInfo
 from weft.api.regions import AttachmentInfo, ExtentInfo, LayoutInfo, RegionInfo, RegionList
+from weft.client.cache import Cache
 from weft.client.cluster import Cluster, connect
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
@@ -22,6 +24,8 @@ __all__ = [
     "AsyncClient",
     "Attachment",
     "AttachmentInfo",
+    "Cache",
+    "CacheSummary",
     "Client",
     "Cluster",
     "ClusterInfo",

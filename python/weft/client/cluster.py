@@ -11,10 +11,12 @@ from functools import cached_property
 from typing import IO, TYPE_CHECKING, TypeVar, overload
 
 from weft import config
+from weft.api.caches import CacheSummary
 from weft.api.cluster import ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointList
 from weft.api.names import NameInfo
 from weft.api.regions import RegionInfo, RegionList
+from weft.client.cache import PATIENCE_MS, Cache
 from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.region import Region
@@ -88,6 +90,19 @@ class Cluster(Session):
         and IncarnationRetired while another process runs under the name.
         """
         return join(self, name, host=host, port=port)
+
+    def cache(self, name: str, size: int | str | None = None, *, patience_ms: int = PATIENCE_MS) -> Cache:
+        """Return the cache of that name, which is created if there is none.
+
+        `size` is the most that it may hold from now on. Without one, an existing cache keeps its size, and a new one
+        may use all lent memory that regions leave. A lender that takes more than `patience_ms` to begin an answer has
+        misses.
+        """
+        return Cache(self, name, size, patience_ms)
+
+    def caches(self) -> list[CacheSummary]:
+        """The caches, with the counts of their lenders' last heartbeats."""
+        return self.ask(self.coordinator.caches()).caches
 
     def region(
         self,

@@ -56,6 +56,11 @@ class Session(Closeable):
         forked_children.remember(self)
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the connections to the coordinator are closed."""
+        return not self._close_http.alive
+
+    @property
     def url(self) -> str:
         """The coordinator's URL."""
         return self._url

@@ -13,6 +13,7 @@ from weft.availability.layer import Layer
 from weft.availability.service import LogAvailability
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.attachments import AttachmentHandlers
+from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.cluster import ClusterHandlers
 from weft.coordinator.handlers.endpoints import EndpointHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers
@@ -501,6 +502,7 @@ class Coordinator:
             self._sees_writer,
             receipts.certify,
         )
+        caches = CacheHandlers(writer, beats, self.metrics)
         self._overview = OverviewHandlers(
             writer,
             self._journal,
@@ -510,6 +512,7 @@ class Coordinator:
             self.object_repair,
             layers,
             receipts,
+            caches,
             observations,
             self._clock,
             self.metrics,
@@ -528,6 +531,7 @@ class Coordinator:
                 observations,
                 self._distances,
                 reachability,
+                caches,
                 self.metrics,
             ),
             MetricsHandlers(writer, beats, faults, self._totals, self.metrics),
@@ -535,7 +539,7 @@ class Coordinator:
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes),
-            *(layers, receipts, self._overview),
+            *(layers, receipts, caches, self._overview),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )
 

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import asdict, replace
 
+from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
 from weft.api.engine_nodes import RegistrationBody, RegistrationReply
@@ -330,6 +331,22 @@ class CoordinatorApi:
         """Delete a region; with `force`, closes its attachments first."""
         query: dict[str, str | int] = {"force": 1} if force else {}
         return self._ask("delete_region", RegionDeleting, patience_s, path={"name": name}, query=query)
+
+    def define_cache(self, name: str, size_bytes: int | None) -> Flow[CacheInfo]:
+        """Create a cache if there is none of that name, and give it the size."""
+        return self._ask("define_cache", CacheInfo, None, body=CacheBody(name=name, size_bytes=size_bytes))
+
+    def cache(self, name: str, patience_s: float | None = None) -> Flow[CacheInfo]:
+        """A cache and its lenders. Raises CacheNotFound."""
+        return self._ask("show_cache", CacheInfo, patience_s, path={"name": name})
+
+    def caches(self) -> Flow[CacheList]:
+        """Every cache."""
+        return self._ask("list_caches", CacheList, None)
+
+    def delete_cache(self, name: str) -> Flow[CacheDeletedBody]:
+        """Delete a cache. Raises CacheNotFound."""
+        return self._ask("delete_cache", CacheDeletedBody, None, path={"name": name})
 
     def register_object(
         self, object_hash: str, size_bytes: int, replicas: int, patience_s: float | None = None

@@ -98,6 +98,7 @@ def apply_cluster_destroyed(draft: Draft, event: ClusterDestroyed) -> None:  # n
     draft.region_ids.clear()
     draft.attachments.clear()
     draft.objects.clear()
+    draft.caches.clear()
     draft.names.clear()
     draft.name_counts.clear()
     draft.holdings.clear()

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from weft.core import (
     attachment,
+    cache,
     cluster,
     endpoint,
     extent_replicas,
@@ -65,6 +66,8 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.FormCommittee: receipt.decide_form_committee,
     commands.NameObject: object_names.decide_name_object,
     commands.UnnameObject: object_names.decide_unname_object,
+    commands.DefineCache: cache.decide_define_cache,
+    commands.DeleteCache: cache.decide_delete_cache,
 }
 
 NEEDS_SILENT_NODES: Final = frozenset({commands.PlanRegion, commands.DeleteRegion, commands.FinishRegion})
@@ -110,6 +113,8 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.ReceiptsSigned: receipt.apply_receipts_signed,
     events.ObjectNamed: object_names.apply_object_named,
     events.ObjectUnnamed: object_names.apply_object_unnamed,
+    events.CacheDefined: cache.apply_cache_defined,
+    events.CacheDeleted: cache.apply_cache_deleted,
 }
 
 

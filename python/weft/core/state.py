@@ -19,6 +19,7 @@ import msgspec
 
 from weft.core.free_memory import FreeMemory
 from weft.model.attachment import Attachment
+from weft.model.cache import CacheName, CacheRecord
 from weft.model.cluster import Cluster
 from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import NO_DIGEST, Digest, table_digest
@@ -207,6 +208,7 @@ class State:
 
     __slots__ = (
         "attachments",
+        "caches",
         "claim_numbers",
         "claims",
         "cluster",
@@ -241,6 +243,7 @@ class State:
         self.region_ids = Rows[RegionName, RegionId]()
         self.attachments = Rows[AttachmentId, Attachment]()
         self.objects = Rows[ObjectHash, StoredObject]()
+        self.caches = Rows[CacheName, CacheRecord]()
         self.names = Rows[ObjectName, NamedObject]()
         self.name_counts = Rows[ObjectHash, int]()
         self.holdings = Rows[NodeId, tuple[RegionId, ...]]()
@@ -272,6 +275,7 @@ class State:
         self.region_ids.take_in(draft.region_ids)
         self.attachments.take_in(draft.attachments)
         self.objects.take_in(draft.objects)
+        self.caches.take_in(draft.caches)
         self.names.take_in(draft.names)
         self.name_counts.take_in(draft.name_counts)
         self.holdings.take_in(draft.holdings)
@@ -295,6 +299,7 @@ class Draft:
         "base_generation",
         "base_marks",
         "begins_term",
+        "caches",
         "claim_numbers",
         "claims",
         "cluster",
@@ -337,6 +342,7 @@ class Draft:
         self.region_ids = Overlay(state.region_ids)
         self.attachments = Overlay(state.attachments)
         self.objects = Overlay(state.objects)
+        self.caches = Overlay(state.caches)
         self.names = Overlay(state.names)
         self.name_counts = Overlay(state.name_counts)
         self.holdings = Overlay(state.holdings)
@@ -382,6 +388,7 @@ def state_digest(state: State) -> Digest:
     return table_digest(
         [
             ("attachments", sorted(state.attachments.items())),
+            ("caches", sorted(state.caches.items())),
             ("claims", sorted(state.claims.items())),
             ("committees", sorted(state.committees.items())),
             ("endpoints", sorted(state.endpoints.items())),

@@ -20,6 +20,7 @@ from weft.dataplane.peer_transports import PeerDistance, PeerTransports, Transpo
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.slot_memory import Slots
 from weft.dataplane.transport_selection import RegisteredEndpoint
+from weft.model.cache import CacheCounts
 from weft.model.constants import CONNECT_MS_MAX
 from weft.runtime.closing import Closeable
 
@@ -196,6 +197,11 @@ class Lender(Closeable):
             HeldExtent(region_id=region_id, index=index, size_bytes=size_bytes, generation=generation)
             for region_id, index, size_bytes, generation in self._server.extents()
         )
+
+    def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
+        """Let the caches use what the extents leave of this much memory, and return their counts by id."""
+        self._server.set_lendable(lendable_bytes)
+        return {cache_id: CacheCounts(*counts) for cache_id, counts in self._server.cache_counts()}
 
     def counters(self) -> Mapping[str, int]:
         """Counts of what was served, by name."""

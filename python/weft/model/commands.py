@@ -7,6 +7,7 @@ same request sent twice gives the same command.
 import msgspec
 
 from weft.model.attachment import Closing, Mode
+from weft.model.cache import CacheName
 from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import Digest
 from weft.model.endpoint import EndpointHalf
@@ -319,6 +320,19 @@ class UnnameObject(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     with_object: bool = False
 
 
+class DefineCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Create a cache, or change its size. Without a size, an existing cache stays as it is."""
+
+    name: CacheName
+    size_bytes: int | None = None
+
+
+class DeleteCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Delete a cache."""
+
+    name: CacheName
+
+
 Command = (
     OpenLedger
     | OpenTerm
@@ -358,4 +372,6 @@ Command = (
     | FormCommittee
     | NameObject
     | UnnameObject
+    | DefineCache
+    | DeleteCache
 )

@@ -11,6 +11,7 @@ the garbage collector so, which saves it from scanning them again and again whil
 import msgspec
 
 from weft.model.attachment import Closing, Mode
+from weft.model.cache import CacheId, CacheName
 from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import Digest
 from weft.model.endpoint import EndpointHalf
@@ -310,6 +311,20 @@ class ObjectUnnamed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: ObjectName
 
 
+class CacheDefined(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A cache was created, or got another size."""
+
+    name: CacheName
+    cache_id: CacheId
+    size_bytes: int | None
+
+
+class CacheDeleted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A cache was deleted."""
+
+    name: CacheName
+
+
 Event = (
     LedgerOpened
     | TermOpened
@@ -350,4 +365,6 @@ Event = (
     | ReceiptsSigned
     | ObjectNamed
     | ObjectUnnamed
+    | CacheDefined
+    | CacheDeleted
 )

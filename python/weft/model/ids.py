@@ -102,11 +102,11 @@ def mint_attachment_id(chance: int) -> AttachmentId:
     return AttachmentId(f"a{chance:016x}")
 
 
-def parse_region_name(value: str, field: str = "name") -> RegionName:
-    """Parse the name of a region."""
+def parse_region_name(value: str, field: str = "name", noun: str = "region") -> RegionName:
+    """Parse the name of a region, or of what has names of the same form."""
     if _REGION_NAME.fullmatch(value) is None:
         raise InvalidField(
-            "a region name is 1 to 128 letters, digits, dots, dashes or underscores, with slashes between parts",
+            f"a {noun} name is 1 to 128 letters, digits, dots, dashes or underscores, with slashes between parts",
             field=field,
         )
     return RegionName(value)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from weft.agent.objects.service import Stock
 from weft.dataplane import PeerDistance, RdmaRecord, RegisteredEndpoint, TransportReport
+from weft.model.cache import CacheCounts
 from weft.model.errors import Busy, Closed, ExtentLost, NoMemory, StaleGeneration, Unreachable
 from weft.model.grant import Grant, grant_key, verify
 from weft.testing.clock import ProcessClock
@@ -172,6 +173,13 @@ class LenderDouble:
     async def find_rdma(self) -> tuple[RdmaRecord | None, str]:
         """Change nothing."""
         return self.rdma, ""
+
+    async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:  # noqa: ARG002
+        """Simulated lenders hold no caches."""
+        return {}
+
+    async def drop_caches(self, ids: Sequence[int]) -> None:
+        """There are none to remove."""
 
     def counters(self) -> Mapping[str, int]:
         """Counts of what was served."""

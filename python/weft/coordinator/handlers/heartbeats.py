@@ -2,6 +2,7 @@
 
 from weft.api.heartbeat import BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import body_to_stats
+from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -37,8 +38,10 @@ class HeartbeatHandlers:
         observations: NodeObservations,
         distances: Distances,
         reachability: Reachability,
+        caches: CacheHandlers,
         metrics: Metrics,
     ) -> None:
+        self._caches = caches
         self._writer = writer
         self._beats = beats
         self._observations = observations
@@ -63,13 +66,14 @@ class HeartbeatHandlers:
             raise
         self._pools.node_events.count("heartbeat", node_id, "ok")
         self._reachability.see(node_id, seen.unreachable, reached=self._distances.see(node_id, seen.peers))
+        self._caches.take_report(node_id, body)
         await self._extents.take_report(node_id, report)
         if seen.stats is not None:
             self._observations.store_stats(node_id, body_to_stats(seen.stats))
         lacks_pools = seen.pools is not None and self._pools.take_pools(
             existing_node(self._writer.state, node_id), seen.pools, seen.seats
         )
-        wait_ms = 0 if lacks_pools else body.wait_ms
+        wait_ms = 0 if lacks_pools or self._caches.unwanted(node_id) else body.wait_ms
         if seen.store is None:
             self._repair.note_storeless(node_id)
         else:
@@ -136,6 +140,7 @@ class HeartbeatHandlers:
             lacks_pools=lacks_pools,
             next_wait_ms=self._beats.next_wait_ms,
             moving=self._moving(node_id),
+            drop_caches=self._caches.unwanted(node_id),
         )
 
     def _is_alone(self, held: AssignedExtent, node_id: NodeId) -> bool:

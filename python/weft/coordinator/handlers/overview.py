@@ -15,6 +15,7 @@ import msgspec
 
 from weft import __version__
 from weft.api.overview import ClusterOverview, NodeLoad
+from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.events import SSE, WATCHERS_MAX
 from weft.coordinator.handlers.ledger import AvailabilityHandlers
 from weft.coordinator.handlers.overview_history import Moment, Recorder
@@ -74,6 +75,7 @@ class OverviewHandlers:
         repair: ObjectRepair,
         layers: AvailabilityHandlers,
         receipts: ReceiptHandlers,
+        caches: CacheHandlers,
         observations: NodeObservations,
         clock: Clock,
         metrics: Metrics,
@@ -86,6 +88,7 @@ class OverviewHandlers:
         self._repair = repair
         self._layers = layers
         self._receipts = receipts
+        self._caches = caches
         self._observations = observations
         self.history = Recorder(self._read_rates)
         self._draining = False
@@ -188,6 +191,7 @@ class OverviewHandlers:
             "loads": self._describe_loads(),
             "history": self.history.describe(),
             "regions": self._regions.describe(self._writer.state, self._reachability.unusable()),
+            "caches": self._caches.summaries(),
             "log": [] if self._newest is None else self._newest.describe(self._writer.state),
             "ledger": self._layers.describe_ledger(),
         }

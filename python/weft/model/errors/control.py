@@ -19,6 +19,10 @@ class RegionNotFound(NotFound, code="REGION_NOT_FOUND"):
     """No region of that name exists. Facts: region."""
 
 
+class CacheNotFound(NotFound, code="CACHE_NOT_FOUND"):
+    """No cache of that name exists. Facts: cache."""
+
+
 class AttachmentNotFound(NotFound, code="ATTACHMENT_NOT_FOUND"):
     """The attachment was closed, has lapsed or never existed. Facts: region, attachment_id."""
 

@@ -1,0 +1,96 @@
+"""Caches. Blocks move directly between programs and lenders; these routes only name caches and their lenders."""
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from weft.api.errors import Family
+from weft.api.route import WRITE_ERRORS, Route
+from weft.model import errors
+from weft.model.cache import CacheCounts
+from weft.model.constants import COUNT_MAX, MIB
+
+
+class CacheBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A cache to create. Without a size, a new one may use all free memory, and an existing one keeps its size."""
+
+    name: str
+    size_bytes: Annotated[int, Meta(ge=MIB, le=COUNT_MAX)] | None = None
+
+
+class CacheSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """A cache, with the counts of its lenders' last heartbeats."""
+
+    name: str
+    size_bytes: int | None
+    counts: CacheCounts
+
+
+class CacheLender(msgspec.Struct, frozen=True, kw_only=True):
+    """A machine that gets keys in proportion to `weight`, and holds at most `share_bytes` of the cache."""
+
+    node_id: str
+    host: str
+    port: int
+    weight: int
+    share_bytes: int
+
+
+class CacheInfo(CacheSummary, frozen=True, kw_only=True):
+    """A cache, with what a program needs to use it."""
+
+    cache_id: int
+    lenders: list[CacheLender]
+
+
+class CacheList(msgspec.Struct, frozen=True, kw_only=True):
+    """The caches, by name."""
+
+    caches: list[CacheSummary]
+
+
+class CacheDeletedBody(msgspec.Struct, frozen=True, kw_only=True):
+    """The cache is gone. Its lenders free the memory with their next heartbeat."""
+
+    name: str
+
+
+CACHES: Final[tuple[Route, ...]] = (
+    Route(
+        operation="define_cache",
+        method="POST",
+        path="/caches",
+        summary="Create a cache, or change its size.",
+        family=Family.WEFT,
+        body=CacheBody,
+        reply=CacheInfo,
+        errors=(errors.ClusterNotFound, *WRITE_ERRORS),
+    ),
+    Route(
+        operation="list_caches",
+        method="GET",
+        path="/caches",
+        summary="The caches, with their blocks, hits, misses and evictions.",
+        family=Family.WEFT,
+        reply=CacheList,
+    ),
+    Route(
+        operation="show_cache",
+        method="GET",
+        path="/caches/{name}",
+        summary="A cache and its lenders.",
+        family=Family.WEFT,
+        reply=CacheInfo,
+        errors=(errors.CacheNotFound,),
+    ),
+    Route(
+        operation="delete_cache",
+        method="DELETE",
+        path="/caches/{name}",
+        summary="Delete a cache with its blocks.",
+        family=Family.WEFT,
+        reply=CacheDeletedBody,
+        errors=(errors.CacheNotFound, *WRITE_ERRORS),
+    ),
+)

@@ -1,0 +1,92 @@
+"""`weft cache`: list, create and delete caches."""
+
+from collections.abc import Sequence
+
+import click
+from rich.table import Table
+
+from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.lazy_group import LazyGroup
+from weft.cli.output import console, format_count, new_table, print_json
+from weft.client import CacheSummary
+from weft.model.sizes import format_size, parse_size
+
+
+@click.group(
+    cls=LazyGroup,
+    modules={},
+    meant={"ls": "`weft cache list`", "rm": "`weft cache delete NAME`", "remove": "`weft cache delete NAME`"},
+    invoke_without_command=True,
+)
+@click.pass_context
+def cache(context: click.Context) -> None:
+    """List, create and delete caches: blocks under keys, in memory that regions leave free."""
+    if context.invoked_subcommand is None:
+        context.invoke(list_caches)
+
+
+@cache.command("list")
+@coordinator_option
+@json_option
+def list_caches(coordinator: str | None, as_json: bool) -> None:
+    """List the caches, with their blocks, hits and evictions."""
+    with open_client(coordinator) as client:
+        listed = client.list_caches()
+    if as_json:
+        print_json(listed)
+    elif listed.caches:
+        console().print(cache_table(listed.caches))
+    else:
+        click.echo("no caches; `weft cache create NAME` makes one")
+
+
+@cache.command("create")
+@click.argument("name")
+@click.option("--size", help="The most that it may hold, such as 200GiB. By default all lent memory that is free.")
+@coordinator_option
+@json_option
+def create_cache(name: str, size: str | None, coordinator: str | None, as_json: bool) -> None:
+    """Create a cache, or change its size. It takes memory only as blocks arrive."""
+    with open_client(coordinator) as client:
+        made = client.define_cache(name=name, size_bytes=None if size is None else parse_size(size))
+    if as_json:
+        print_json(made)
+        return
+    limit = "all lent memory that is free" if made.size_bytes is None else f"at most {format_size(made.size_bytes)}"
+    click.echo(f"cache {made.name} may use {limit}, on {format_count(len(made.lenders), 'machine')}")
+    if not made.lenders:
+        click.echo("no machine lends memory now, so everything is a miss; see `weft status`", err=True)
+
+
+@cache.command("delete")
+@click.argument("name")
+@coordinator_option
+def delete_cache(name: str, coordinator: str | None) -> None:
+    """Delete a cache with its blocks."""
+    with open_client(coordinator) as client:
+        client.delete_cache(name=name)
+    click.echo(f"cache {name} is deleted")
+
+
+def cache_table(caches: Sequence[CacheSummary]) -> Table:
+    """Each cache in a line."""
+    table = new_table(
+        "cache", ">size", ">used", ">blocks", ">hits", ">misses", ">hit rate", ">evicted", ">oldest", no_wrap=True
+    )
+    for one in caches:
+        counts = one.counts
+        asked = counts.hits + counts.misses
+        table.add_row(
+            one.name,
+            "-" if one.size_bytes is None else format_size(one.size_bytes),
+            format_size(counts.used_bytes),
+            *(f"{count:,}" for count in (counts.blocks, counts.hits, counts.misses)),
+            f"{counts.hits / asked:.0%}" if asked else "-",
+            f"{counts.evictions:,}",
+            _duration(counts.oldest_ms // 1_000) if counts.blocks else "-",
+        )
+    return table
+
+
+def _duration(seconds: int) -> str:
+    return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min" if seconds < 7_200 else f"{seconds // 3_600} h"

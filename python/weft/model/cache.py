@@ -1,0 +1,43 @@
+"""A cache: blocks under keys, in memory of lenders that may vanish. The log knows its name and size, and no block."""
+
+from collections.abc import Iterable
+from typing import Final, NewType, Self
+
+import msgspec
+
+CacheName = NewType("CacheName", str)
+CacheId = NewType("CacheId", int)
+"""What lenders know a cache by. A cache that is created again has another, so none of the old blocks is found."""
+
+CACHES_MAX: Final = 256
+"""Caches of a cluster. Each heartbeat of a lender has the counts of all."""
+
+
+class CacheRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """A cache. Without a size, it may use all memory that is lent and that regions leave."""
+
+    name: CacheName
+    cache_id: CacheId
+    size_bytes: int | None
+
+
+class CacheCounts(msgspec.Struct, frozen=True):
+    """What lenders hold of a cache, and what has happened to it since each of them started.
+
+    `hits` and `misses` count the keys that were looked up or read. `oldest_ms` is how long the next block to leave has
+    been unused; if blocks are wanted again later than that, the cache is too small.
+    """
+
+    blocks: int = 0
+    used_bytes: int = 0
+    hits: int = 0
+    misses: int = 0
+    stores: int = 0
+    evictions: int = 0
+    oldest_ms: int = 0
+
+    @classmethod
+    def total(cls, parts: Iterable["CacheCounts"]) -> Self:
+        """The counts of several lenders together."""
+        *summed, ages_ms = zip(*(msgspec.structs.astuple(part) for part in (cls(), *parts)), strict=True)
+        return cls(*map(sum, summed), max(ages_ms))  # type: ignore[call-arg]
