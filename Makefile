@@ -22,7 +22,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install demo test coverage test-lowest test-programs test-files test-rdma test-gpu check sim chaos bench bench-peers scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-programs test-files test-rdma test-gpu check sim chaos bench bench-peers bench-caches scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -91,6 +91,22 @@ install: $(LIBWEFT)  ## installs the library for C under PREFIX=/usr/local, with
 	  >$(DESTDIR)$(PREFIX)/lib/pkgconfig/weft.pc
 	@echo "weft: installed under $(DESTDIR)$(PREFIX); \`pkg-config --libs weft\` with PKG_CONFIG_PATH=$(PREFIX)/lib/pkgconfig"
 
+NIXL_REPOSITORY := https://github.com/ai-dynamo/nixl
+NIXL_VERSION = $(shell python3 -c 'from importlib.metadata import distributions as all; \
+  print(next((one.version for one in all() if one.name.replace("_", "-").startswith("nixl-cu")), ""))')
+NIXL := $(BUILD)/nixl
+
+# NIXL's wheels have no headers, and its classes change between versions. So this builds against the tag of the wheel.
+nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or for NIXL_VERSION=1.4.0
+	@test -n "$(NIXL_VERSION)" || { echo "weft: python3 has no NIXL; install it, or give NIXL_VERSION="; exit 1; }
+	@source=$(NIXL)/v$(NIXL_VERSION); mkdir -p $(NIXL)/plugins; \
+	  test -d $$source || git -c advice.detachedHead=false clone --quiet --depth 1 --branch v$(NIXL_VERSION) $(NIXL_REPOSITORY) $$source; \
+	  install -m 755 $(LIBWEFT) $(NIXL)/plugins/; \
+	  c++ -std=c++20 -O2 -fPIC -shared -Ipackaging/nixl/include -Irust/capi/include \
+	    $$(printf -- "-isystem $$source/src/%s " api/cpp core core/telemetry utils infra) packaging/nixl/backend.cpp \
+	    -L$(NIXL)/plugins -lweft -Wl,-rpath,'$$ORIGIN' -o $(NIXL)/plugins/libplugin_WEFT.so
+	@echo "export NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins"
+
 # Installs Debian's packages (2) for the tests of (3), unless a command (1) finds them. Without them, these tests skip.
 define NEED
 mkdir -p $(BUILD); { $(1); } >/dev/null 2>&1 || { \
@@ -122,13 +138,20 @@ $(BUILD)/floor/%: benches/floor/%.c benches/floor/floor.h
 demo: build  ## the story on one machine: memory of one process arrives in another, page by page
 	@$(VENV)/bin/weft demo $(FILE)
 
-check: build $(BUILD)/tools  ## format, lint, types, import rules
+lint: build $(BUILD)/tools
 	@echo "weft: checking format, lint and types"
 	@cargo fmt --all --check
-	@cargo clippy --quiet --workspace --all-targets -- -D warnings
 	@$(VENV)/bin/ruff format --quiet --check python tests benches examples
 	@$(VENV)/bin/ruff check --quiet python tests benches examples
 	@$(VENV)/bin/mypy
+
+QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
+
+quick: lint  ## after an edit: format, lint, types, and the tests of the rules, the coordinator and the client that start no process
+	@$(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),auto) -m 'not long and not process' $(QUICK)
+
+check: lint  ## format, lint, types, import rules
+	@cargo clippy --quiet --workspace --all-targets -- -D warnings
 	@$(PYTHON) -m mypy.stubtest weft._native --allowlist tests/house/stubtest.allow --ignore-unused-allowlist
 	@$(PYTHON) -m pytest -q tests/house
 
@@ -189,6 +212,22 @@ $(BUILD)/suites/installed: $(BUILD)/venv
 test-files: build $(BUILD)/tools $(BUILD)/suites/installed  ## fsx and pjdfstest on a mounted folder, as root
 	@$(PYTHON) -m tests.process.file_suites $(BUILD)/suites/bin
 
+MODELS := $(BUILD)/models
+UV := UV_NATIVE_TLS=1 $(VENV)/bin/uv --quiet
+
+# 7 GB of packages. pip cannot override what a package asks for, and uv can. Of SGLang, only the host pool is imported.
+$(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pyproject.toml | $(BUILD)/installed
+	@echo "weft: making $(MODELS) with vLLM, LMCache and SGLang"
+	@$(PYTHON) $(INSTALL) uv
+	@$(UV) venv --allow-existing --python $(PYTHON) $(MODELS)
+	@$(UV) pip install --python $(MODELS) -r tests/engines/requirements.txt -r pyproject.toml --overrides tests/engines/overrides.txt
+	@$(UV) pip install --python $(MODELS) --no-deps sglang==0.5.23
+	@echo "$(CURDIR)/python" >"$$($(MODELS)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/weft.pth"
+	@touch $@
+
+test-engines: build $(MODELS)/made  ## two vLLM engines on CPUs share a cache through LMCache; SGLang's host pool; NIXL, after `make nixl`
+	@NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins $(MODELS)/bin/python -m tests.engines $(ENGINES)
+
 test-rdma:  ## lanes and links over real verbs, in a small guest whose kernel has RDMA in software; no device needed
 	@mkdir -p $(BUILD)
 	@echo "weft: building the tests over real verbs"
@@ -207,9 +246,10 @@ sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time,
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions
 
-chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region that is compared with a copy; SEED=7 picks who
+chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region and a cache that are compared with copies; SEED=7 picks who
 	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
 
 # What figures are printed beside and Weft itself never uses has an environment of its own.
 $(BUILD)/fastapi/made: benches/fastapi.txt constraints.txt
@@ -226,7 +266,10 @@ bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made $(BUIL
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
 bench-peers: build $(BUILD)/tools floors  ## Weft beside NIXL, Mooncake, redis and memcached, round after round, in one table
-	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.peers
+	@WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS=$(CURDIR)/$(NIXL)/plugins $(PYTHON) -m benches.peers
+
+bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
+	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(MODELS)/bin/lmcache
 
 scale: build $(BUILD)/tools  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
 	@$(PYTHON) -m benches.scale $(SUBJECTS)

@@ -20,13 +20,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from benches.peers import environment
+from benches.peers.ask_cache import SECRET
 from benches.peers.timing import PROGRAM_SECONDS_MAX, Operation
-from benches.rounds import ROUNDS, busy_process, figure, paired
+from benches.rounds import ROUNDS, Row, busy_process, figure, paired
 
 KIB, MIB = 1 << 10, 1 << 20
 FLOOR = "floor"
 OUT = Path(os.environ.get("WEFT_BENCH_OUT", "benches/out"))
 FLOORS = Path(os.environ.get("WEFT_FLOORS", ".build/floor"))
+NIXL_PLUGINS = Path(os.environ.get("WEFT_NIXL_PLUGINS", ".build/nixl/plugins")).absolute()
 HERE = Path(__file__).parent
 # Later than a program's own alarm, which ends it properly.
 KILL_AFTER_SECONDS = PROGRAM_SECONDS_MAX + 10
@@ -34,6 +36,11 @@ BBR_BUFFER_KIB = 128
 FAILURES_MAX = 2
 # Turns of Weft and the floor in each round. A turn takes a second, so a minute of other load cannot decide the result.
 TURNS = 3
+CACHE_PROMISES = (
+    ("read 4 KiB", FLOOR, "≤ 1.15"),
+    ("read 64 KiB", FLOOR, "≥ 0.95"),
+    ("read 64 MiB", "memcached", "≥ 1.00"),
+)
 
 
 @dataclass(frozen=True)
@@ -81,6 +88,7 @@ class Party:
     name: str
     run: Callable[[list[Operation]], dict[str, float]]
     why_not: str = ""
+    is_ours: bool = False  # Whether it is built on Weft, which then need not be ahead of it.
     samples: dict[str, list[float]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
@@ -159,10 +167,15 @@ def parties(congestion: str, buffer_kib: int) -> list[Party]:
     def peer(name: str, program: str, why_not: str) -> Party:
         return Party(name, asking([str(interpreter), str(HERE / program)], extra), why_not or no_shim)
 
-    weft = asking([sys.executable, "-m", "benches.peers.ask_weft"], {"WEFT_TCP_CONGESTION": congestion})
+    tcp = {"WEFT_TCP_CONGESTION": congestion, "WEFT_TRANSPORT": "tcp"}
+    weft = asking([sys.executable, "-m", "benches.peers.ask_weft"], tcp)
+    backend = extra | tcp | {"NIXL_PLUGIN_DIR": str(NIXL_PLUGINS), "PEERS_NIXL_BACKEND": "WEFT", "WEFT_SECRET": SECRET}
+    no_backend = "" if (NIXL_PLUGINS / "libplugin_WEFT.so").exists() else "run `make nixl` first"
     return [
         Party(FLOOR, floor(congestion, buffer_kib)),
         Party("Weft", weft),
+        Party("its cache", asking([sys.executable, "-m", "benches.peers.ask_cache"], tcp), is_ours=True),
+        Party("NIXL+WEFT", asking([str(interpreter), str(HERE / "ask_nixl.py")], backend), no_backend, is_ours=True),
         peer("NIXL", "ask_nixl.py", missing.get("nixl-cu12", "")),
         peer("Mooncake", "ask_mooncake.py", missing.get("mooncake-transfer-engine-non-cuda", "") or no_verbs),
         peer("redis", "ask_redis.py", no_redis),
@@ -183,7 +196,7 @@ def judge(line: Line, measured_parties: list[Party]) -> tuple[float | None, list
             missed.append(f"{line.bound} of the floor")
     for peer in peers:
         theirs = peer.median(line)
-        if theirs is None or line.ahead_of not in ("all", peer.name):
+        if theirs is None or peer.is_ours or line.ahead_of not in ("all", peer.name):
             continue
         if not (ours < theirs if line.unit == "µs" else ours > theirs):
             missed.append(f"behind {peer.name}")
@@ -197,7 +210,7 @@ def compare(congestion: str, buffer_kib: int) -> dict[str, object]:
     for number in range(ROUNDS):
         for line in lines():
             with busy_process() if line.busy else nullcontext():
-                for party in [*measured_parties[:2] * TURNS, *measured_parties[2:]]:
+                for party in [*measured_parties[:3] * TURNS, *measured_parties[3:]]:
                     party.sample([line])
         print(f"  round {number + 1} of {ROUNDS}", file=sys.stderr, flush=True)
     print(f"{'':20}{'':6}" + "".join(f"{party.name:>11}" for party in measured_parties) + f"{'ratio':>8}  promised")
@@ -212,6 +225,7 @@ def compare(congestion: str, buffer_kib: int) -> dict[str, object]:
         print(f"{line.name:20}{line.unit:>6}{shown}{ratio_shown:>8}  {promised:<24} {verdict}", flush=True)
         missed_lines += [f"{line.name} under {congestion}: {what}" for what in missed] if promised else []
     missed_lines += batch_promise(measured_parties[1], congestion)
+    missed_lines += cache_promises({party.name: party for party in measured_parties}, congestion)
     for party in measured_parties:
         if party.why_not:
             print(f"  {party.name} was not measured: {party.why_not}")
@@ -234,6 +248,18 @@ def batch_promise(weft: Party, congestion: str) -> list[str]:
     verdict = "kept" if ratio >= 0.75 else "MISSED"
     print(f"sixteen 4 KiB reads in one call: {ratio:.2f} of a 64 KiB read's rate (promised ≥ 0.75) {verdict}")
     return [] if ratio >= 0.75 else [f"sixteen 4 KiB under {congestion}: {ratio:.2f} of a 64 KiB read"]
+
+
+def cache_promises(named: dict[str, Party], congestion: str) -> list[str]:
+    """Compares a cache's reads with the floor and with memcached."""
+    by_name, missed = {line.name: line for line in lines()}, []
+    for name, other, bound in CACHE_PROMISES:
+        line = by_name[name]
+        row = Row(f"cache: {name}", line.unit, bound, named[other].values(line), named["its cache"].values(line))
+        if row.floor and row.weft:
+            print(f"{row.name}: {row.ratio:.2f} of {other} (promised {bound}) {'kept' if row.kept else 'MISSED'}")
+            missed += [] if row.kept else [f"{row.name} under {congestion}: {row.ratio:.2f} of {other}"]
+    return missed
 
 
 def main() -> None:

@@ -3,8 +3,8 @@
 import os
 from collections.abc import Callable
 
-from stores import Connection, Operation, free_port, key, keys, run
-from timing import FILLED
+from stores import Connection, Operation, key, keys, run
+from timing import FILLED, free_port
 
 
 def calls(connection: Connection, operation: Operation, value: bytes) -> Callable[[int], None]:

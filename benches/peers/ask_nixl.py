@@ -1,4 +1,4 @@
-"""NIXL over UCX's TCP, one-sided, in its default configuration, with prepared descriptors, which is its fastest use."""
+"""NIXL over TCP with UCX or Weft's back end, one-sided, with prepared descriptors, which is its fastest use."""
 
 import itertools
 import os
@@ -22,11 +22,12 @@ from timing import (
 )
 
 PREPARED_MAX = 64
+BACKENDS = [os.environ.get("PEERS_NIXL_BACKEND", "UCX")]
 
 
 def serve() -> None:
     end_with_parent()
-    agent = nixl_agent("target", nixl_agent_config())
+    agent = nixl_agent("target", nixl_agent_config(backends=BACKENDS))
     memory = np.full(WALK_BYTES, FILLED, np.uint8)
     agent.register_memory([(memory.ctypes.data, WALK_BYTES, 0, "")], "DRAM")
     print(agent.get_agent_metadata().hex(), memory.ctypes.data, flush=True)
@@ -41,7 +42,7 @@ def main() -> None:
     other = beside("serve")
     assert other.stdin is not None
     assert other.stdout is not None
-    agent = nixl_agent("initiator", nixl_agent_config())
+    agent = nixl_agent("initiator", nixl_agent_config(backends=BACKENDS))
     memory = np.ones(WALK_BYTES, np.uint8)
     agent.register_memory([(memory.ctypes.data, WALK_BYTES, 0, "")], "DRAM")
     metadata, remote = other.stdout.readline().split()

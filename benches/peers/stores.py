@@ -53,11 +53,6 @@ def keys(operation: Operation) -> list[bytes]:
     return [key(operation, offset) for offset in range(0, WALK_BYTES, operation.size_bytes)]
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
-
-
 def run(command: list[str], port: int, make: Callable[[Connection, Operation, bytes], Callable[[int], None]]) -> None:
     """Starts the server, measures each operation by the call that `make` returns, and ends both processes."""
     wanted = operations()

@@ -10,6 +10,7 @@ import ctypes
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -83,6 +84,11 @@ def beside(*arguments: str) -> subprocess.Popen[str]:
     """Starts the other end of the transfers: this same program with other arguments."""
     command = [sys.executable, *sys.orig_argv[1 : -len(sys.argv[1:]) or None], *arguments]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
 
 
 def daemon(command: list[str]) -> subprocess.Popen[bytes]:

@@ -1,0 +1,60 @@
+"""Weft's cache, on one lender over TCP: a get for a read, and a put of new keys for a write."""
+
+import itertools
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import numpy as np
+
+import weft
+from benches.peers.timing import FILLED, WALK_BYTES, Operation, finish, measure, operations
+from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
+from weft.cli.demo.crew import Crew
+
+SECRET = "a benchmark's secret, of enough letters"
+PATIENCE_MS = 5_000
+"""A late answer should count as slow here, and not as a miss."""
+
+
+@contextmanager
+def lenders(count: int, lend_bytes: int) -> Iterator[tuple[weft.Cluster, list[DemoNode]]]:
+    """A cluster of its own with this many lenders."""
+    with Crew({"WEFT_SECRET": SECRET}, without=set(OWN_SETTINGS) - {"WEFT_TCP_CONGESTION"}) as crew:
+        url = start_coordinator(crew)
+        nodes = [start_node(crew, f"lender-{number}", url, lend_bytes) for number in range(count)]
+        with weft.connect(url, secret=SECRET) as cluster:
+            yield cluster, nodes
+
+
+def calls(cache: weft.Cache, operation: Operation, memory: memoryview) -> Callable[[int], None]:
+    size = operation.size_bytes
+    offsets = [operation.offsets(index) for index in range(max(1, WALK_BYTES // (size * operation.ranges)))]
+    cut = [([f"{size}:{at}" for at in some], [memory[at : at + size] for at in some]) for some in offsets]
+    for keys, _ in cut:
+        assert all(cache.put(keys, [bytes([FILLED]) * size] * len(keys)))
+    prepared, new = itertools.cycle(cut), itertools.count()
+
+    def read(_: int) -> None:
+        assert cache.get(*next(prepared))[0]
+
+    def write(_: int) -> None:
+        views = next(prepared)[1]
+        assert cache.put([f"new {next(new)}" for _ in views], views)[0]
+
+    def find(_: int) -> None:
+        assert cache.exists(next(prepared)[0])[0]
+
+    return {"read": read, "write": write, "find": find}[operation.kind]
+
+
+def main() -> None:
+    wanted, memory, results = operations(), memoryview(np.ones(WALK_BYTES, np.uint8)), {}
+    with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", patience_ms=PATIENCE_MS) as cache:
+        for operation in wanted:
+            results[operation.name] = measure(operation, calls(cache, operation, memory))
+            assert operation.kind != "read" or memory[0] == FILLED, "what was got is not what was put"
+    finish(results)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,68 @@
+"""Two NIXL agents in two processes with the back end WEFT: reads, writes, notifications, and a peer that is killed."""
+
+import multiprocessing
+import time
+from multiprocessing.connection import Connection
+
+import numpy as np
+from nixl_cu12._api import nixl_agent, nixl_agent_config
+from nixl_cu12._bindings import nixlRemoteDisconnectError
+
+BLOCKS, BLOCK_BYTES = 64, 1 << 16
+CONTENT = np.random.default_rng(7).integers(0, 256, (BLOCKS, BLOCK_BYTES), np.uint8)
+DEADLINE_S = 60
+
+
+def agent(name: str) -> tuple[nixl_agent, np.ndarray, list[tuple[int, int, int]]]:
+    made, memory = nixl_agent(name, nixl_agent_config(backends=["WEFT"])), np.zeros_like(CONTENT)
+    made.register_memory([(memory.ctypes.data, memory.nbytes, 0, "")], "DRAM")
+    return made, memory, [(block.ctypes.data, BLOCK_BYTES, 0) for block in memory]
+
+
+def prefill(pipe: Connection) -> None:
+    me, memory, blocks = agent("prefill")
+    memory[:] = CONTENT
+    pipe.send((me.get_agent_metadata(), blocks))
+    told, ends_s = [], time.monotonic() + DEADLINE_S
+    while b"WRITE" not in told and time.monotonic() < ends_s:
+        told += me.get_new_notifs().get("decode", [])
+    # A notification comes after its bytes.
+    pipe.send((told, np.array_equal(memory, ~CONTENT)))
+    time.sleep(DEADLINE_S)
+
+
+def main() -> None:
+    spawn = multiprocessing.get_context("spawn")
+    here, there = spawn.Pipe()
+    other = spawn.Process(target=prefill, args=(there,), daemon=True)
+    other.start()
+    there.close()
+    me, memory, mine = agent("decode")
+    metadata, theirs = here.recv()
+    me.add_remote_agent(metadata)
+    order = np.random.default_rng(1).permutation(BLOCKS)
+
+    def move(operation: str) -> str:
+        local, remote = me.get_xfer_descs(mine, "DRAM"), me.get_xfer_descs([theirs[at] for at in order], "DRAM")
+        handle = me.initialize_xfer(operation, local, remote, "prefill", operation.encode())
+        state, ends_s = me.transfer(handle), time.monotonic() + DEADLINE_S
+        while state == "PROC" and time.monotonic() < ends_s:
+            state = me.check_xfer_state(handle)
+        me.release_xfer_handle(handle)
+        return state
+
+    assert move("READ") == "DONE"
+    assert np.array_equal(memory, CONTENT[order])
+    np.invert(memory, out=memory)
+    assert move("WRITE") == "DONE"
+    assert here.recv() == ([b"READ", b"WRITE"], True)
+    other.kill()
+    other.join()
+    try:
+        raise AssertionError(f"a read from a killed agent ended with {move('READ')}")
+    except nixlRemoteDisconnectError:
+        print(f"NIXL: {BLOCKS} blocks were read and written, each notification came once, a killed peer is reported")
+
+
+if __name__ == "__main__":
+    main()
