@@ -81,10 +81,14 @@ libweft:  ## builds the library for C, target/release/libweft.so; its header is 
 
 $(CARGO_TARGET_DIR)/release/libweft.so: libweft
 
+libuccl_engine.so: $(LIBWEFT)  ## the same library under UCCL's name, for C++ programs that include uccl_engine.h
+	@install -m 755 $(LIBWEFT) $@
+
 install: $(LIBWEFT)  ## installs the library for C under PREFIX=/usr/local, with its header and a pkg-config file
 	@install -d $(DESTDIR)$(PREFIX)/lib/pkgconfig $(DESTDIR)$(PREFIX)/include
 	@install -m 755 $(LIBWEFT) $(DESTDIR)$(PREFIX)/lib/libweft.so
-	@install -m 644 rust/capi/include/weft.h $(DESTDIR)$(PREFIX)/include/weft.h
+	@install -m 644 rust/capi/include/weft.h rust/capi/include/uccl_engine.h $(DESTDIR)$(PREFIX)/include/
+	@ln -sf libweft.so $(DESTDIR)$(PREFIX)/lib/libuccl_engine.so
 	@printf '%s\n' 'prefix=$(PREFIX)' 'Name: weft' 'Description: Memory, pages and transfers between machines' \
 	  "Version: $$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)" \
 	  'Cflags: -I$${prefix}/include' 'Libs: -L$${prefix}/lib -Wl,-rpath,$${prefix}/lib -lweft' \
@@ -97,14 +101,16 @@ NIXL_VERSION = $(shell python3 -c 'from importlib.metadata import distributions 
 NIXL := $(BUILD)/nixl
 
 # NIXL's wheels have no headers, and its classes change between versions. So this builds against the tag of the wheel.
-nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or for NIXL_VERSION=1.4.0
+nixl: libweft  ## builds NIXL's back end WEFT for the NIXL that python3 has, or for NIXL_VERSION=1.4.0; WITH_UCCL=1 adds NIXL's own for UCCL, which needs libabsl-dev
 	@test -n "$(NIXL_VERSION)" || { echo "weft: python3 has no NIXL; install it, or give NIXL_VERSION="; exit 1; }
 	@source=$(NIXL)/v$(NIXL_VERSION); mkdir -p $(NIXL)/plugins; \
 	  test -d $$source || git -c advice.detachedHead=false clone --quiet --depth 1 --branch v$(NIXL_VERSION) $(NIXL_REPOSITORY) $$source; \
 	  install -m 755 $(LIBWEFT) $(NIXL)/plugins/; \
-	  c++ -std=c++20 -O2 -fPIC -shared -Ipackaging/nixl/include -Irust/capi/include \
-	    $$(printf -- "-isystem $$source/src/%s " api/cpp core core/telemetry utils infra) packaging/nixl/backend.cpp \
-	    -L$(NIXL)/plugins -lweft -Wl,-rpath,'$$ORIGIN' -o $(NIXL)/plugins/libplugin_WEFT.so
+	  plugin() { c++ -std=c++20 -O2 -fPIC -shared -Ipackaging/nixl/include -Irust/capi/include \
+	    $$(printf -- "-isystem $$source/src/%s " api/cpp core core/telemetry utils infra) "$${@:2}" \
+	    -L$(NIXL)/plugins -lweft -Wl,-rpath,'$$ORIGIN' -o $(NIXL)/plugins/libplugin_$$1.so; }; \
+	  plugin WEFT packaging/nixl/backend.cpp; \
+	  test -z "$(WITH_UCCL)" || plugin UCCL $$source/src/plugins/uccl/*.cpp $$source/src/utils/serdes/serdes.cpp
 	@echo "export NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins"
 
 # Installs Debian's packages (2) for the tests of (3), unless a command (1) finds them. Without them, these tests skip.

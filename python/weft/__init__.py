@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from weft.model.version import VERSION
 
 if TYPE_CHECKING:
+    from weft.client import uccl
     from weft.client.cache import Cache
     from weft.client.cluster import Cluster, connect
     from weft.client.regions.attachment import Attachment
@@ -55,6 +56,7 @@ __all__ = [
     "connect",
     "errors",
     "start_pager",
+    "uccl",
     "verify_receipt",
 ]
 
@@ -84,8 +86,8 @@ _MODULES: Final = {
 
 
 def __getattr__(name: str) -> Any:
-    if name == "errors":
-        return import_module("weft.model.errors")
+    if name in ("errors", "uccl"):
+        return import_module("weft.model.errors" if name == "errors" else "weft.client.uccl")
     home = _MODULES.get(name)
     if home is None:
         raise AttributeError(f"module 'weft' has no attribute {name!r}")

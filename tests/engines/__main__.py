@@ -74,10 +74,12 @@ def sglang(crew: Crew, cluster: weft.Cluster) -> None:
 
 
 def nixl(crew: Crew, _: weft.Cluster) -> None:
-    if not Path(os.environ["NIXL_PLUGIN_DIR"], "libplugin_WEFT.so").exists():
-        print("NIXL: skipped, because `make nixl NIXL_VERSION=1.4.0` has not built the back end")
-        return
-    print(ended(crew.start("NIXL", str(HERE / "nixl_agents.py")))[-1])
+    for backend in ("WEFT", "UCCL"):
+        if Path(os.environ["NIXL_PLUGIN_DIR"], f"libplugin_{backend}.so").exists():
+            lines = ended(crew.start("NIXL", str(HERE / "nixl_agents.py"), backend))
+            print(next(line for line in lines if line.startswith("NIXL, ")))
+        else:
+            print(f"NIXL, {backend}: skipped; `make nixl NIXL_VERSION=1.4.0 WITH_UCCL=1` builds it")
 
 
 with Crew({"WEFT_SECRET": SECRET, **QUIET, **ON_CPUS}, without=OWN_SETTINGS) as processes:

@@ -1,6 +1,10 @@
-"""Two NIXL agents in two processes with the back end WEFT: reads, writes, notifications, and a peer that is killed."""
+"""Two NIXL agents in two processes with a back end: reads, writes, notifications, and a peer that is killed.
+
+python nixl_agents.py WEFT|UCCL
+"""
 
 import multiprocessing
+import sys
 import time
 from multiprocessing.connection import Connection
 
@@ -8,13 +12,14 @@ import numpy as np
 from nixl_cu12._api import nixl_agent, nixl_agent_config
 from nixl_cu12._bindings import nixlRemoteDisconnectError
 
+BACKEND = sys.argv[1]
 BLOCKS, BLOCK_BYTES = 64, 1 << 16
 CONTENT = np.random.default_rng(7).integers(0, 256, (BLOCKS, BLOCK_BYTES), np.uint8)
 DEADLINE_S = 60
 
 
 def agent(name: str) -> tuple[nixl_agent, np.ndarray, list[tuple[int, int, int]]]:
-    made, memory = nixl_agent(name, nixl_agent_config(backends=["WEFT"])), np.zeros_like(CONTENT)
+    made, memory = nixl_agent(name, nixl_agent_config(backends=[BACKEND])), np.zeros_like(CONTENT)
     made.register_memory([(memory.ctypes.data, memory.nbytes, 0, "")], "DRAM")
     return made, memory, [(block.ctypes.data, BLOCK_BYTES, 0) for block in memory]
 
@@ -60,8 +65,8 @@ def main() -> None:
     other.join()
     try:
         raise AssertionError(f"a read from a killed agent ended with {move('READ')}")
-    except nixlRemoteDisconnectError:
-        print(f"NIXL: {BLOCKS} blocks were read and written, each notification came once, a killed peer is reported")
+    except nixlRemoteDisconnectError if BACKEND == "WEFT" else RuntimeError:
+        print(f"NIXL, {BACKEND}: blocks were read and written, each notification came once, a killed peer is reported")
 
 
 if __name__ == "__main__":
