@@ -57,7 +57,8 @@ def in_lmcache(program: str, store: dict[str, object], extra: dict[str, str]) ->
         command = ["env", *(f"{name}={value}" for name, value in (QUIET | extra).items()), program, "bench", "l2"]
         command += ["--l2-adapter", json.dumps(store), "--num-keys", "16", "--data-size-kb", "4096", "--rounds", "5"]
         command += ["--no-skip-verify", "--format", "json", "--output", output.name]
-        subprocess.run(command, stdout=subprocess.DEVNULL, check=True, timeout=LMCACHE_SECONDS_MAX)
+        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=LMCACHE_SECONDS_MAX)
+        assert done.returncode == 0, done.stdout + done.stderr
         sections = [one for one in json.load(output)["metrics"].values() if "operation" in one]
     moved = {one["operation"].lower(): one for one in sections if one["operation"] != "Lookup"}
     assert all(one["total_success"] == one["total_keys"] for one in moved.values()), moved

@@ -42,7 +42,9 @@ def calls(store: MooncakeDistributedStore, operation: Operation, memory: np.ndar
     sizes, new = [operation.size_bytes] * len(places), itertools.count()
     keys = [f"{operation.name} {place}" for place in places]
     memory[:] = FILLED
-    assert not any(store.batch_put_from(keys, places, sizes))
+    # Thousands of keys in one call fail over TCP.
+    for first in range(0, len(keys), 64):
+        assert not any(store.batch_put_from(*(some[first : first + 64] for some in (keys, places, sizes))))
     memory[:] = 1
 
     def read(_: int) -> None:
