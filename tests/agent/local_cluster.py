@@ -121,6 +121,9 @@ class FakeMemory:
     def spill_report(self) -> tuple[int, str | None]:
         return 0, None
 
+    def cache_bytes(self) -> int:
+        return 0
+
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
         return {}
 

@@ -16,6 +16,7 @@ BACKEND = sys.argv[1]
 BLOCKS, BLOCK_BYTES = 64, 1 << 16
 CONTENT = np.random.default_rng(7).integers(0, 256, (BLOCKS, BLOCK_BYTES), np.uint8)
 DEADLINE_S = 60
+DISCONNECTED = nixlRemoteDisconnectError if BACKEND == "WEFT" else RuntimeError
 
 
 def agent(name: str) -> tuple[nixl_agent, np.ndarray, list[tuple[int, int, int]]]:
@@ -65,7 +66,7 @@ def main() -> None:
     other.join()
     try:
         raise AssertionError(f"a read from a killed agent ended with {move('READ')}")
-    except nixlRemoteDisconnectError if BACKEND == "WEFT" else RuntimeError:
+    except DISCONNECTED:
         print(f"NIXL, {BACKEND}: blocks were read and written, each notification came once, a killed peer is reported")
 
 

@@ -133,6 +133,18 @@ def test_owners_program_gets_lent_memory(pool: Pool, machine: ControlGroup, paus
     assert node.child.process.poll() is None
 
 
+def test_cache_gives_way_to_owners_program(pool: Pool, machine: ControlGroup) -> None:
+    node = lend(pool, machine)
+    keys, blocks = [str(number) for number in range(288)], [content_of(MIB)] * 288
+    with pool.cluster.cache("guest", patience_ms=20_000) as cache:
+        wait_until(lambda: cache.put(keys, blocks) and cache.stats().lenders["owners"].used_bytes > LIMIT - OWNERS)
+        with owners_program(machine):
+            assert cache.stats().lenders["owners"].used_bytes < LIMIT - OWNERS
+        assert node.child.process.poll() is None
+        assert all(cache.read(key) in (None, blocks[0]) for key in keys)
+        cache.delete()
+
+
 @pytest.mark.long
 def test_memory_returns_from_disk_and_is_lent_again(pool: Pool, machine: ControlGroup) -> None:
     lend(pool, machine)

@@ -137,7 +137,7 @@ class HeartbeatSender:
         if self._holdings.behind:
             await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
         self._reservation_worker.changed.clear()
-        self._caches = await self._memory.report_caches(self._lend_bytes)
+        self._caches = await self._memory.report_caches(self._offered_bytes)
         task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None
         eager = self._holdings.behind or (self._object_worker is not None and self._object_worker.tasks.is_eager)
         draining = self._draining
@@ -215,6 +215,10 @@ class HeartbeatSender:
         self._is_paused = False
         self._report_offer()
 
+    @property
+    def _offered_bytes(self) -> int:
+        return 0 if self._is_leaving or self._is_paused else self._lend_bytes
+
     def _report_offer(self) -> None:
         self._offer_changes += 1
         self._reservation_worker.changed.set()
@@ -263,7 +267,7 @@ class HeartbeatSender:
             generation=self._holdings.generation,
             wait_ms=wait_ms,
             observations=Observations(
-                lend_bytes=0 if self._is_leaving or self._is_paused else self._lend_bytes,
+                lend_bytes=self._offered_bytes,
                 draining=self._draining,
                 pools=None if pool_report is None else pool_report.pools,
                 seats=None if pool_report is None else pool_report.seats,

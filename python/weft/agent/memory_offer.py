@@ -42,7 +42,7 @@ _BATTERY_LOW: Final = 0.15
 class MemoryReading(Struct, frozen=True, kw_only=True):
     """The memory of a machine, or of its container if that has less.
 
-    `lent_bytes` is the memory that the node's extents take, and that is not part of `available_bytes`. `stalled` is the
+    `lent_bytes` is the memory that extents and caches take, and that is not part of `available_bytes`. `stalled` is the
     share of the last ten seconds in which a program waited for memory. `battery` is the share of the charge that is
     left; None unless the machine runs on its battery.
     """

@@ -73,6 +73,9 @@ class Memory(Protocol):
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
         """Let the caches use what the extents leave of this much memory, and return their counts by id."""
 
+    def cache_bytes(self) -> int:
+        """The memory that the caches take."""
+
     async def drop_caches(self, ids: Sequence[int]) -> None:
         """Remove caches, and free their memory."""
 
@@ -176,9 +179,12 @@ class NativeMemory:
 
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
         # Giving gigabytes back takes a while. Most nodes hold no cache, and need no thread for this.
-        if not self._lender.server.cache_bytes():
+        if not self.cache_bytes():
             return self._lender.report_caches(lendable_bytes)
         return await asyncio.to_thread(self._lender.report_caches, lendable_bytes)
+
+    def cache_bytes(self) -> int:
+        return self._lender.server.cache_bytes()
 
     async def drop_caches(self, ids: Sequence[int]) -> None:
         await asyncio.to_thread(self._lender.server.drop_caches, ids)

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
+from msgspec import structs
+
 from weft.agent.extent_plan import Holdings
 from weft.agent.heartbeats import HeartbeatSender
 from weft.agent.memory_offer import MemoryOffer, MemoryReading
@@ -66,6 +68,7 @@ class MemoryWatch:
         """Read the machine once, and pass on what follows from it."""
         if (reading := await self._read()) is None:
             return
+        reading = structs.replace(reading, lent_bytes=reading.lent_bytes + self._memory.cache_bytes())
         offer, held_bytes = self._offer, self._holdings.reserved_bytes
         spilled_bytes, spill_error = self._memory.spill_report()
         if self._power is not None and self._power.announcements != self._announcements:

@@ -174,6 +174,10 @@ class LenderDouble:
         """Change nothing."""
         return self.rdma, ""
 
+    def cache_bytes(self) -> int:
+        """Simulated lenders hold no caches."""
+        return 0
+
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:  # noqa: ARG002
         """Simulated lenders hold no caches."""
         return {}

@@ -22,9 +22,10 @@ const TOPIC_FIRST: u64 = 0x5743_4100;
 pub enum CacheOperation {
     /// The answer has a u64 for each block: its size plus one, or 0 for a miss.
     Find,
-    /// The answer's tag marks the blocks that are there with this size, and its payload has their bytes.
+    /// The answer's tag marks the blocks that are there with this size. Its payload has their bytes, unless a block
+    /// before one of them is missing.
     Get,
-    /// The answer has the next bytes of a `Get` that was larger than a frame.
+    /// The answer has the next bytes of a `Get`, at most a frame.
     More,
     /// The answer's tag marks the blocks to write, and its offset those that are there or coming.
     Reserve,

@@ -1,8 +1,9 @@
 //! Gives lent memory back to the machine's programs, before the kernel has to kill a process for it.
 //!
 //! A thread reads how much memory is available, more often when little is. If programs will soon have taken it, the
-//! thread spills extents to the disk (see [`LentMemory`]). It does not wait for the disk: the kernel can reclaim a file's
-//! pages, and makes a program wait for them. When there has been room for a while, the extents return to memory.
+//! thread drops blocks of caches, and then spills extents to the disk (see [`LentMemory`]). It does not wait for the
+//! disk: the kernel can reclaim a file's pages, and makes a program wait for them. When there has been room for a
+//! while, the extents return to memory.
 //!
 //! What if a program is faster than this thread for long? With swap, the kernel moves pages itself. Without it, the
 //! kernel kills the node. So there, *quiet* extents, which are hardly written to, spill ahead of need, slowly, until
@@ -25,7 +26,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory_left_for_others::{Memory, free_swap_bytes, memory, own_shared_bytes, stalled};
 use weft_sys::scratch_file::ScratchFile;
 
-use crate::Extent;
+use crate::{Caches, Extent};
 
 /// The part of all memory that stays available, with its bounds. `agent/memory_offer.py` has the same, and offers less.
 const RESERVE_PART: u64 = 32;
@@ -81,7 +82,7 @@ impl Forecast {
         Self { idle: VecDeque::new(), short_at: None, has_returned: false, calm: CALM_FIRST }
     }
 
-    /// `lent` is the memory that extents take now. New extents must not look like a program that grows.
+    /// `lent` is the memory that extents and caches take now. New extents must not look like a program that grows.
     fn next(&mut self, memory: Memory, lent: u64, stalled: f64, now: Instant) -> Step {
         let idle = memory.available + lent;
         while self.idle.front().is_some_and(|(at, _)| now - *at > GROWTH_TIME) {
@@ -158,7 +159,7 @@ pub struct SpillReport {
     pub error: Option<String>,
 }
 
-/// The thread of one lender. It ends when this is dropped, and sleeps while there is no extent.
+/// The thread of one lender. It ends when this is dropped.
 pub(crate) struct Spiller {
     shared: Arc<Shared>,
     waker: SyncSender<()>,
@@ -166,6 +167,7 @@ pub(crate) struct Spiller {
 
 struct Shared {
     folder: PathBuf,
+    caches: Arc<Caches>,
     /// In the order in which they were reserved. The newest spill first, and return last.
     extents: Mutex<Vec<(Weak<Extent>, Activity)>>,
     error: Mutex<Option<String>>,
@@ -174,10 +176,10 @@ struct Shared {
 
 impl Spiller {
     /// Starts the thread, which spills to the disk of `folder`.
-    pub fn start(folder: PathBuf) -> io::Result<Self> {
+    pub fn start(folder: PathBuf, caches: Arc<Caches>) -> io::Result<Self> {
         let tried = ScratchFile::on_disk(&folder).and_then(|file| file.reserve_part(0, 1));
         let error = Mutex::new(tried.err().map(|error| error.to_string()));
-        let shared = Arc::new(Shared { folder, extents: Mutex::default(), error, spilled_bytes: 0.into() });
+        let shared = Arc::new(Shared { folder, caches, extents: Mutex::default(), error, spilled_bytes: 0.into() });
         let (waker, woken) = sync_channel(1);
         let own = Arc::clone(&shared);
         std::thread::Builder::new().name("weft-spill".to_owned()).spawn(move || own.run(&woken))?;
@@ -200,50 +202,43 @@ impl Spiller {
 impl Shared {
     fn run(&self, woken: &Receiver<()>) {
         let mut forecast = Forecast::new();
-        loop {
-            let is_alive = match self.look(&mut forecast) {
-                Some(pause) => woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected),
-                None => woken.recv().is_ok(),
-            };
-            if !is_alive {
-                return;
-            }
-        }
+        while woken.recv_timeout(self.look(&mut forecast)) != Err(RecvTimeoutError::Disconnected) {}
     }
 
-    /// Reads the memory, and moves a piece if that is due. Returns the time until the next look; `None` without extents.
-    fn look(&self, forecast: &mut Forecast) -> Option<Duration> {
+    /// Reads the memory, and moves a piece if that is due. Returns the time until the next look.
+    fn look(&self, forecast: &mut Forecast) -> Duration {
         let (root, now) = (Path::new("/"), Instant::now());
         let seen = self.living(now);
         let all = || seen.iter().map(|one| &*one.extent);
         self.spilled_bytes.store(all().map(Extent::spilled_bytes).sum(), Ordering::Relaxed);
-        if seen.is_empty() {
-            return None;
+        let cached = self.caches.backed_bytes() as u64;
+        if seen.is_empty() && cached == 0 {
+            return PAUSE_MAX;
         }
         // A process without a free descriptor cannot read them.
-        let Some((memory, lent)) = memory(root).zip(own_shared_bytes()) else { return Some(PAUSE_MAX) };
+        let Some((memory, lent)) = memory(root).zip(own_shared_bytes()) else { return PAUSE_MAX };
         // Whether so much lent memory could not leave as fast as a program takes what is available.
         let is_exposed = |lent: u64| lent > memory.available / GROWTH_TIMES && lent > free_swap_bytes(root, memory);
-        let step = forecast.next(memory, lent, stalled(root), now);
-        if step == Step::Spill && self.spill(all()) {
-            return Some(Duration::ZERO);
+        let step = forecast.next(memory, lent + cached, stalled(root), now);
+        if step == Step::Spill && (self.caches.give_back(PIECE_BYTES) || self.spill(all())) {
+            return Duration::ZERO;
         }
         if step == Step::Unspill {
             // With twice as much, so that a quiet extent does not go back and forth.
             let returns = |one: &&Seen| !one.is_quiet || !is_exposed(2 * (lent + PIECE_BYTES as u64));
             let mut returning = seen.iter().filter(|one| one.extent.spilled_bytes() > 0).filter(returns);
             if returning.any(|one| one.extent.unspill().is_ok_and(|moved| moved > 0)) {
-                return Some(Duration::ZERO);
+                return Duration::ZERO;
             }
         }
         // Programs of this machine that have mapped an extent would have to read it over TCP.
         let quiet = seen.iter().filter(|one| one.is_quiet).map(|one| &*one.extent);
         let unmapped = quiet.filter(|extent| !extent.lent_memory().is_some_and(LentMemory::is_mapped_by_others));
         if is_exposed(lent) && self.spill(unmapped) {
-            return Some(PAUSE_AHEAD.min(pause(memory)));
+            return PAUSE_AHEAD.min(pause(memory));
         }
         let is_all_spilled = all().all(|extent| extent.spilled_bytes() == extent.size_bytes());
-        Some(if is_all_spilled { PAUSE_MAX } else { pause(memory) })
+        if is_all_spilled && cached == 0 { PAUSE_MAX } else { pause(memory) }
     }
 
     fn living(&self, now: Instant) -> Vec<Seen> {

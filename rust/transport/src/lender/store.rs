@@ -64,7 +64,7 @@ impl Store {
     /// # Errors
     /// Out of threads.
     pub fn spill_to(&self, folder: PathBuf) -> io::Result<()> {
-        *self.spiller.write_unpoisoned() = Some(Spiller::start(folder)?);
+        *self.spiller.write_unpoisoned() = Some(Spiller::start(folder, Arc::clone(&self.caches))?);
         Ok(())
     }
 
