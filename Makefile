@@ -132,6 +132,9 @@ $(BUILD)/browser:
 $(BUILD)/terminal:
 	@$(call NEED,command -v tmux,tmux,screens)
 
+$(BUILD)/bus:
+	@$(call NEED,command -v dbus-daemon,dbus-daemon,sleep and shutdown)
+
 $(BUILD)/guests:
 	@$(call NEED,command -v qemu-system-$$(uname -m) && command -v busybox,qemu-system-x86 busybox-static,guests)
 
@@ -165,7 +168,7 @@ check: lint  ## format, lint, types, import rules
 $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 	@$(PYTHON) $(INSTALL) --no-deps --requirement constraints-gpu.txt && touch $@ || echo "weft: the compiler for the GPU's text is not to be had; its tests skip"
 
-test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/guests  ## everything: Rust, then Python, then a part of it with the lowest versions
+test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests  ## everything: Rust, then Python, then a part of it with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
 	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
