@@ -1,6 +1,15 @@
 //! The pager's counters.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use weft_paging::statistics::Statistics;
+use weft_sys::clock;
+use weft_sys::lock::MutexExt;
+
+/// How long a query of the counters waits for updates that are under way.
+const COUNTED_MAX: Duration = Duration::from_millis(20);
 
 /// A counter that only grows.
 #[derive(Debug, Default)]
@@ -72,4 +81,66 @@ counters! {
     bytes_evicted,
     /// `mremap`, `munmap` and `madvise` calls on the window.
     events,
+}
+
+/// All that is counted for one window.
+#[derive(Debug, Default)]
+pub(crate) struct Tally {
+    counters: Counters,
+    statistics: Statistics,
+    /// Bytes fetched from each home node.
+    fetched: Mutex<Vec<(String, u64)>>,
+    /// Faults whose page is installed, or about to be, but which are not yet counted.
+    uncounted: AtomicUsize,
+}
+
+impl Tally {
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// The faults, with their service times.
+    pub fn statistics(&self) -> &Statistics {
+        &self.statistics
+    }
+
+    /// Counts bytes that arrived from a home node.
+    pub fn count_fetched(&self, home: &str, bytes: u64) {
+        self.counters.bytes_fetched.add(bytes);
+        let mut fetched = self.fetched.lock_unpoisoned();
+        match fetched.iter_mut().find(|(name, _)| name == home) {
+            Some((_, sum)) => *sum += bytes,
+            None => fetched.push((home.to_owned(), bytes)),
+        }
+    }
+
+    /// The bytes that each home node sent.
+    pub fn bytes_by_home(&self) -> Vec<(String, u64)> {
+        self.fetched.lock_unpoisoned().clone()
+    }
+
+    /// The page of a fault is about to be installed. Drop the guard once the fault is counted.
+    pub fn begin_fault(&self) -> Uncounted<'_> {
+        self.uncounted.fetch_add(1, Ordering::AcqRel);
+        Uncounted(&self.uncounted)
+    }
+
+    /// Waits until every fault whose page is visible has been counted, so that a program that touches a page and then
+    /// reads the counters finds its touch. Counting follows installing by a microsecond; the bound is for a thread that
+    /// was descheduled in between.
+    pub fn await_counts(&self) {
+        let start = clock::now();
+        while self.uncounted.load(Ordering::Acquire) > 0 && clock::since(start) < COUNTED_MAX {
+            std::thread::yield_now();
+        }
+    }
+}
+
+/// A fault that is not counted yet.
+pub(crate) struct Uncounted<'a>(&'a AtomicUsize);
+
+impl Drop for Uncounted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
 }

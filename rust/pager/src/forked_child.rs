@@ -57,12 +57,24 @@ pub(crate) struct Children {
     /// Whether they get all their pages now, because this process is about to end.
     completes: AtomicBool,
     next: AtomicU64,
+    /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
+    watched_bytes: AtomicU64,
     watch: Option<Arc<dyn ChildWatch>>,
 }
 
 impl Children {
     pub fn new(watch: Option<Arc<dyn ChildWatch>>) -> Self {
         Self { watch, ..Self::default() }
+    }
+
+    /// How many bytes of the window are watched, from its beginning on.
+    pub fn watched_bytes(&self) -> u64 {
+        self.watched_bytes.load(Ordering::Acquire)
+    }
+
+    /// The first `bytes` of the window are watched from now on.
+    pub fn watch_until(&self, bytes: u64) {
+        self.watched_bytes.store(bytes, Ordering::Release);
     }
 
     /// Whether there ever was one.

@@ -36,7 +36,6 @@ mod setup;
 mod taken_over;
 mod threads;
 mod window_state;
-mod zeros;
 
 pub use counters::{Counter, Counters};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};

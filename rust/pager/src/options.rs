@@ -17,6 +17,8 @@ const THREADS_MAX: usize = 4;
 pub(crate) const BATCHES_MAX: usize = 2 * SINGLES_AHEAD_MAX as usize + 1;
 /// Slots in the table of fetches for all calls together. A call that finds none free waits for one.
 pub(crate) const CALLER_SLOTS: usize = 64;
+/// Threads of a program that are served inline at the same time.
+pub(crate) const SERVERS: usize = 8;
 
 /// The smallest budget of local memory: several times what all fault threads together may have under way.
 pub const LOCAL_BYTES_MIN: u64 = 8 << 20;

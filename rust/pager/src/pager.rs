@@ -11,7 +11,7 @@ use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::residency::blocks_of;
 use weft_paging::statistics::Snapshot;
 use weft_sys::clock;
-use weft_sys::lock::{MutexExt, RwLockExt};
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
 
@@ -21,13 +21,12 @@ use crate::counters::Counters;
 use crate::error_messages::PagerError;
 use crate::eviction::evictor::{Evictor, SharedSink};
 use crate::faults::fault_thread::FaultThread;
-use crate::faults::inline_faults::{InlineFaults, SERVERS};
+use crate::faults::inline_faults::InlineFaults;
 use crate::faults::wait::Waiter;
 use crate::faults::watchdog::{Wake, Watch, watch};
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
-use crate::options::{LocalBudget, Options, RegionMode};
+use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
 use crate::page_source::{PageSink, PageSource};
-use crate::setup::make_target;
 use crate::threads::spawn;
 use crate::window_state::{Origin, PAGE, WindowState};
 
@@ -93,7 +92,7 @@ impl Pager {
         let mapping = Mapping::missing(len, mode != RegionMode::Read).map_err(PagerError::system("map the window"))?;
         let shared = SharedParts::map(mapping.span(), if mode == RegionMode::Read { shared } else { &[] });
         // If this fails, the mapping is dropped.
-        let target = make_target(name, mapping.span(), mode, Origin::Homes(source), &shared, options)?;
+        let target = WindowState::new(name, mapping.span(), mode, Origin::Homes(source), &shared, options)?;
         Self::serve(target, Memory { span: mapping.into_span(), ours: true, grows: false }, sink, shared, options)
     }
 
@@ -105,7 +104,7 @@ impl Pager {
     pub fn inherit(name: &str, span: Span, source: Arc<dyn PageSource>, options: &Options) -> Result<Self, PagerError> {
         span.allow_reading().map_err(PagerError::system("open the reserved window"))?;
         let shared = SharedParts::default();
-        let target = make_target(name, span, RegionMode::Read, Origin::Homes(source), &shared, options)?;
+        let target = WindowState::new(name, span, RegionMode::Read, Origin::Homes(source), &shared, options)?;
         Self::serve(target, Memory { span, ours: true, grows: false }, None, shared, options)
     }
 
@@ -131,7 +130,7 @@ impl Pager {
         }
         let origin = Origin::Directory(directory, source);
         let shared = SharedParts::default();
-        let target = make_target(name, span, RegionMode::Private, origin, &shared, options)?;
+        let target = WindowState::new(name, span, RegionMode::Private, origin, &shared, options)?;
         Self::serve(target, Memory { span, ours: false, grows: false }, None, shared, options)
     }
 
@@ -174,8 +173,9 @@ impl Pager {
         let span = self.memory.span;
         span.keep_from_children().map_err(PagerError::system("keep the window from children"))?;
         span.keep_small().map_err(PagerError::system("keep the window in small pages"))?;
-        for piece in self.target.window.read_unpoisoned().pieces() {
-            let registered = self.target.uffd.register(span_at(piece.address, piece.len), self.target.tracked);
+        for piece in self.target.addresses().pieces() {
+            let registered =
+                self.target.uffd().register(span_at(piece.address, piece.len), self.target.tracks_writes());
             registered.map_err(PagerError::system("register the window"))?;
         }
         Ok(())
@@ -194,13 +194,13 @@ impl Pager {
 
     fn start(&mut self, options: &Options) -> Result<(), PagerError> {
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
-        threads.push(self.target.keeper.start(&self.target.uffd)?);
+        threads.push(self.target.keeper().start(self.target.uffd())?);
         let mut watches = Vec::with_capacity(options.threads);
         // The kernel wakes the threads in the order in which they first waited on the userfaultfd, which is this order.
         for index in 0..options.threads {
             let watch = Arc::new(Watch::new(Arc::clone(&self.wake)));
             watches.push(Arc::clone(&watch));
-            let waiter = Waiter::new(&*self.target.uffd, &self.target.doorbells[index])
+            let waiter = Waiter::new(self.target.uffd(), self.target.dispatch().doorbell(index))
                 .map_err(PagerError::system("watch the userfaultfd"))?;
             let landing = warm_landing().map_err(PagerError::system("map a landing"))?;
             let target = Arc::clone(&self.target);
@@ -208,7 +208,7 @@ impl Pager {
             let body = move || FaultThread::new(index, target, watch, landing, &options).serve(&waiter);
             threads.push(spawn(&format!("weft-fault-{index}"), body)?);
         }
-        if self.target.local.is_some() {
+        if self.target.local().is_some() {
             let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
             threads.push(spawn("weft-evictor", move || evictor.serve())?);
         }
@@ -225,14 +225,14 @@ impl Pager {
 
     /// The faults so far, with their service times.
     pub fn statistics(&self) -> Snapshot {
-        self.target.await_counts();
-        self.target.statistics.snapshot()
+        self.target.tally().await_counts();
+        self.target.statistics().snapshot()
     }
 
     /// The pager's other counters.
     pub fn counters(&self) -> &Counters {
-        self.target.await_counts();
-        &self.target.counters
+        self.target.tally().await_counts();
+        self.target.counters()
     }
 
     /// Evicts the whole pages of `offset..offset + len` that are in local memory, and returns the number of bytes that
@@ -243,7 +243,7 @@ impl Pager {
     pub fn forget(&self, offset: u64, len: u64) -> Result<u64, PagerError> {
         let _inside = self.gate.enter()?;
         self.check_range(offset, len)?;
-        if self.target.local.is_none() {
+        if self.target.local().is_none() {
             return Err(cannot_leave());
         }
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
@@ -263,7 +263,7 @@ impl Pager {
 
     /// The order in which pages were first touched, for [`weft_paging::touch_order::parse`].
     pub fn touch_order(&self) -> Vec<u8> {
-        self.target.touches.lock_unpoisoned().to_bytes()
+        self.target.touches().to_bytes()
     }
 
     /// How many bytes of the window may be in local memory.
@@ -277,8 +277,8 @@ impl Pager {
     /// The budget is too small, or pages of this window cannot leave.
     pub fn set_local(&self, budget: LocalBudget) -> Result<(), PagerError> {
         let _inside = self.gate.enter()?;
-        match &self.target.local {
-            Some(local) => local.set_wanted(&self.target.share, self.target.pages, budget),
+        match self.target.local() {
+            Some(local) => local.set_wanted(self.target.share(), self.target.pages(), budget),
             None => Err(cannot_leave()),
         }
     }
@@ -288,13 +288,13 @@ impl Pager {
     /// # Errors
     /// The kernel's, while scanning a window without a budget.
     pub fn resident_bytes(&self) -> Result<u64, PagerError> {
-        if let Some(local) = self.target.local.as_ref().filter(|_| self.target.limit().is_some()) {
+        if let Some(local) = self.target.local().filter(|_| self.target.limit().is_some()) {
             return Ok(local.budget.used() * PAGE_BYTES);
         }
         let mut bytes = 0;
-        for piece in self.target.window.read_unpoisoned().pieces() {
+        for piece in self.target.addresses().pieces() {
             self.target
-                .pagemap
+                .pagemap()
                 .resident(piece.address, piece.address + piece.len, |start, end| bytes += end - start)
                 .map_err(PagerError::system("scan the window for what is here"))?;
         }
@@ -313,7 +313,7 @@ impl Pager {
             // A flush may take long, and the caller has other things to do.
             if let Ok(mut sink) = self.sink.try_lock() {
                 let told = sink.as_mut().map_or(Ok(()), |sink| sink.tell_newcomers(deadline));
-                return told.map_err(|errors| self.target.refusing.note(&errors)).is_ok();
+                return told.map_err(|errors| self.target.refusing().note(&errors)).is_ok();
             }
             if clock::now() >= deadline {
                 return false;
@@ -324,18 +324,18 @@ impl Pager {
 
     /// The home nodes that did not take pages since the last call.
     pub fn take_refusing(&self) -> Vec<String> {
-        self.target.refusing.take()
+        self.target.refusing().take()
     }
 
     /// The bytes that each home node sent.
     pub fn bytes_by_home(&self) -> Vec<(String, u64)> {
-        self.target.fetched.lock_unpoisoned().clone()
+        self.target.tally().bytes_by_home()
     }
 
     /// Whether a system call that meets a missing page of the window waits for it (`true`). Otherwise it fails with
     /// `EFAULT`, because this process may only handle faults of its own code.
     pub fn serves_system_calls(&self) -> bool {
-        self.target.uffd.kernel_faults() && self.inline_faults.lock_unpoisoned().is_none()
+        self.target.uffd().kernel_faults() && self.inline_faults.lock_unpoisoned().is_none()
     }
 
     /// Makes the window read-only, because writes from now on would not be sent home. Missing pages are still fetched
@@ -344,8 +344,8 @@ impl Pager {
     /// # Errors
     /// The kernel's.
     pub fn make_read_only(&self) -> Result<(), PagerError> {
-        let window = self.target.window.read_unpoisoned();
-        self.target.read_only.store(true, Ordering::Release);
+        let window = self.target.addresses();
+        self.target.note_read_only();
         let pieces = window.pieces();
         pieces
             .iter()
@@ -366,15 +366,14 @@ impl Pager {
             return Ok(());
         }
         let alone = self.gate.close(deadline);
-        self.target.stopping.store(true, Ordering::Release);
-        self.target.ring_all();
-        if let Some(local) = &self.target.local {
+        self.target.stop();
+        if let Some(local) = self.target.local() {
             // Faults that wait for room end now.
             local.budget.exceed(u64::MAX);
             local.budget.wake_evictor();
         }
         self.wake.up();
-        self.target.keeper.end();
+        self.target.keeper().end();
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());
@@ -399,7 +398,7 @@ impl Pager {
 
     /// Ends the registration. No thread can read a zero in place of a page's content, however late it comes.
     fn release(&self) -> io::Result<()> {
-        let pieces = self.target.window.read_unpoisoned().pieces().to_vec();
+        let pieces = self.target.addresses().pieces().to_vec();
         if self.memory.ours {
             // Ending the registration wakes the threads that still wait; they must meet a range without permissions.
             for piece in &pieces {
@@ -411,18 +410,18 @@ impl Pager {
         }
         // Unregister each piece where it is mapped now. (A range that `mremap` added or left behind is not a piece: it
         // stays registered until the process ends, and a touch of it waits instead of reading zeros.)
-        pieces.iter().try_for_each(|piece| self.target.uffd.unregister(piece.address, piece.len as usize))
+        pieces.iter().try_for_each(|piece| self.target.uffd().unregister(piece.address, piece.len as usize))
     }
 
     /// In claimed memory, makes missing pages that other nodes own raise SIGBUS instead of reading as zeros.
     fn poison_remote(&self) -> io::Result<()> {
-        let Origin::Directory(directory, _) = &self.target.origin else { return Ok(()) };
-        let window = self.target.window.read_unpoisoned();
+        let Origin::Directory(directory, _) = self.target.origin() else { return Ok(()) };
+        let window = self.target.addresses();
         for piece in window.pieces() {
             let mut next = piece.address;
             let mut missing = Vec::new();
             let end = piece.address + piece.len;
-            self.target.pagemap.resident(piece.address, end, |start, end| {
+            self.target.pagemap().resident(piece.address, end, |start, end| {
                 missing.push((next, start));
                 next = end;
             })?;
@@ -431,7 +430,7 @@ impl Pager {
                 let page = (piece.offset + (address - piece.address)) / PAGE as u64;
                 if matches!(directory.get_owner(page), Owner::Remote(_)) {
                     // Fails if the page arrived meanwhile, which is just as good.
-                    let _ = self.target.installer.poison(address, PAGE);
+                    let _ = self.target.installer().poison(address, PAGE);
                 }
             }
         }
@@ -460,7 +459,7 @@ impl Pager {
     fn unmap(&self) {
         let (start, end) =
             (self.memory.span.base() as u64, self.memory.span.base() as u64 + self.memory.span.len() as u64);
-        for piece in self.target.window.read_unpoisoned().shown_in(start, end) {
+        for piece in self.target.addresses().shown_in(start, end) {
             // SAFETY: the pager mapped this range and the program has not unmapped it. The pager is being dropped, so
             // by the contract of `close` the range is not in use.
             let _ = unsafe { span_at(piece.address, piece.len).unmap() };
@@ -485,6 +484,10 @@ pub(crate) fn check_len(len: usize) -> Result<(), PagerError> {
 
 impl std::fmt::Debug for Pager {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Pager").field("region", &self.target.lost.region()).field("span", &self.span()).finish()
+        formatter
+            .debug_struct("Pager")
+            .field("region", &self.target.lost().region())
+            .field("span", &self.span())
+            .finish()
     }
 }

@@ -3,26 +3,27 @@
 //! Nothing watches it at first, so it costs nothing. Then it is taken over from its beginning on, part by part. The newest
 //! part stays ordinary memory, whose first touches the kernel answers by itself.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
-use weft_sys::lock::RwLockExt;
+use weft_paging::inflight::low_bits;
 use weft_sys::memory::Span;
 use weft_sys::uffd::Features;
 
+use crate::FetchError;
 use crate::error_messages::PagerError;
 use crate::forked_child::{ChildWatch, Children};
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
+use crate::page_source::{PageChannel, PageSource, RUN_PAGES_MAX, ReplyHead};
 use crate::pager::{Memory, Pager, check_len};
 use crate::private_pages::fetching::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
-use crate::setup::make_target;
-use crate::window_state::Origin;
-use crate::zeros::Zeros;
+use crate::window_state::{Origin, WindowState};
 
 impl Pager {
     /// Serves private memory that the program uses already, once [`take_over`](Self::take_over) is called. What is missing
@@ -41,9 +42,8 @@ impl Pager {
         let pages = PrivatePages::new(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES);
         let source = Origin::Homes(Arc::new(PrivateSource(Arc::clone(&pages))));
         let shared = SharedParts::default();
-        let mut target = make_target(name, span, RegionMode::Private, source, &shared, options)?;
-        target.children = Arc::new(Children::new(watch));
-        target.watched = AtomicU64::new(0);
+        let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?
+            .with_children(Children::new(watch));
         let sink = Box::new(PrivateSink(Arc::clone(&pages)));
         let pager = Self::serve(target, Memory { span, ours: false, grows: true }, Some(sink), shared, options)?;
         Ok((pager, pages))
@@ -56,7 +56,7 @@ impl Pager {
     /// # Errors
     /// The kernel's.
     pub fn take_over(&self, end: u64, parts: &[(u64, u64)]) -> io::Result<u64> {
-        let start = self.target.watched.load(Ordering::Acquire);
+        let start = self.target.children().watched_bytes();
         let spans: Option<Vec<_>> = parts
             .iter()
             .map(|&(from, to)| self.memory.span.part(from as usize, to.checked_sub(from)? as usize))
@@ -70,9 +70,9 @@ impl Pager {
                 span.keep_from_children()?;
             }
             // From here on nothing becomes a page of zeros by itself, so what is here now was touched before.
-            self.target.uffd.register(span, self.target.tracked)?;
+            self.target.uffd().register(span, self.target.tracks_writes())?;
         }
-        let mut window = self.target.window.write_unpoisoned();
+        let mut window = self.target.addresses_mut();
         let (base, mut here, mut at) = (self.memory.span.base() as u64, 0, start);
         for (from, to) in parts.iter().copied().chain([(end, end)]) {
             if at < from {
@@ -82,22 +82,63 @@ impl Pager {
         }
         for span in spans {
             let first = span.base() as u64;
-            self.target.pagemap.resident(first, first + span.len() as u64, |from, to| {
+            self.target.pagemap().resident(first, first + span.len() as u64, |from, to| {
                 here += to - from;
                 self.target.arrived((from - base) / PAGE_BYTES, (to - from) / PAGE_BYTES, None);
             })?;
         }
-        self.target.watched.store(end, Ordering::Release);
+        self.target.children().watch_until(end);
         Ok(here)
     }
 
     /// Whether forked children see this memory as it was when they were made.
     pub fn serves_children(&self) -> bool {
-        self.target.uffd.features().has(Features::EVENT_FORK)
+        self.target.uffd().features().has(Features::EVENT_FORK)
     }
 
     /// Returns when no forked child needs this process any more; for a process that is about to end.
     pub fn complete_children(&self) {
-        self.target.children.complete();
+        self.target.children().complete();
+    }
+}
+
+/// The source of memory that begins as zeros: no node is asked for them.
+struct Zeros;
+
+/// The lengths of the requests that were not answered yet.
+#[derive(Default)]
+struct ZeroChannel(VecDeque<u32>);
+
+impl PageSource for Zeros {
+    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
+        Ok(Box::<ZeroChannel>::default())
+    }
+
+    fn home(&self, _page: u64) -> Arc<str> {
+        "here".into()
+    }
+
+    fn run_at(&self, _page: u64) -> u32 {
+        RUN_PAGES_MAX
+    }
+}
+
+impl PageChannel for ZeroChannel {
+    fn post(&mut self, _page: u64, count: u32, _deadline: Instant) -> Result<(), FetchError> {
+        self.0.push_back(count);
+        Ok(())
+    }
+
+    fn begin(&mut self, _into: Span, _deadline: Instant) -> Result<ReplyHead, FetchError> {
+        let count = self.0.pop_front().expect("a request was posted");
+        Ok(ReplyHead { zero_map: low_bits(count), bytes: 0, filled: 0 })
+    }
+
+    fn fill(&mut self, _into: Span, filled: usize, _least: usize, _deadline: Instant) -> Result<usize, FetchError> {
+        Ok(filled)
+    }
+
+    fn outstanding(&self) -> usize {
+        self.0.len()
     }
 }

@@ -8,10 +8,9 @@
 //!   content was dropped.
 //! * `in_flight`: which pages are being fetched, and by which thread.
 
-use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
@@ -24,35 +23,34 @@ use weft_paging::touch_order::TouchRecorder;
 use weft_paging::written_ranges::RunSet;
 use weft_sys::clock;
 use weft_sys::lock::{MutexExt, RwLockExt};
-use weft_sys::memory::Span;
+use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
 use crate::FetchError;
-use crate::counters::Counters;
-use crate::eviction::share_of_free_memory::Share;
+use crate::counters::{Counters, Tally};
+use crate::error_messages::PagerError;
+use crate::eviction::share_of_free_memory::{Share, limit_of};
 use crate::eviction::window_eviction::LocalMemory;
+use crate::faults::dispatch::{Dispatch, Fault};
 use crate::faults::distance::Distance;
-use crate::faults::fault::Fault;
 use crate::faults::keeper::Keeper;
 use crate::faults::lost_pages::{LostPages, announce};
-use crate::faults::passed_on_faults::Inbox;
 use crate::faults::timed_out_lenders::Suspects;
-use crate::faults::wait::Doorbell;
 use crate::flushing::pinned_page_checksums::PinnedWrites;
 use crate::forked_child::Children;
-use crate::options::RegionMode;
+use crate::mapped_lender_memory::SharedParts;
+use crate::options::{BATCHES_MAX, CALLER_SLOTS, LocalBudget, Options, RegionMode, SERVERS};
 use crate::page_hash::checksum;
-use crate::page_operations::Installer;
+use crate::page_operations::{Installer, SameProcess};
 use crate::page_source::PageSource;
 use crate::refusing_lenders::RefusingLenders;
+use crate::setup::{check_options, open_pagemap, open_uffd};
 
 /// The page size as a length of memory.
 pub(crate) const PAGE: usize = PAGE_BYTES as usize;
 /// How many times to yield while the address space changes, before sleeping between tries.
 const YIELDS_MAX: u32 = 64;
-/// How long a query of the counters waits for updates that are under way.
-const COUNTED_MAX: Duration = Duration::from_millis(20);
 /// How long to sleep between tries: the thread that makes the change only has to be scheduled.
 const CHANGE_PAUSE: Duration = Duration::from_micros(50);
 
@@ -82,67 +80,306 @@ impl Origin {
     }
 }
 
+/// What the threads of one window share.
 pub(crate) struct WindowState {
-    pub uffd: Arc<Uffd>,
-    pub installer: Box<dyn Installer>,
-    pub pagemap: Pagemap,
-    pub window: RwLock<Window>,
-    pub pages: u64,
-    pub mode: RegionMode,
-    pub tracked: bool,
-    /// Whether a writable window was made read-only.
-    pub read_only: AtomicBool,
-    /// The forked children whose missing pages come from here.
-    pub children: Arc<Children>,
-    /// How many bytes of the window are watched, from its beginning on.
-    pub watched: AtomicU64,
-    pub origin: Origin,
-    pub in_flight: Mutex<InFlight>,
-    /// Whether pages are received into those that have left; see [`Options::reuses_pages`](crate::Options).
-    pub reuses_pages: bool,
-    /// The room for pages in local memory; `None` if pages of the window cannot leave.
-    pub local: Option<LocalMemory>,
-    /// Which pages are in local memory, and how much the budgets of later windows must leave to this one.
-    pub share: Share,
-    pub prefetcher: Mutex<Box<dyn Prefetcher>>,
-    pub distance: Distance,
-    pub touches: Mutex<TouchRecorder>,
-    pub lost: LostPages,
-    pub suspects: Suspects,
-    /// Ranges of the region that were taken as written and are not yet acknowledged by their home nodes.
-    pub unsent: Mutex<RunSet>,
-    /// Pages that may be written without the kernel's write tracking seeing it.
-    pub pinned_writes: Mutex<PinnedWrites>,
-    pub statistics: Statistics,
-    pub counters: Counters,
-    /// Home nodes that refused pages lately.
-    pub refusing: RefusingLenders,
-    /// Bytes fetched from each home node.
-    pub fetched: Mutex<Vec<(String, u64)>>,
-    /// Keeps `uffd` open.
-    pub keeper: Arc<Keeper>,
-    pub doorbells: Vec<Doorbell>,
-    /// Fault threads that the next fault may wake.
-    pub watching: AtomicUsize,
-    /// Fault threads that are resolving a fault.
-    pub serving: AtomicUsize,
-    pub inboxes: Vec<Inbox>,
-    pub fault_deadline: Duration,
-    pub stopping: AtomicBool,
-    /// A page of zeros, for writes to pages without content.
-    pub zeros: weft_sys::memory::Mapping,
-    /// Faults that were read while looking for an event, and their number.
-    pub backlog: Mutex<VecDeque<Fault>>,
-    pub backlog_len: AtomicUsize,
-    /// Faults whose page is installed, or about to be, but which are not yet counted.
-    pub uncounted: AtomicUsize,
-    /// When the pager was created; [`WindowState::quiet_ns`] counts from here.
-    pub born: Instant,
-    /// The last time known at which no fault was waiting to be read. A fault that is read now began after it.
-    pub quiet_ns: AtomicU64,
+    pages: u64,
+    mode: RegionMode,
+    origin: Origin,
+    kernel: Kernel,
+    dispatch: Dispatch,
+    fetches: Fetches,
+    local: Option<LocalMemory>,
+    share: Share,
+    writes: Writes,
+    failures: Failures,
+    children: Arc<Children>,
+    tally: Tally,
+    stopping: AtomicBool,
+}
+
+/// The window as the kernel has it.
+struct Kernel {
+    window: RwLock<Window>,
+    uffd: Arc<Uffd>,
+    keeper: Arc<Keeper>,
+    installer: SameProcess,
+    pagemap: Pagemap,
+    zeros: Mapping,
+}
+
+/// What is being fetched, and what should be next.
+struct Fetches {
+    in_flight: Mutex<InFlight>,
+    prefetcher: Mutex<Box<dyn Prefetcher>>,
+    distance: Distance,
+    touches: Mutex<TouchRecorder>,
+    reuses_pages: bool,
+}
+
+/// What is known of the program's writes, besides the kernel's marks.
+#[derive(Default)]
+struct Writes {
+    are_tracked: bool,
+    have_ended: AtomicBool,
+    unsent: Mutex<RunSet>,
+    pinned: Mutex<PinnedWrites>,
+}
+
+/// What the home nodes failed to do.
+struct Failures {
+    lost: LostPages,
+    suspects: Suspects,
+    refusing: RefusingLenders,
 }
 
 impl WindowState {
+    /// The state of a window over `span`, not yet registered with the userfaultfd.
+    pub fn new(
+        name: &str,
+        span: Span,
+        mode: RegionMode,
+        origin: Origin,
+        shared: &SharedParts,
+        options: &Options,
+    ) -> Result<Self, PagerError> {
+        check_options(mode, options)?;
+        let mut window = Window::new(span.base() as u64, span.len() as u64);
+        for (_, part) in shared.iter() {
+            window.unmap(part.base() as u64, part.base() as u64 + part.len() as u64);
+        }
+        let pages = (span.len() / PAGE) as u64;
+        let limit = limit_of(span.len() as u64, options.local)?;
+        let leaves = matches!(origin, Origin::Homes(_));
+        // Without write tracking, no page of a private window could be told to be unchanged, and leave.
+        let are_tracked = leaves && mode != RegionMode::Read;
+        let uffd = Arc::new(open_uffd(mode, are_tracked, options)?);
+        let local = match leaves.then(|| LocalMemory::new(pages, limit, options.local, mode != RegionMode::Read)) {
+            Some(Err(error)) if matches!(options.local, LocalBudget::Bytes(_)) => {
+                return Err(PagerError::System {
+                    what: "make room for pages that leave (Linux 6.8 or newer can)",
+                    error,
+                });
+            }
+            made => made.and_then(Result::ok),
+        };
+        let servers = options.threads + if options.inline_faults { SERVERS } else { 0 };
+        let children = Children::default();
+        children.watch_until(span.len() as u64);
+        Ok(Self {
+            pages,
+            mode,
+            origin,
+            kernel: Kernel {
+                window: RwLock::new(window),
+                installer: SameProcess::new(Arc::clone(&uffd)),
+                uffd,
+                keeper: Arc::default(),
+                pagemap: open_pagemap()?,
+                zeros: Mapping::anonymous(PAGE, true).map_err(PagerError::system("map a page of zeros"))?,
+            },
+            dispatch: Dispatch::new(options.threads, options.fault_deadline)
+                .map_err(PagerError::system("make a doorbell"))?,
+            fetches: Fetches {
+                in_flight: Mutex::new(InFlight::new(servers * (BATCHES_MAX + 1) + CALLER_SLOTS)),
+                prefetcher: Mutex::new(options.readahead.prefetcher(limit.unwrap_or(pages))),
+                distance: Distance::unknown(),
+                touches: Mutex::new(TouchRecorder::new(pages)),
+                reuses_pages: options.reuses_pages,
+            },
+            local,
+            share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
+            writes: Writes { are_tracked, ..Writes::default() },
+            failures: Failures {
+                lost: LostPages::new(name.to_owned()),
+                suspects: Suspects::default(),
+                refusing: RefusingLenders::default(),
+            },
+            children: Arc::new(children),
+            tally: Tally::default(),
+            stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// The same state, for a window whose forked children are served.
+    pub fn with_children(self, children: Children) -> Self {
+        Self { children: Arc::new(children), ..self }
+    }
+
+    /// How many pages the window has.
+    pub fn pages(&self) -> u64 {
+        self.pages
+    }
+
+    /// How the window may be used.
+    pub fn mode(&self) -> RegionMode {
+        self.mode
+    }
+
+    /// Where its pages come from.
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// Where the pages are mapped. While this is held, no event is read and no page leaves.
+    pub fn addresses(&self) -> RwLockReadGuard<'_, Window> {
+        self.kernel.window.read_unpoisoned()
+    }
+
+    /// The same, exclusively: no page is installed either.
+    pub fn addresses_mut(&self) -> RwLockWriteGuard<'_, Window> {
+        self.kernel.window.write_unpoisoned()
+    }
+
+    /// As [`addresses_mut`](Self::addresses_mut); `None` if another thread holds the lock.
+    pub fn try_addresses_mut(&self) -> Option<RwLockWriteGuard<'_, Window>> {
+        match self.kernel.window.try_write() {
+            Ok(window) => Some(window),
+            Err(TryLockError::WouldBlock) => None,
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+        }
+    }
+
+    /// Reports the window's faults and events.
+    pub fn uffd(&self) -> &Uffd {
+        &self.kernel.uffd
+    }
+
+    /// Keeps the userfaultfd open.
+    pub fn keeper(&self) -> &Arc<Keeper> {
+        &self.kernel.keeper
+    }
+
+    /// Changes the window's pages.
+    pub fn installer(&self) -> &dyn Installer {
+        &self.kernel.installer
+    }
+
+    /// Tells which pages are present or written.
+    pub fn pagemap(&self) -> &Pagemap {
+        &self.kernel.pagemap
+    }
+
+    /// A page of zeros, for writes to pages without content.
+    pub fn zeros(&self) -> Span {
+        self.kernel.zeros.span()
+    }
+
+    /// The fault threads, and the faults that wait for them.
+    pub fn dispatch(&self) -> &Dispatch {
+        &self.dispatch
+    }
+
+    /// How long a fault may take.
+    pub fn fault_deadline(&self) -> Duration {
+        self.dispatch.fault_deadline()
+    }
+
+    /// The pages that are being fetched, or are leaving.
+    pub fn in_flight(&self) -> MutexGuard<'_, InFlight> {
+        self.fetches.in_flight.lock_unpoisoned()
+    }
+
+    /// Decides what is fetched ahead.
+    pub fn prefetcher(&self) -> MutexGuard<'_, Box<dyn Prefetcher>> {
+        self.fetches.prefetcher.lock_unpoisoned()
+    }
+
+    /// How far the home nodes are.
+    pub fn distance(&self) -> &Distance {
+        &self.fetches.distance
+    }
+
+    /// The order in which pages were first touched.
+    pub fn touches(&self) -> MutexGuard<'_, TouchRecorder> {
+        self.fetches.touches.lock_unpoisoned()
+    }
+
+    /// Whether pages are received into those that have left; see [`Options::reuses_pages`].
+    pub fn reuses_pages(&self) -> bool {
+        self.fetches.reuses_pages
+    }
+
+    /// The room for pages in local memory; `None` if pages of the window cannot leave.
+    pub fn local(&self) -> Option<&LocalMemory> {
+        self.local.as_ref()
+    }
+
+    /// Which pages are in local memory, and how much the budgets of later windows must leave to this one.
+    pub fn share(&self) -> &Share {
+        &self.share
+    }
+
+    /// Whether the kernel tracks which pages are written.
+    pub fn tracks_writes(&self) -> bool {
+        self.writes.are_tracked
+    }
+
+    /// Whether a writable window was made read-only.
+    pub fn is_read_only(&self) -> bool {
+        self.writes.have_ended.load(Ordering::Acquire)
+    }
+
+    /// Notes that the window is being made read-only.
+    pub fn note_read_only(&self) {
+        self.writes.have_ended.store(true, Ordering::Release);
+    }
+
+    /// Ranges of the region that were taken as written and are not yet acknowledged by their home nodes.
+    pub fn unsent(&self) -> MutexGuard<'_, RunSet> {
+        self.writes.unsent.lock_unpoisoned()
+    }
+
+    /// Pages that may be written without the kernel's write tracking seeing it.
+    pub fn pinned_writes(&self) -> MutexGuard<'_, PinnedWrites> {
+        self.writes.pinned.lock_unpoisoned()
+    }
+
+    /// The pages that were given up.
+    pub fn lost(&self) -> &LostPages {
+        &self.failures.lost
+    }
+
+    /// Home nodes that let a fault time out.
+    pub fn suspects(&self) -> &Suspects {
+        &self.failures.suspects
+    }
+
+    /// Home nodes that refused pages lately.
+    pub fn refusing(&self) -> &RefusingLenders {
+        &self.failures.refusing
+    }
+
+    /// The forked children whose missing pages come from here.
+    pub fn children(&self) -> &Arc<Children> {
+        &self.children
+    }
+
+    /// All that is counted.
+    pub fn tally(&self) -> &Tally {
+        &self.tally
+    }
+
+    /// The counters.
+    pub fn counters(&self) -> &Counters {
+        self.tally.counters()
+    }
+
+    /// The faults, with their service times.
+    pub fn statistics(&self) -> &Statistics {
+        self.tally.statistics()
+    }
+
+    /// Tells the window's threads to end.
+    pub fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        self.dispatch.ring_all();
+    }
+
+    /// Whether they are to end.
+    pub fn stopped(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
     /// How many pages from `page` on one request may fetch; 0 if `page` has no home node.
     pub fn run_at(&self, page: u64) -> u32 {
         let Some(source) = self.origin.source().filter(|_| page < self.pages) else { return 0 };
@@ -167,16 +404,6 @@ impl WindowState {
         self.origin.source().map_or_else(|| "none".into(), |source| source.home(page))
     }
 
-    /// Counts bytes that arrived from a home node.
-    pub fn count_fetched(&self, home: &str, bytes: u64) {
-        self.counters.bytes_fetched.add(bytes);
-        let mut fetched = self.fetched.lock_unpoisoned();
-        match fetched.iter_mut().find(|(name, _)| name == home) {
-            Some((_, sum)) => *sum += bytes,
-            None => fetched.push((home.to_owned(), bytes)),
-        }
-    }
-
     /// How many pages may be in local memory; `None` if none ever had to leave.
     pub fn limit(&self) -> Option<u64> {
         Some(self.local.as_ref()?.limit()?.min(self.pages))
@@ -190,13 +417,13 @@ impl WindowState {
     /// Returns when every page that was in the window before the call is recorded as being there, with its checksum.
     pub fn await_installs(&self) {
         // Installing a page and recording it is one step under this lock.
-        drop(self.window.write_unpoisoned());
+        drop(self.addresses_mut());
     }
 
     /// The checksum of a page in the window; `None` if it cannot be read. Fetches a missing page, so call it without any lock
     /// that a fault thread takes.
     pub fn read_checksum(&self, local: &LocalMemory, page: u64) -> Option<u64> {
-        let (address, _) = self.window.read_unpoisoned().address_of(page * PAGE_BYTES)?;
+        let (address, _) = self.addresses().address_of(page * PAGE_BYTES)?;
         let mut content = [0; PAGE];
         local.memory.read(address, &mut content).ok()?;
         Some(checksum(&content))
@@ -212,8 +439,8 @@ impl WindowState {
     pub fn forget_homes(&self, writes: &[(u64, Span)]) {
         let Some(local) = self.local.as_ref().filter(|_| self.limit().is_some()) else { return };
         // No page is between being installed and being recorded.
-        let _window = self.window.write_unpoisoned();
-        let mut in_flight = self.in_flight.lock_unpoisoned();
+        let _window = self.addresses_mut();
+        let mut in_flight = self.in_flight();
         for (offset, span) in writes {
             let (first, end) = (offset / PAGE_BYTES, (offset + span.len() as u64) / PAGE_BYTES);
             in_flight.drop_range(first, end);
@@ -237,7 +464,7 @@ impl WindowState {
         }
         let start = clock::now();
         let fitting = local.budget.take_for_fault(count, start, deadline);
-        self.counters.room_wait_us.add(clock::since(start).as_micros() as u64);
+        self.counters().room_wait_us.add(clock::since(start).as_micros() as u64);
         Some(fitting)
     }
 
@@ -251,20 +478,20 @@ impl WindowState {
     /// Ends a fetch for which room was taken. Returns the unfinished pages for which threads wait, as bits.
     pub fn end_fetch(&self, slot: Slot, count: u32) -> u64 {
         self.give_room_back(count);
-        self.in_flight.lock_unpoisoned().end(slot)
+        self.in_flight().end(slot)
     }
 
     /// Gives `page` up: announces the loss, and makes every touch raise SIGBUS, also for the threads that wait now.
     pub fn give_up(&self, page: u64, error: &Arc<FetchError>, role: Role) {
-        if self.lost.insert(page, error) {
-            announce(self.lost.region(), page * PAGE_BYTES, &error.node, error.code, &error.detail);
-            self.counters.pages_lost.add(1);
+        if self.lost().insert(page, error) {
+            announce(self.lost().region(), page * PAGE_BYTES, &error.node, error.code, &error.detail);
+            self.counters().pages_lost.add(1);
         }
         let mut tries = 0;
         loop {
-            let window = self.window.read_unpoisoned();
+            let window = self.addresses();
             let Some((address, _)) = window.address_of(page * PAGE_BYTES) else { return };
-            match self.installer.poison(address, PAGE) {
+            match self.installer().poison(address, PAGE) {
                 Ok(()) => return,
                 Err(Halt { why: Why::Changing, .. }) => {
                     drop(window);
@@ -273,12 +500,12 @@ impl WindowState {
                 Err(Halt { why, .. }) => {
                     // The page is present after all, or no longer ours, or there is no memory even for the mark. The
                     // waiting threads try again, and fault anew if it is still missing.
-                    self.lost.remove(page, page + 1);
+                    self.lost().remove(page, page + 1);
                     if let Why::Failed(error) = why {
                         let reason = format!("cannot be marked ({error})");
-                        announce(self.lost.region(), page * PAGE_BYTES, "here", "internal", &reason);
+                        announce(self.lost().region(), page * PAGE_BYTES, "here", "internal", &reason);
                     }
-                    let _ = self.installer.wake(address, PAGE);
+                    let _ = self.installer().wake(address, PAGE);
                     return;
                 }
             }
@@ -295,7 +522,7 @@ impl WindowState {
 
     /// How many pages were installed so far.
     pub fn installed(&self) -> u64 {
-        self.counters.pages_installed.get() + self.counters.pages_zero.get()
+        self.counters().pages_installed.get() + self.counters().pages_zero.get()
     }
 
     /// Whether the page was installed after the fault was read. This happens when the reading thread was descheduled
@@ -305,12 +532,12 @@ impl WindowState {
         if self.installed() == fault.installed {
             return false;
         }
-        let Some((address, _)) = self.window.read_unpoisoned().address_of(fault.page * PAGE_BYTES) else {
+        let Some((address, _)) = self.addresses().address_of(fault.page * PAGE_BYTES) else {
             return false;
         };
         let mut is_there = false;
         // If the kernel cannot tell, the page is fetched again and found present.
-        let _ = self.pagemap.resident(address, address + PAGE_BYTES, |_, _| is_there = true);
+        let _ = self.pagemap().resident(address, address + PAGE_BYTES, |_, _| is_there = true);
         is_there
     }
 
@@ -319,11 +546,11 @@ impl WindowState {
         if bits == 0 {
             return;
         }
-        let window = self.window.read_unpoisoned();
+        let window = self.addresses();
         while bits != 0 {
             let page = first + u64::from(bits.trailing_zeros());
             if let Some((address, _)) = window.address_of(page * PAGE_BYTES) {
-                let _ = self.installer.wake(address, PAGE);
+                let _ = self.installer().wake(address, PAGE);
             }
             bits &= bits - 1;
         }
@@ -337,25 +564,6 @@ impl WindowState {
         }
         *tries += 1;
         if *tries <= YIELDS_MAX { std::thread::yield_now() } else { std::thread::sleep(CHANGE_PAUSE) }
-    }
-
-    /// Waits until every fault whose page is visible has been counted, so that a program that touches a page and then
-    /// reads the counters finds its touch. Counting follows installing by a microsecond; the bound is for a thread that
-    /// was descheduled in between.
-    pub fn await_counts(&self) {
-        let start = clock::now();
-        while self.uncounted.load(Ordering::Acquire) > 0 && clock::since(start) < COUNTED_MAX {
-            std::thread::yield_now();
-        }
-    }
-
-    /// Rings the doorbell of every fault thread.
-    pub fn ring_all(&self) {
-        self.doorbells.iter().for_each(Doorbell::ring);
-    }
-
-    pub fn stopped(&self) -> bool {
-        self.stopping.load(Ordering::Acquire)
     }
 
     /// The parts of `writes` of which no home node is among those that `failed`.

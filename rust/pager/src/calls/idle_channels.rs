@@ -61,7 +61,7 @@ pub(crate) fn warm_landing() -> io::Result<Mapping> {
 
 /// Turns a home node's error for a requested page into the caller's error.
 pub(crate) fn unavailable(target: &WindowState, page: u64, error: &FetchError) -> PagerError {
-    PagerError::Unavailable(Box::new(target.lost.describe(page, error)))
+    PagerError::Unavailable(Box::new(target.lost().describe(page, error)))
 }
 
 /// The span at an address of the window.

@@ -9,13 +9,12 @@ use std::time::Instant;
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::Owner;
 use weft_paging::inflight::{Slot, low_bits};
-use weft_sys::lock::{MutexExt, RwLockExt};
 
 use crate::FetchError;
 use crate::calls::idle_channels::{Lane, content_of, unavailable};
 use crate::error_messages::PagerError;
 use crate::faults::arrived_pages::RunPart;
-use crate::faults::lender_reply::check;
+use crate::faults::requested_batches::check;
 use crate::options::CALLER_SLOTS;
 use crate::pager::Pager;
 use crate::window_state::{Origin, PAGE, Role, WindowState};
@@ -62,14 +61,14 @@ impl Pager {
         while section < end {
             self.gate.check()?;
             let section_end = end.min(section + SECTION_PAGES);
-            let (gone, passing) = self.target.lost.split(section, section_end);
-            if let Some(lost) = gone.first().and_then(|page| self.target.lost.unavailable(*page)) {
+            let (gone, passing) = self.target.lost().split(section, section_end);
+            if let Some(lost) = gone.first().and_then(|page| self.target.lost().unavailable(*page)) {
                 return Err(PagerError::Unavailable(Box::new(lost)));
             }
             let mut batches = self.missing(section, section_end)?;
             // The scan for missing pages reports poisoned pages as present, so add them here.
             batches.extend(passing.iter().map(|page| Batch { first: *page, count: 1 }));
-            if let (Some(batch), Some(source)) = (batches.first(), self.target.origin.source()) {
+            if let (Some(batch), Some(source)) = (batches.first(), self.target.origin().source()) {
                 let lane = self.lanes.take(&self.target, source.as_ref(), batch.first)?;
                 let mut fetch = Fetch { target: &self.target, lane, posted: Vec::with_capacity(DEPTH) };
                 let result = fetch.run(&batches, deadline);
@@ -83,7 +82,7 @@ impl Pager {
 
     /// The requests for the missing pages of `first..end`, alternating over the home nodes.
     fn missing(&self, first: u64, end: u64) -> Result<Vec<Batch>, PagerError> {
-        let Some(source) = self.target.origin.source() else { return Ok(Vec::new()) };
+        let Some(source) = self.target.origin().source() else { return Ok(Vec::new()) };
         // One list for each home node, in order of first appearance.
         let mut homes: Vec<(Arc<str>, Vec<Batch>)> = Vec::new();
         for (from, to) in self.missing_runs(first, end)? {
@@ -115,7 +114,7 @@ impl Pager {
         let mut runs = Vec::new();
         let mut page = first;
         while page < end {
-            let mapped = self.target.window.read_unpoisoned().address_of(page * PAGE_BYTES);
+            let mapped = self.target.addresses().address_of(page * PAGE_BYTES);
             let Some((address, contiguous)) = mapped else {
                 page += 1;
                 continue;
@@ -124,7 +123,7 @@ impl Pager {
             let mut next = page;
             let page_at = |at: u64| page + (at - address) / PAGE_BYTES;
             self.target
-                .pagemap
+                .pagemap()
                 .resident(address, address + pages * PAGE_BYTES, |from, to| {
                     if next < page_at(from) {
                         runs.push((next, page_at(from)));
@@ -137,7 +136,7 @@ impl Pager {
             }
             page += pages;
         }
-        if let Origin::Directory(directory, _) = &self.target.origin {
+        if let Origin::Directory(directory, _) = self.target.origin() {
             runs.retain(|(from, to)| (*from..*to).any(|page| matches!(directory.get_owner(page), Owner::Remote(_))));
         }
         Ok(runs)
@@ -162,9 +161,8 @@ impl Fetch<'_> {
                     break;
                 }
                 // Fault threads have slots of their own. Callers share theirs and may have to wait for one.
-                let owner = self.target.doorbells.len();
-                let slot =
-                    self.target.in_flight.lock_unpoisoned().begin_few(batch.first, batch.count, owner, CALLER_SLOTS);
+                let owner = self.target.dispatch().threads();
+                let slot = self.target.in_flight().begin_few(batch.first, batch.count, owner, CALLER_SLOTS);
                 let Some(slot) = slot else {
                     self.target.give_room_back(batch.count);
                     break;
@@ -193,7 +191,7 @@ impl Fetch<'_> {
 
     /// Takes room in local memory for a batch. `false`: complete an earlier one first.
     fn take_room(&self, batch: Batch, deadline: Instant) -> Result<bool, PagerError> {
-        let Some(local) = &self.target.local else { return Ok(true) };
+        let Some(local) = self.target.local() else { return Ok(true) };
         if self.posted.is_empty() && !local.budget.take(batch.count.into(), deadline) {
             return Err(PagerError::TimedOut { what: "making room in local memory" });
         }
@@ -221,7 +219,7 @@ impl Fetch<'_> {
             index += run;
             start = end;
         }
-        self.target.count_fetched(&self.target.home(batch.first), head.bytes as u64);
+        self.target.tally().count_fetched(&self.target.home(batch.first), head.bytes as u64);
         Ok(())
     }
 

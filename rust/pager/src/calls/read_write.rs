@@ -10,7 +10,6 @@
 use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
-use weft_sys::lock::RwLockExt;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
@@ -57,7 +56,7 @@ impl Pager {
     pub fn write(&self, offset: u64, data: &[u8], deadline: Instant) -> Result<(), PagerError> {
         let _inside = self.gate.enter()?;
         self.check_range(offset, data.len() as u64)?;
-        if self.target.mode == RegionMode::Read {
+        if self.target.mode() == RegionMode::Read {
             return Err(PagerError::ReadOnly);
         }
         let mut lane_landing = None;
@@ -79,7 +78,7 @@ impl Pager {
                     None => lane_landing.insert(warm_landing().map_err(PagerError::system("map a landing"))?),
                 };
                 let len = (whole * PAGE).min(landing.len());
-                if let Some(local) = &self.target.local
+                if let Some(local) = self.target.local()
                     && !local.budget.take((len / PAGE) as u64, deadline)
                 {
                     return Err(PagerError::TimedOut { what: "making room in local memory" });
@@ -104,11 +103,11 @@ impl Pager {
         for index in 0..data.len() / PAGE {
             let page = first + index as u64;
             let source = landing.part(index * PAGE, PAGE).expect("as long as the data");
-            if self.target.lost.first_in(page, page + 1).is_some() {
+            if self.target.lost().first_in(page, page + 1).is_some() {
                 // Discarding removes the poison mark; the resulting event clears the record of the loss.
                 let mapped = self.mapped(page * PAGE_BYTES, PAGE_BYTES)?;
                 mapped.discard().map_err(PagerError::system("release a lost page"))?;
-                self.target.lost.remove(page, page + 1);
+                self.target.lost().remove(page, page + 1);
             }
             if !self.place_written(page, source)? {
                 self.overwrite(page * PAGE_BYTES, &data[index * PAGE..(index + 1) * PAGE])?;
@@ -121,13 +120,13 @@ impl Pager {
     fn place_written(&self, page: u64, source: Span) -> Result<bool, PagerError> {
         let mut tries = 0;
         loop {
-            let window = self.target.window.read_unpoisoned();
+            let window = self.target.addresses();
             let (address, _) =
                 window.address_of(page * PAGE_BYTES).ok_or_else(|| self.not_mapped(page * PAGE_BYTES))?;
-            match self.target.installer.copy(address, source, false) {
+            match self.target.installer().copy(address, source, false) {
                 Ok(()) => {
                     self.target.arrived(page, 1, None);
-                    self.target.counters.pages_installed.add(1);
+                    self.target.counters().pages_installed.add(1);
                     return Ok(true);
                 }
                 Err(Halt { why: Why::Present, .. }) => return Ok(false),
@@ -157,7 +156,7 @@ impl Pager {
     }
 
     pub(crate) fn check_range(&self, offset: u64, len: u64) -> Result<(), PagerError> {
-        let window = self.target.pages * PAGE_BYTES;
+        let window = self.target.pages() * PAGE_BYTES;
         if offset <= window && len <= window - offset {
             return Ok(());
         }
@@ -171,7 +170,7 @@ impl Pager {
                 .part(0, shared.len().min(usize::try_from(len).unwrap_or(usize::MAX)))
                 .expect("no longer"));
         }
-        let window = self.target.window.read_unpoisoned();
+        let window = self.target.addresses();
         let (address, contiguous) = window.address_of(offset).ok_or_else(|| self.not_mapped(offset))?;
         Ok(span_at(address, contiguous.min(len)))
     }

@@ -22,7 +22,6 @@
 use std::cell::{Cell, LazyCell};
 use std::io;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,7 +29,7 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_sys::clock;
-use weft_sys::lock::{MutexExt, RwLockExt};
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::memory_left_for_others;
 use weft_sys::pins;
@@ -111,14 +110,14 @@ impl Evictor {
     /// Evicts until the target is stopped.
     pub fn serve(self) {
         let target = Arc::clone(&self.target);
-        let local = target.local.as_ref().expect("an evictor needs a budget");
+        let local = target.local().expect("an evictor needs a budget");
         let _exempt = local.exempt(Exempt::Evictor);
         let mut next_look = clock::now();
         let mut has_failed = false;
         while !target.stopped() {
             let mut until_look = next_look.saturating_duration_since(clock::now());
             if until_look.is_zero() {
-                until_look = local.follow_machine(&target.share, target.pages);
+                until_look = local.follow_machine(target.share(), target.pages());
                 next_look = clock::now() + until_look;
             }
             let excess = local.budget.excess();
@@ -131,7 +130,7 @@ impl Evictor {
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
-                warn(target.lost.region(), &format!("pages cannot leave ({error}); more will stay in local memory"));
+                warn(target.lost().region(), &format!("pages cannot leave ({error}); more will stay in local memory"));
             }
             match evicted {
                 Ok(left) if left < wanted && self.await_room() => {}
@@ -152,7 +151,7 @@ impl Evictor {
     /// # Errors
     /// The kernel's; nothing can leave any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
-        let local = self.target.local.as_ref().expect("only windows with local memory evict");
+        let local = self.target.local().expect("only windows with local memory evict");
         match &local.staging {
             Some(staging) => self.send_some(local, staging, next, pages_wanted),
             None => Ok(self.drop_some(local, next, pages_wanted)),
@@ -171,16 +170,16 @@ impl Evictor {
         while dropped < pages_wanted {
             let Some((block, allowed)) = next() else { break };
             let first = u64::from(block) * BLOCK_PAGES;
-            let window = self.target.settled(|| self.target.window.read_unpoisoned());
-            for (index, count) in runs_of(self.target.share.bits(block) & allowed) {
+            let window = self.target.settled(|| self.target.addresses());
+            for (index, count) in runs_of(self.target.share().bits(block) & allowed) {
                 for (address, page, count) in mapped(&window, first + u64::from(index), count) {
                     // Recorded first: a page that arrives in between counts as here although it is gone, until its block
                     // is evicted again. The other way round, a page would stay for ever.
                     let bits = bits_between(page - first, page - first + u64::from(count));
-                    let gone = self.target.share.remove(block, bits);
+                    let gone = self.target.share().remove(block, bits);
                     if span_at(address, u64::from(count) * PAGE_BYTES).discard().is_err() {
                         // The program has locked them.
-                        self.target.share.add(block, bits);
+                        self.target.share().add(block, bits);
                         locked.push(block);
                         continue;
                     }
@@ -190,7 +189,7 @@ impl Evictor {
             }
         }
         locked.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
-        self.target.counters.pages_evicted.add(dropped);
+        self.target.counters().pages_evicted.add(dropped);
         dropped
     }
 
@@ -218,8 +217,8 @@ impl Evictor {
             later.push(leaving[*index].block);
         }
         // No thread copies from staging once the pages count as arrived.
-        self.target.in_flight.lock_unpoisoned().all_left();
-        let receives = self.target.reuses_pages;
+        self.target.in_flight().all_left();
+        let receives = self.target.reuses_pages();
         for (index, each) in leaving.iter().enumerate() {
             let all_left = refused.iter().all(|(refused, _)| *refused != index);
             staging.left(each.place, receives && each.pages == u64::MAX && all_left)?;
@@ -227,7 +226,7 @@ impl Evictor {
         later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
         local.budget.give_back(pages);
         let left = pages - refused.iter().map(|(_, pages)| u64::from(pages.count_ones())).sum::<u64>();
-        self.target.counters.pages_evicted.add(left);
+        self.target.counters().pages_evicted.add(left);
         result.map(|()| left)
     }
 
@@ -252,16 +251,16 @@ impl Evictor {
                 round.later.push(block);
                 continue;
             }
-            let here = self.target.share.bits(block) & allowed;
+            let here = self.target.share().bits(block) & allowed;
             if here != 0 {
                 let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
                 self.compare(local, &mut victim, &tracked)?;
                 let left = self.take_out(local, staging, victim, round.sends)?;
-                let stayed = self.target.share.bits(block) & here;
-                if stayed != 0 && self.target.children.began() {
+                let stayed = self.target.share().bits(block) & here;
+                if stayed != 0 && self.target.children().began() {
                     self.unshare(block, stayed);
                 }
-                if round.retries && self.target.share.bits(block) != 0 {
+                if round.retries && self.target.share().bits(block) != 0 {
                     // Some pages are pinned for now, have just arrived, or wait for room.
                     round.later.push(block);
                 }
@@ -280,7 +279,7 @@ impl Evictor {
     /// shares, or has shared, with a child. No lock is held, because a page that was dropped just now faults.
     fn unshare(&self, block: u32, pages: u64) {
         let first = u64::from(block) * BLOCK_PAGES;
-        let window = self.target.window.read_unpoisoned();
+        let window = self.target.addresses();
         let runs = runs_of(pages).flat_map(|(index, count)| mapped(&window, first + u64::from(index), count));
         let spans: Vec<_> = runs.map(|(address, _, count)| span_at(address, u64::from(count) * PAGE_BYTES)).collect();
         drop(window);
@@ -294,13 +293,13 @@ impl Evictor {
         let first = u64::from(block) * BLOCK_PAGES;
         let (moved, unwritten) = {
             // No page may be installed between these steps, so the window is locked against it.
-            let window = self.target.settled(|| self.target.window.write_unpoisoned());
-            let mut in_flight = self.target.in_flight.lock_unpoisoned();
+            let window = self.target.settled(|| self.target.addresses_mut());
+            let mut in_flight = self.target.in_flight();
             let unwritten = victim.unwritten & !self.written(&window, first, victim.unwritten)?;
-            let is_read_only = self.target.read_only.load(Ordering::Acquire);
+            let is_read_only = self.target.is_read_only();
             let may_leave = if sends { victim.pages } else { victim.known | unwritten };
             // The program may have dropped some since they were chosen. The kernel is about to remove these.
-            for (index, count) in runs_of(may_leave & self.target.share.bits(block)) {
+            for (index, count) in runs_of(may_leave & self.target.share().bits(block)) {
                 for (address, page, count) in mapped(&window, first + u64::from(index), count) {
                     // The kernel moves pages only out of writable memory.
                     let span = span_at(address, u64::from(count) * PAGE_BYTES);
@@ -314,9 +313,9 @@ impl Evictor {
                     }
                 }
             }
-            let moved = staging.here(&self.target.pagemap, place)?;
+            let moved = staging.here(self.target.pagemap(), place)?;
             in_flight.leave(first, moved, place);
-            self.target.share.remove(block, moved);
+            self.target.share().remove(block, moved);
             (moved, unwritten)
         };
         let mut known = 0;
@@ -329,7 +328,7 @@ impl Evictor {
             bits_of(moved & (known | unwritten)).filter(is_unchanged).fold(0, |bits, index| bits | 1 << index);
         let changed = moved & !unchanged;
         // A flush that has taken them need not send them.
-        let mut unsent = self.target.unsent.lock_unpoisoned();
+        let mut unsent = self.target.unsent();
         if !unsent.is_empty() {
             for (index, count) in runs_of(unchanged) {
                 let start = first + u64::from(index);
@@ -355,12 +354,12 @@ impl Evictor {
         if unknown == 0 {
             return Ok(());
         }
-        let window = self.target.settled(|| self.target.window.read_unpoisoned());
+        let window = self.target.settled(|| self.target.addresses());
         let written = self.written(&window, first, unknown)?;
         drop(window);
-        let pinned = self.target.pinned_writes.lock_unpoisoned().bits(first);
+        let pinned = self.target.pinned_writes().bits(first);
         let unsent = {
-            let unsent = self.target.unsent.lock_unpoisoned();
+            let unsent = self.target.unsent();
             let parts = unsent.within(first * PAGE_BYTES, (first + BLOCK_PAGES) * PAGE_BYTES);
             parts
                 .fold(0, |bits, (start, end)| bits | bits_between(start / PAGE_BYTES - first, end / PAGE_BYTES - first))
@@ -384,7 +383,7 @@ impl Evictor {
         let mut bits = 0;
         for (index, count) in runs_of(pages) {
             for (address, page, count) in mapped(window, first + u64::from(index), count) {
-                self.target.pagemap.written(address, address + u64::from(count) * PAGE_BYTES, |from, to| {
+                self.target.pagemap().written(address, address + u64::from(count) * PAGE_BYTES, |from, to| {
                     let base = page - first;
                     bits |= bits_between(base + (from - address) / PAGE_BYTES, base + (to - address) / PAGE_BYTES);
                 })?;
@@ -416,18 +415,18 @@ impl Evictor {
             return leaving.iter().map(|each| each.changed).enumerate().filter(|(_, pages)| *pages != 0).collect();
         };
         let began = clock::now();
-        let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline).err().unwrap_or_default();
+        let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
         self.pace.set(self.pace.get().after(clock::since(began)));
         self.target.forget_homes(&writes);
         let arrived = if errors.is_empty() { writes } else { self.target.without(&writes, &errors) };
         let mut refused: Vec<u64> = leaving.iter().map(|each| each.changed).collect();
-        let mut unsent = self.target.unsent.lock_unpoisoned();
-        let mut pinned_writes = self.target.pinned_writes.lock_unpoisoned();
+        let mut unsent = self.target.unsent();
+        let mut pinned_writes = self.target.pinned_writes();
         for (offset, span) in &arrived {
             let (first, end) = (offset / PAGE_BYTES, (offset + span.len() as u64) / PAGE_BYTES);
             unsent.remove(*offset, offset + span.len() as u64);
             pinned_writes.forget(first, end);
-            self.target.counters.bytes_evicted.add(span.len() as u64);
+            self.target.counters().bytes_evicted.add(span.len() as u64);
             for (block, bits) in blocks_of(first, end) {
                 local.unflushed.add(block, bits);
                 let index = leaving.iter().position(|each| each.block == block).expect("it was sent");
@@ -443,10 +442,10 @@ impl Evictor {
     /// In a private window, a page that the program dropped shows the region's content again, also if it was dropped
     /// while it left.
     fn forget_dropped(&self, arrived: &[(u64, Span)]) {
-        let Some(source) = self.target.origin.source().filter(|_| self.target.mode == RegionMode::Private) else {
+        let Some(source) = self.target.origin().source().filter(|_| self.target.mode() == RegionMode::Private) else {
             return;
         };
-        let mut in_flight = self.target.in_flight.lock_unpoisoned();
+        let mut in_flight = self.target.in_flight();
         for (offset, span) in arrived {
             let first = offset / PAGE_BYTES;
             for page in first..first + (span.len() / PAGE) as u64 {
@@ -460,16 +459,16 @@ impl Evictor {
     }
 
     fn note_refusal(&self, errors: &[FetchError]) {
-        if self.target.mode == RegionMode::Exclusive {
+        if self.target.mode() == RegionMode::Exclusive {
             // A home node without the memory has given it up, and the next layout says so. It takes its other pages.
             let refusing: Vec<FetchError> =
                 errors.iter().filter(|error| error.code != "extent_lost").cloned().collect();
-            self.target.refusing.note(&refusing);
+            self.target.refusing().note(&refusing);
         }
         if !errors.is_empty() {
-            self.target.counters.evictions_refused.add(1);
+            self.target.counters().evictions_refused.add(1);
         }
-        self.refusals.note(self.target.lost.region(), errors.first());
+        self.refusals.note(self.target.lost().region(), errors.first());
     }
 
     /// Moves pages of a block out of the window and back, where they count as written. Returns those that moved, as bits: a
@@ -480,21 +479,21 @@ impl Evictor {
     pub fn move_out_and_back(&self, staging: &Staging, block: u32, pages: u64) -> io::Result<u64> {
         let (place, first) = (staging.place()?, u64::from(block) * BLOCK_PAGES);
         let moved = {
-            let window = self.target.settled(|| self.target.window.write_unpoisoned());
-            let mut in_flight = self.target.in_flight.lock_unpoisoned();
-            for (index, count) in runs_of(pages & self.target.share.bits(block)) {
+            let window = self.target.settled(|| self.target.addresses_mut());
+            let mut in_flight = self.target.in_flight();
+            for (index, count) in runs_of(pages & self.target.share().bits(block)) {
                 for (address, page, count) in mapped(&window, first + u64::from(index), count) {
                     staging.take(address, place, (page - first) as u32, count);
                 }
             }
-            let moved = staging.here(&self.target.pagemap, place)?;
+            let moved = staging.here(self.target.pagemap(), place)?;
             in_flight.leave(first, moved, place);
-            self.target.share.remove(block, moved);
+            self.target.share().remove(block, moved);
             moved
         };
         self.put_back(staging, &Leaving { block, place, pages: moved, changed: 0 }, moved);
-        self.target.in_flight.lock_unpoisoned().all_left();
-        if let Some(local) = &self.target.local {
+        self.target.in_flight().all_left();
+        if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
         }
         staging.left(place, false)?;
@@ -508,8 +507,8 @@ impl Evictor {
             let page = first + u64::from(index);
             let mut tries = 0;
             loop {
-                let window = self.target.window.read_unpoisoned();
-                let mut in_flight = self.target.in_flight.lock_unpoisoned();
+                let window = self.target.addresses();
+                let mut in_flight = self.target.in_flight();
                 // Dropped or unmapped by the program, or copied back by a fault since.
                 let (Some(_), Some((address, _))) = (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
                 else {
@@ -517,9 +516,9 @@ impl Evictor {
                 };
                 let content = staging.page(from.place, index);
                 // Memory that the program has locked or protected meanwhile takes no moved pages, but copies.
-                let result = self.target.installer.move_in(address, content).or_else(|halt| match halt.why {
+                let result = self.target.installer().move_in(address, content).or_else(|halt| match halt.why {
                     Why::Changing => Err(halt),
-                    _ => self.target.installer.copy(address, content, false),
+                    _ => self.target.installer().copy(address, content, false),
                 });
                 match result {
                     Err(Halt { why: Why::Changing, .. }) => {}
@@ -542,21 +541,21 @@ impl Evictor {
 impl WindowState {
     /// Resolves a fault on a page that is leaving, from its content in staging. Returns `false` if it is not leaving.
     pub(crate) fn bring_back(&self, page: u64) -> bool {
-        let Some(staging) = self.local.as_ref().and_then(|local| local.staging.as_ref()) else { return false };
+        let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) else { return false };
         let mut tries = 0;
         loop {
-            let window = self.window.read_unpoisoned();
-            let in_flight = self.in_flight.lock_unpoisoned();
+            let window = self.addresses();
+            let in_flight = self.in_flight();
             let (Some((place, index)), Some((address, _))) =
                 (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
             else {
                 return false;
             };
             // Counts as written: should its home refuse it, this is the only copy.
-            match self.installer.copy(address, staging.page(place, index), false) {
+            match self.installer().copy(address, staging.page(place, index), false) {
                 Ok(()) => {
                     self.arrived(page, 1, None);
-                    self.counters.pages_brought_back.add(1);
+                    self.counters().pages_brought_back.add(1);
                     return true;
                 }
                 Err(Halt { why: Why::Changing, .. }) => {
@@ -565,7 +564,7 @@ impl WindowState {
                     self.await_change(Role::FaultThread, &mut tries);
                 }
                 Err(_) => {
-                    let _ = self.installer.wake(address, PAGE);
+                    let _ = self.installer().wake(address, PAGE);
                     return true;
                 }
             }

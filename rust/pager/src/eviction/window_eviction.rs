@@ -196,8 +196,8 @@ mod tests {
         let pages = |first: usize, count: usize| memory.span().part(first * PAGE, count * PAGE).expect("inside");
         let await_held = |pages: u64| {
             let start = Instant::now();
-            while pager.target.share.held.load(Ordering::Relaxed) != pages * PAGE_BYTES {
-                assert!(start.elapsed() < Duration::from_secs(20), "{:?}, not {pages} pages", pager.target.share);
+            while pager.target.share().held.load(Ordering::Relaxed) != pages * PAGE_BYTES {
+                assert!(start.elapsed() < Duration::from_secs(20), "{:?}, not {pages} pages", pager.target.share());
                 std::thread::yield_now();
             }
         };

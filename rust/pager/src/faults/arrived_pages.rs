@@ -9,7 +9,6 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::Slot;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
-use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
@@ -63,8 +62,8 @@ impl WindowState {
         let mut done = 0;
         let mut tries = 0;
         while done < count {
-            let window = self.window.read_unpoisoned();
-            let kept = self.in_flight.lock_unpoisoned().keep(slot, index + done, count - done);
+            let window = self.addresses();
+            let kept = self.in_flight().keep(slot, index + done, count - done);
             let page = first + u64::from(index + done);
             let content = content.after(done);
             let halted = self.install_kept(&window, page, count - done, kept, content, written);
@@ -80,7 +79,7 @@ impl WindowState {
                 }
             }
         }
-        let wanted = self.in_flight.lock_unpoisoned().finish(slot, index, count);
+        let wanted = self.in_flight().finish(slot, index, count);
         self.wake_bits(first + u64::from(index), wanted);
         Ok(())
     }
@@ -104,7 +103,7 @@ impl WindowState {
             if kept >> index & 1 == 0 {
                 // The content is stale, or the page no longer ours: the waiting threads fault again and get the current
                 // state.
-                let _ = self.installer.wake(address, PAGE);
+                let _ = self.installer().wake(address, PAGE);
                 index += 1;
                 continue;
             }
@@ -137,7 +136,7 @@ impl WindowState {
             let result = match content {
                 Content::Bytes(span) => {
                     let source = span.part(done, step).expect("the content is as long as its pages");
-                    self.installer.copy(at, source, watched)
+                    self.installer().copy(at, source, watched)
                 }
                 Content::Pages(span) => {
                     let pages = span.part(0, len).expect("the content is as long as its pages");
@@ -146,9 +145,9 @@ impl WindowState {
                 // The shared page of zeros would fault a second time for the write, and might never leave.
                 Content::Zeros if written || !self.zeros_leave() => {
                     step = PAGE;
-                    self.installer.copy(at, self.zeros.span(), watched)
+                    self.installer().copy(at, self.zeros(), watched)
                 }
-                Content::Zeros => self.installer.zero(at, step),
+                Content::Zeros => self.installer().zero(at, step),
             };
             match result {
                 Ok(()) => {
@@ -163,8 +162,8 @@ impl WindowState {
                     done += part;
                     // Present: another thread was faster, or the page was requested twice. Gone: the range is no longer
                     // ours, and threads that wait there find out when they touch it again.
-                    let _ = self.installer.wake(address + done as u64, PAGE);
-                    self.counters.pages_present.add(1);
+                    let _ = self.installer().wake(address + done as u64, PAGE);
+                    self.counters().pages_present.add(1);
                     done += PAGE;
                 }
                 Err(Halt { done: part, why }) => {
@@ -174,8 +173,8 @@ impl WindowState {
             }
         }
         match content {
-            Content::Bytes(_) | Content::Pages(_) => self.counters.pages_installed.add(u64::from(count)),
-            Content::Zeros => self.counters.pages_zero.add(u64::from(count)),
+            Content::Bytes(_) | Content::Pages(_) => self.counters().pages_installed.add(u64::from(count)),
+            Content::Zeros => self.counters().pages_zero.add(u64::from(count)),
         }
         Ok(())
     }
@@ -183,7 +182,7 @@ impl WindowState {
     /// Moves `pages` to `address`, where they count as written. Copies those that cannot move: the program may have locked
     /// or protected its memory.
     fn move_in(&self, address: u64, first: u64, pages: Span, sums: Option<&Checksums>) -> Result<(), Halt> {
-        let result = self.installer.move_in(address, pages);
+        let result = self.installer().move_in(address, pages);
         let done = match result {
             Ok(()) => pages.len(),
             // Linux 6.18 may have moved more pages than it reports, but always in order.
@@ -191,8 +190,8 @@ impl WindowState {
         };
         let moved = (done / PAGE) as u64;
         self.arrived(first, moved, sums.map(|sums| &sums[..]));
-        self.counters.pages_installed.add(moved);
-        self.counters.pages_moved.add(moved);
+        self.counters().pages_installed.add(moved);
+        self.counters().pages_moved.add(moved);
         match result {
             Err(Halt { why: why @ Why::Changing, .. }) => Err(Halt { done, why }),
             Err(_) if done < pages.len() => {
@@ -208,7 +207,7 @@ impl WindowState {
     /// Where the first page of `span` that is present begins; its length if there is none.
     fn first_resident(&self, span: Span) -> io::Result<usize> {
         let (start, mut first) = (span.base() as u64, span.len());
-        self.pagemap
+        self.pagemap()
             .resident(start, start + span.len() as u64, |from, _| first = first.min((from - start) as usize))?;
         Ok(first)
     }
@@ -216,50 +215,49 @@ impl WindowState {
     /// Replaces the poison marks of lost pages among these `count` pages with content. They are ordinary pages from
     /// then on.
     fn replace_marks(&self, address: u64, first: u64, count: u32, content: Content) -> Result<(), Halt> {
-        while let Some(page) = self.lost.first_in(first, first + u64::from(count)) {
+        while let Some(page) = self.lost().first_in(first, first + u64::from(count)) {
             let index = (page - first) as u32;
             let source = match content.after(index) {
                 Content::Bytes(span) | Content::Pages(span) => {
                     span.part(0, PAGE).expect("the content is as long as its pages")
                 }
                 // The shared page of zeros cannot replace a mark; a copy can.
-                Content::Zeros => self.zeros.span(),
+                Content::Zeros => self.zeros(),
             };
             // If this fails, no page of the run counts as placed.
             self.place(address + u64::from(index) * PAGE_BYTES, page, 1, Content::Bytes(source), false)
                 .map_err(|halt| Halt { done: 0, ..halt })?;
-            self.lost.remove(page, page + 1);
+            self.lost().remove(page, page + 1);
         }
         Ok(())
     }
 
     /// Whether writes to `page` are to be noticed.
     fn watches(&self, page: u64) -> bool {
-        self.tracked && self.local.as_ref().is_none_or(|local| local.forecast.must_watch(page))
+        self.tracks_writes() && self.local().is_none_or(|local| local.forecast.must_watch(page))
     }
 
     /// Memory to receive `count` pages into, so that they can be moved into the window. `None` if there are too few to use up
     /// a landing for, or if no page has to leave: then there is no checksum to tell whether one was changed.
     pub fn movable_landing(&self, count: u32) -> Option<Landing<'_>> {
         let pays = 2 * u64::from(count) > BLOCK_PAGES && self.limit().is_some();
-        self.local.as_ref().filter(|_| pays)?.staging.as_ref()?.landing()
+        self.local().filter(|_| pays)?.staging.as_ref()?.landing()
     }
 
     /// Whether the shared page of zeros can leave the window, if pages of it have to.
     fn zeros_leave(&self) -> bool {
-        let staging = self.local.as_ref().filter(|_| self.limit().is_some()).and_then(|local| local.staging.as_ref());
+        let staging = self.local().filter(|_| self.limit().is_some()).and_then(|local| local.staging.as_ref());
         staging.is_none_or(|staging| staging.moves_zeros)
     }
 
     /// The checksums of pages that are about to arrive, if they may have to leave again and the program may not change
     /// them.
     fn checksums(&self, first: u64, count: u32, content: Content) -> Option<Checksums> {
-        let staging =
-            self.local.as_ref().filter(|_| self.limit().is_some() && self.watches(first))?.staging.as_ref()?;
+        let staging = self.local().filter(|_| self.limit().is_some() && self.watches(first))?.staging.as_ref()?;
         let mut sums = [0; BLOCK_PAGES as usize];
         let wanted = &mut sums[..count as usize];
         match content {
-            Content::Zeros => wanted.fill(checksum_of(self.zeros.span())),
+            Content::Zeros => wanted.fill(checksum_of(self.zeros())),
             Content::Pages(pages) => fill_each(wanted, pages, |page| staging.checksum(page)),
             Content::Bytes(pages) => fill_each(wanted, pages, checksum_of),
         }
@@ -271,8 +269,8 @@ impl WindowState {
         if count == 0 {
             return;
         }
-        let new = blocks_of(first, first + count).map(|(block, bits)| self.share.add(block, bits)).sum();
-        let Some(local) = &self.local else { return };
+        let new = blocks_of(first, first + count).map(|(block, bits)| self.share().add(block, bits)).sum();
+        let Some(local) = self.local() else { return };
         local.arrived(first, first + count, new);
         if let Some(sums) = sums {
             local.home_checksums.note(first, &sums[..count as usize]);

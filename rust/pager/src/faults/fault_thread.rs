@@ -14,7 +14,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
@@ -22,17 +21,15 @@ use weft_paging::directory::Owner;
 use weft_paging::inflight::{Joined, Slot};
 use weft_sys::clock;
 use weft_sys::cpu::Cpus;
-use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::Mapping;
 
 use crate::FetchError;
 use crate::faults::arrived_pages::{Content, RunPart};
 use crate::faults::cpu_follower::CpuFollower;
-use crate::faults::fault::Fault;
+use crate::faults::dispatch::Fault;
 use crate::faults::kernel_messages::Look;
-use crate::faults::polling::Spin;
 use crate::faults::standby::Standby;
-use crate::faults::wait::{Waiter, Woken};
+use crate::faults::wait::{Spin, Waiter, Woken};
 use crate::faults::watchdog::Watch;
 use crate::options::{BATCHES_MAX, Options};
 use crate::page_source::PageChannel;
@@ -102,10 +99,10 @@ impl FaultThread {
     pub fn serve(mut self, waiter: &Waiter) {
         // The first fault thread serves the first fault, which should not wait for a connection.
         if self.index == 0 {
-            self.channel = self.target.origin.source().and_then(|source| source.channel().ok());
+            self.channel = self.target.origin().source().and_then(|source| source.channel().ok());
         }
         let target = Arc::clone(&self.target);
-        let doorbell = &target.doorbells[self.index];
+        let doorbell = target.dispatch().doorbell(self.index);
         let mut idle_since = clock::now();
         let mut standby = Standby::new(&target, waiter);
         let mut woken = Woken::default();
@@ -130,13 +127,13 @@ impl FaultThread {
             let ahead = !self.batches.is_empty();
             let pause = standby.found_nothing(woken);
             woken = waiter
-                .wait(doorbell, if ahead { Some(target.distance.settle_after()) } else { pause })
+                .wait(doorbell, if ahead { Some(target.distance().settle_after()) } else { pause })
                 .unwrap_or_else(|error| {
                     self.end_without_files(&error);
                     Woken::default()
                 });
             // The thread slept, so until now no fault was waiting to be read.
-            self.target.note_quiet(clock::now());
+            self.target.dispatch().note_quiet(clock::now());
             if !woken.fault {
                 self.cpu_follower.end();
             }
@@ -150,9 +147,9 @@ impl FaultThread {
     /// Serves the touch of an address by the calling thread, which repeats it afterwards. Returns `false` if the page is
     /// lost, or no longer part of the window. Nothing stays in flight, because no thread would receive it.
     pub fn serve_here(&mut self, address: u64) -> bool {
-        let Some(offset) = self.target.window.read_unpoisoned().offset_at(address) else { return false };
+        let Some(offset) = self.target.addresses().offset_at(address) else { return false };
         let page = offset / PAGE_BYTES;
-        if self.target.lost.first_in(page, page + 1).is_some() {
+        if self.target.lost().first_in(page, page + 1).is_some() {
             return false;
         }
         let now = clock::now();
@@ -161,7 +158,7 @@ impl FaultThread {
             write: false,
             thread: 0,
             since: now,
-            deadline: now + self.target.fault_deadline,
+            deadline: now + self.target.fault_deadline(),
             installed: self.target.installed(),
             overdue: false,
         };
@@ -173,7 +170,7 @@ impl FaultThread {
     /// Resolves one fault; returns `false` if another thread resolves it.
     fn serve_one(&mut self, fault: &Fault) -> bool {
         self.watch.begin(fault);
-        self.target.serving.fetch_add(1, Ordering::Relaxed);
+        self.target.dispatch().begin_serving();
         self.serves = true;
         let served = self.resolve(fault);
         self.end_serving();
@@ -186,7 +183,7 @@ impl FaultThread {
     /// first.
     pub fn end_serving(&mut self) {
         if std::mem::take(&mut self.serves) {
-            self.target.serving.fetch_sub(1, Ordering::Relaxed);
+            self.target.dispatch().end_serving();
         }
     }
 
@@ -195,7 +192,7 @@ impl FaultThread {
     fn poll_fault(&self, polls: bool) -> Option<(Fault, bool)> {
         let start = clock::now();
         loop {
-            if let Some(fault) = self.target.inboxes[self.index].take() {
+            if let Some(fault) = self.target.dispatch().passed_to(self.index) {
                 if self.batches.iter().any(|batch| batch.has(fault.page)) {
                     return Some((fault, true));
                 }
@@ -207,7 +204,7 @@ impl FaultThread {
             let is_busy = match looked {
                 Ok(Look::Found(fault)) => return Some((fault, false)),
                 Ok(Look::Nothing) => {
-                    self.target.note_quiet(now);
+                    self.target.dispatch().note_quiet(now);
                     false
                 }
                 Ok(Look::Busy) => true,
@@ -232,16 +229,16 @@ impl FaultThread {
     /// page is missing before. (A forked child closes its files just before it runs another program.)
     fn end_without_files(&self, error: &io::Error) {
         assert!(
-            !self.target.keeper.await_fault(|| self.target.stopped()),
+            !self.target.keeper().await_fault(|| self.target.stopped()),
             "a page of region {} is missing, and faults cannot be read ({error}): did the program close files that it \
              did not open?",
-            self.target.lost.region()
+            self.target.lost().region()
         );
     }
 
     fn resolve(&mut self, fault: &Fault) -> bool {
         let target = Arc::clone(&self.target);
-        if let Origin::Directory(directory, _) = &target.origin {
+        if let Origin::Directory(directory, _) = target.origin() {
             let owner = directory.get_owner(fault.page);
             if !matches!(owner, Owner::Remote(_)) {
                 if owner == Owner::Unknown {
@@ -252,10 +249,10 @@ impl FaultThread {
             }
         }
         if target.bring_back(fault.page) {
-            target.statistics.record_local(elapsed_us(fault));
+            target.statistics().record_local(elapsed_us(fault));
             return true;
         }
-        let joined = target.in_flight.lock_unpoisoned().join(fault.page, self.index);
+        let joined = target.in_flight().join(fault.page, self.index);
         if let Some(joined) = joined.filter(|joined| self.is_fetched_elsewhere(joined)) {
             self.hand_over(joined, fault);
             return false;
@@ -270,7 +267,7 @@ impl FaultThread {
     /// Whether another fault thread is fetching the page. Fetches by callers of `prefetch` do not count: they complete
     /// in the caller's order, while a touched page is needed now.
     pub fn is_fetched_elsewhere(&self, joined: &Joined) -> bool {
-        joined.owner != self.index && joined.owner < self.target.doorbells.len()
+        joined.owner != self.index && joined.owner < self.target.dispatch().threads()
     }
 
     /// Leaves a fault to the thread that fetches its page. The first touch of a batch requested ahead is passed to that
@@ -278,25 +275,23 @@ impl FaultThread {
     /// waits for.
     fn hand_over(&mut self, joined: Joined, fault: &Fault) {
         if !joined.is_first {
-            self.target.counters.faults_coalesced.add(1);
+            self.target.counters().faults_coalesced.add(1);
             return;
         }
-        self.passed_on = self.target.inboxes[joined.owner].leave(*fault);
+        self.passed_on = self.target.dispatch().pass(*fault, joined.owner);
         if !self.passed_on {
-            self.target.counters.faults_coalesced.add(1);
+            self.target.counters().faults_coalesced.add(1);
         }
-        self.target.doorbells[joined.owner].ring();
     }
 
     fn zero_fill(&self, fault: &Fault) {
-        let slot =
-            self.target.in_flight.lock_unpoisoned().begin(fault.page, 1, self.index).expect("a slot for every thread");
+        let slot = self.target.in_flight().begin(fault.page, 1, self.index).expect("a slot for every thread");
         let part = RunPart { slot, first: fault.page, index: 0, count: 1 };
-        self.target.uncounted.fetch_add(1, Ordering::AcqRel);
+        let counting = self.target.tally().begin_fault();
         let installed = self.target.install(part, Content::Zeros, fault.write, Role::FaultThread);
-        self.target.statistics.record_local(elapsed_us(fault));
-        self.target.uncounted.fetch_sub(1, Ordering::AcqRel);
-        let waiting = self.target.in_flight.lock_unpoisoned().end(slot);
+        self.target.statistics().record_local(elapsed_us(fault));
+        drop(counting);
+        let waiting = self.target.in_flight().end(slot);
         if let Err(error) = installed {
             self.target.give_up_bits(fault.page, waiting | 1, &Arc::new(error), Role::FaultThread);
         }
@@ -304,7 +299,7 @@ impl FaultThread {
 
     /// Fetches the touched page first, then the pages advised with it, then the batches it overtook.
     fn fetch(&mut self, fault: &Fault) -> bool {
-        if fault.overdue && self.target.suspects.has(&self.target.home(fault.page)) {
+        if fault.overdue && self.target.suspects().has(&self.target.home(fault.page)) {
             let home = self.target.home(fault.page);
             let error = FetchError {
                 node: home.to_string(),
@@ -315,10 +310,10 @@ impl FaultThread {
             self.target.give_up(fault.page, &Arc::new(error), Role::FaultThread);
             return true;
         }
-        self.must_not_wait = self.target.local.as_ref().is_some_and(|local| local.is_exempt(fault.thread));
+        self.must_not_wait = self.target.local().is_some_and(|local| local.is_exempt(fault.thread));
         let under_way = self.batches.iter().any(|batch| batch.has(fault.page));
         let limit = |page| self.target.run_at(page);
-        let advice = self.target.prefetcher.lock_unpoisoned().advise(fault.page, under_way, &limit);
+        let advice = self.target.prefetcher().advise(fault.page, under_way, &limit);
         if !under_way {
             if self.is_full() {
                 self.settle();

@@ -20,9 +20,8 @@ use weft_sys::signal;
 
 use crate::error_messages::PagerError;
 use crate::faults::fault_thread::FaultThread;
+use crate::options::SERVERS;
 
-/// Threads of a program that are served at the same time.
-pub(crate) const SERVERS: usize = 8;
 /// Windows of one process that are served this way.
 const WINDOWS_MAX: usize = 64;
 

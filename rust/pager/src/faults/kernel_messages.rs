@@ -3,27 +3,20 @@
 //! Only these functions read the userfaultfd, and they hold the window lock exclusively while they do.
 
 use std::io;
-use std::sync::atomic::Ordering;
-use std::sync::{RwLockWriteGuard, TryLockError};
-use std::time::{Duration, Instant};
+use std::sync::RwLockWriteGuard;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
-use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::calls::idle_channels::span_at;
 use crate::error_messages::outside_region;
-use crate::faults::fault::Fault;
+use crate::faults::dispatch::Fault;
 use crate::faults::lost_pages::announce;
 use crate::forked_child::Child;
 use crate::window_state::{PAGE, Role, WindowState};
-
-/// The least time a fault gets, however long it waited to be read: enough for a healthy home node. (A home node that is
-/// known not to answer is not asked again by a fault that has used up its time; see [`crate::faults::timed_out_lenders`].)
-const FAULT_GRACE: Duration = Duration::from_millis(250);
 
 /// What a look for a fault found.
 pub(crate) enum Look {
@@ -39,9 +32,9 @@ impl WindowState {
     /// # Errors
     /// The userfaultfd can no longer be read.
     pub fn next_fault(&self) -> io::Result<Option<Fault>> {
-        match self.kept_fault() {
+        match self.dispatch().kept() {
             Some(fault) => Ok(Some(fault)),
-            None => self.read_fault(self.window.write_unpoisoned()),
+            None => self.read_fault(self.addresses_mut()),
         }
     }
 
@@ -51,31 +44,17 @@ impl WindowState {
     /// # Errors
     /// The userfaultfd can no longer be read.
     pub fn look_for_fault(&self) -> io::Result<Look> {
-        if let Some(fault) = self.kept_fault() {
+        if let Some(fault) = self.dispatch().kept() {
             return Ok(Look::Found(fault));
         }
-        let window = match self.window.try_write() {
-            Ok(window) => window,
-            Err(TryLockError::WouldBlock) => return Ok(Look::Busy),
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-        };
+        let Some(window) = self.try_addresses_mut() else { return Ok(Look::Busy) };
         Ok(self.read_fault(window)?.map_or(Look::Nothing, Look::Found))
-    }
-
-    fn kept_fault(&self) -> Option<Fault> {
-        if self.backlog_len.load(Ordering::Acquire) == 0 {
-            return None;
-        }
-        let mut backlog = self.backlog.lock_unpoisoned();
-        let fault = backlog.pop_front();
-        self.backlog_len.store(backlog.len(), Ordering::Release);
-        fault
     }
 
     fn read_fault(&self, mut window: RwLockWriteGuard<'_, Window>) -> io::Result<Option<Fault>> {
         loop {
             let installed = self.installed();
-            match self.uffd.next()? {
+            match self.uffd().next()? {
                 None => return Ok(None),
                 Some(message) => {
                     if let Some(fault) = self.handle_message(&mut window, message, installed) {
@@ -86,15 +65,10 @@ impl WindowState {
         }
     }
 
-    /// Notes that no fault was waiting to be read at `now`.
-    pub fn note_quiet(&self, now: Instant) {
-        self.quiet_ns.store(now.saturating_duration_since(self.born).as_nanos() as u64, Ordering::Relaxed);
-    }
-
     /// Reads all faults that wait to be read, and keeps them for later. Those read afterwards began after this call.
     pub fn keep_waiting_faults(&self) {
         self.read_messages(false);
-        self.note_quiet(clock::now());
+        self.dispatch().note_quiet(clock::now());
     }
 
     /// Reads messages until it has handled an event; faults read on the way are kept for later. Returns `false` if
@@ -113,7 +87,7 @@ impl WindowState {
         loop {
             let window = lock();
             // Before it looks at the range, which is invalid, the kernel refuses any change while an event is unread.
-            if !matches!(self.installer.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
+            if !matches!(self.installer().protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
                 return window;
             }
             drop(window);
@@ -124,18 +98,16 @@ impl WindowState {
     /// Handles events, and keeps faults for later. Ends after the first event, if wanted, and returns whether there was
     /// one then.
     fn read_messages(&self, ends_at_event: bool) -> bool {
-        let mut window = self.window.write_unpoisoned();
+        let mut window = self.addresses_mut();
         let mut kept = false;
         let heeded = loop {
             let installed = self.installed();
-            let Ok(Some(message)) = self.uffd.next() else { break false };
+            let Ok(Some(message)) = self.uffd().next() else { break false };
             match self.handle_message(&mut window, message, installed) {
                 None if ends_at_event => break true,
                 None => {}
                 Some(fault) => {
-                    let mut backlog = self.backlog.lock_unpoisoned();
-                    backlog.push_back(fault);
-                    self.backlog_len.store(backlog.len(), Ordering::Release);
+                    self.dispatch().keep(fault);
                     kept = true;
                 }
             }
@@ -143,7 +115,7 @@ impl WindowState {
         drop(window);
         if kept {
             // The other fault threads cannot see these faults on the userfaultfd any more, so ring them.
-            self.ring_all();
+            self.dispatch().ring_all();
         }
         heeded
     }
@@ -158,10 +130,7 @@ impl WindowState {
                     return None;
                 };
                 let now = clock::now();
-                let quiet_at = self.born + Duration::from_nanos(self.quiet_ns.load(Ordering::Relaxed));
-                let deadline = quiet_at + self.fault_deadline;
-                let overdue = deadline <= now;
-                let deadline = deadline.max(now + FAULT_GRACE.min(self.fault_deadline));
+                let (deadline, overdue) = self.dispatch().deadline_at(now);
                 let page = offset / PAGE_BYTES;
                 return Some(Fault { page, write, thread, since: now, deadline, installed, overdue });
             }
@@ -170,32 +139,32 @@ impl WindowState {
             Message::Unmap { start, end } => {
                 self.content_dropped(window, start, end);
                 window.unmap(start, end);
-                let _ = self.installer.wake(start, (end - start) as usize);
+                let _ = self.installer().wake(start, (end - start) as usize);
             }
             Message::Remap { from, to, len } => {
                 self.content_dropped(window, to, to.saturating_add(len));
                 window.remap(from, to, len);
-                let _ = self.installer.wake(from, len as usize);
+                let _ = self.installer().wake(from, len as usize);
             }
         }
-        self.counters.events.add(1);
+        self.counters().events.add(1);
         None
     }
 
     /// The process has forked. While the window is locked, no page leaves or is dropped, so this is what the child has.
     fn forked(&self, window: &Window, descriptor: i32) {
-        let uffd = Uffd::of_child(descriptor, &self.uffd);
-        let Some(mut memory) = self.origin.source().and_then(|source| source.snapshot()) else { return };
-        if let Some(staging) = self.local.as_ref().and_then(|local| local.staging.as_ref()) {
-            self.in_flight.lock_unpoisoned().each_leaving(|page, place, index| {
+        let uffd = Uffd::of_child(descriptor, self.uffd());
+        let Some(mut memory) = self.origin().source().and_then(|source| source.snapshot()) else { return };
+        if let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) {
+            self.in_flight().each_leaving(|page, place, index| {
                 let mut content = vec![0; PAGE];
                 staging.page(place, index).copy_to(&mut content);
                 memory.keep(page, content.into());
             });
         }
         let Some(first) = window.pieces().first() else { return };
-        let span = span_at(first.address - first.offset, self.watched.load(Ordering::Acquire));
-        self.children.serve(Child { window: window.clone(), span, uffd, memory, patience: self.fault_deadline });
+        let span = span_at(first.address - first.offset, self.children().watched_bytes());
+        self.children().serve(Child { window: window.clone(), span, uffd, memory, patience: self.fault_deadline() });
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,
@@ -204,33 +173,33 @@ impl WindowState {
         for piece in window.shown_in(start, end) {
             let (first, last) = (piece.offset, piece.offset + piece.len);
             // First, so that every fetch of the dropped content has begun when fetches are marked as stale.
-            if let Some(source) = self.origin.source() {
+            if let Some(source) = self.origin().source() {
                 source.dropped(first / PAGE_BYTES, last / PAGE_BYTES);
             }
             {
-                let mut in_flight = self.in_flight.lock_unpoisoned();
+                let mut in_flight = self.in_flight();
                 in_flight.drop_range(first / PAGE_BYTES, last / PAGE_BYTES);
                 in_flight.stay_all(first / PAGE_BYTES, last / PAGE_BYTES);
             }
             let blocks = blocks_of(first / PAGE_BYTES, last / PAGE_BYTES);
-            let gone = blocks.map(|(block, bits)| self.share.remove(block, bits)).sum();
-            if let Some(local) = &self.local {
+            let gone = blocks.map(|(block, bits)| self.share().remove(block, bits)).sum();
+            if let Some(local) = self.local() {
                 local.dropped(first / PAGE_BYTES, last / PAGE_BYTES, gone);
             }
-            self.lost.remove(first / PAGE_BYTES, last / PAGE_BYTES);
-            self.unsent.lock_unpoisoned().remove(first, last);
-            self.pinned_writes.lock_unpoisoned().forget(first / PAGE_BYTES, last / PAGE_BYTES);
+            self.lost().remove(first / PAGE_BYTES, last / PAGE_BYTES);
+            self.unsent().remove(first, last);
+            self.pinned_writes().forget(first / PAGE_BYTES, last / PAGE_BYTES);
         }
     }
 
     /// Gives up a touch of memory that is registered but not part of the window, because `mremap` extended a range or
     /// left the old one mapped. No byte of the region belongs there.
     fn refuse(&self, address: u64) {
-        self.counters.faults_outside.add(1);
+        self.counters().faults_outside.add(1);
         let reason = outside_region(address);
-        announce(self.lost.region(), self.pages * PAGE_BYTES, "none", "out_of_range", &reason);
-        if self.installer.poison(address, PAGE).is_err() {
-            let _ = self.installer.wake(address, PAGE);
+        announce(self.lost().region(), self.pages() * PAGE_BYTES, "none", "out_of_range", &reason);
+        if self.installer().poison(address, PAGE).is_err() {
+            let _ = self.installer().wake(address, PAGE);
         }
     }
 }

@@ -2,16 +2,13 @@
 
 pub(crate) mod arrived_pages;
 pub(crate) mod cpu_follower;
+pub(crate) mod dispatch;
 pub(crate) mod distance;
-pub(crate) mod fault;
 pub(crate) mod fault_thread;
 pub(crate) mod inline_faults;
 pub(crate) mod keeper;
 pub(crate) mod kernel_messages;
-pub(crate) mod lender_reply;
 pub(crate) mod lost_pages;
-pub(crate) mod passed_on_faults;
-pub(crate) mod polling;
 pub(crate) mod requested_batches;
 pub(crate) mod standby;
 pub(crate) mod timed_out_lenders;

@@ -4,22 +4,20 @@
 //!   they are likely to be touched.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use weft_paging::inflight::Joined;
+use weft_paging::inflight::{Joined, low_bits};
 use weft_paging::readahead::{Ahead, Run};
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::eviction::pages_in_transit::Landing;
 use crate::faults::arrived_pages::{Content, RunPart};
-use crate::faults::fault::Fault;
+use crate::faults::dispatch::Fault;
 use crate::faults::fault_thread::{Batch, FaultThread, elapsed_us};
-use crate::faults::lender_reply::{Refusal, Reply, check};
 use crate::options::BATCHES_MAX;
-use crate::page_source::{PageChannel, RUN_PAGES_MAX};
+use crate::page_source::{PageChannel, RUN_PAGES_MAX, ReplyHead};
 use crate::window_state::{PAGE, Role};
 
 /// Batches in flight besides those ahead of a walk: the one that a thread waits for.
@@ -37,14 +35,14 @@ impl FaultThread {
     /// Notes how long a single page took that nothing delayed. Far home nodes get more requests ahead, as far as there is
     /// room for their pages.
     fn note_single(&self, took: Duration) {
-        if self.target.distance.note(took) {
-            self.target.prefetcher.lock_unpoisoned().set_batches_ahead(self.batches_ahead());
+        if self.target.distance().note(took) {
+            self.target.prefetcher().set_batches_ahead(self.batches_ahead());
         }
     }
 
     fn batches_ahead(&self) -> usize {
-        let limit = self.target.local.as_ref().map_or(u64::MAX, |local| local.budget.limit());
-        self.target.distance.batches_ahead(limit)
+        let limit = self.target.local().map_or(u64::MAX, |local| local.budget.limit());
+        self.target.distance().batches_ahead(limit)
     }
 
     /// Receives and installs every batch in flight.
@@ -63,13 +61,13 @@ impl FaultThread {
         ahead: bool,
     ) -> Result<Option<Joined>, FetchError> {
         if self.channel.is_none() {
-            let source = self.target.origin.source().ok_or_else(|| no_home(first))?;
+            let source = self.target.origin().source().ok_or_else(|| no_home(first))?;
             self.channel = Some(source.channel()?);
         }
         let count = self.target.take_room(count, deadline, ahead, self.must_not_wait).ok_or_else(no_room)?;
         // There is a slot for every batch of every thread, so that every fetch is recorded.
         let slot = {
-            let mut in_flight = self.target.in_flight.lock_unpoisoned();
+            let mut in_flight = self.target.in_flight();
             if ahead {
                 in_flight.begin_ahead(first, count, self.index)
             } else {
@@ -109,14 +107,14 @@ impl FaultThread {
                     None => {}
                 }
                 let target = Arc::clone(&self.target);
-                target.touches.lock_unpoisoned().fetched(Run { first: batch.first, count: batch.count });
-                if !target.lost.is_empty() {
+                target.touches().fetched(Run { first: batch.first, count: batch.count });
+                if !target.lost().is_empty() {
                     self.recover(&target.home(batch.first));
                 }
             }
             (Err(error), Some((fault, _))) => {
                 if clock::now() >= fault.deadline {
-                    self.target.suspects.suspect(&self.target.home(fault.page));
+                    self.target.suspects().suspect(&self.target.home(fault.page));
                     // The program goes on now. Its next fault must not pass for one that has waited as long as this one.
                     self.target.keep_waiting_faults();
                 }
@@ -136,14 +134,14 @@ impl FaultThread {
             return;
         }
         self.recovers = true;
-        while let Some((first, count)) = self.target.lost.recoverable(home, RUN_PAGES_MAX) {
+        while let Some((first, count)) = self.target.lost().recoverable(home, RUN_PAGES_MAX) {
             let mut next = first;
             let end = first + u64::from(count);
             while next < end {
                 let run = self.target.run_at(next).clamp(1, (end - next) as u32);
                 self.settle();
                 // If it cannot even be requested, it stays lost.
-                let _ = self.post(next, run, clock::now() + self.target.fault_deadline, true);
+                let _ = self.post(next, run, clock::now() + self.target.fault_deadline(), true);
                 next += u64::from(run);
             }
             self.settle();
@@ -179,8 +177,8 @@ impl FaultThread {
             self.channel().fill(into, reply.filled, head.bytes, deadline)?;
             return Err(error);
         }
-        self.target.count_fetched(&home, head.bytes as u64);
-        self.target.suspects.clear(&home);
+        self.target.tally().count_fetched(&home, head.bytes as u64);
+        self.target.suspects().clear(&home);
         taken.map_err(Refusal::into_error)
     }
 
@@ -224,11 +222,11 @@ impl FaultThread {
             if self.is_full() {
                 return;
             }
-            if count == 0 || self.target.in_flight.lock_unpoisoned().covers(first) {
+            if count == 0 || self.target.in_flight().covers(first) {
                 continue;
             }
-            if self.post(first, count, clock::now() + self.target.fault_deadline, true).is_ok() {
-                self.target.counters.pages_ahead.add(u64::from(count));
+            if self.post(first, count, clock::now() + self.target.fault_deadline(), true).is_ok() {
+                self.target.counters().pages_ahead.add(u64::from(count));
             }
         }
     }
@@ -284,19 +282,76 @@ impl FaultThread {
         if batch.count == 1 {
             self.end_serving();
         }
-        self.target.uncounted.fetch_add(1, Ordering::AcqRel);
+        let counting = self.target.tally().begin_fault();
         let installed = self.target.install(part, content, written, Role::FaultThread);
         if installed.is_ok() {
             reply.has_page = true;
-            self.target.statistics.record_remote(elapsed_us(fault));
+            self.target.statistics().record_remote(elapsed_us(fault));
         }
-        self.target.uncounted.fetch_sub(1, Ordering::AcqRel);
+        drop(counting);
         installed.map_err(Refusal::Here)
     }
 
     fn channel(&mut self) -> &mut dyn PageChannel {
         self.channel.as_mut().expect("a request was posted on it").as_mut()
     }
+}
+
+/// Why a reply was not fully received. This tells whether the channel still holds the rest of it.
+enum Refusal {
+    /// The home node failed, and the channel has ended the request.
+    Home(FetchError),
+    /// This machine failed, and the rest of the reply is still to come.
+    Here(FetchError),
+}
+
+impl Refusal {
+    fn into_error(self) -> FetchError {
+        match self {
+            Self::Home(error) | Self::Here(error) => error,
+        }
+    }
+}
+
+/// A reply that is being received.
+struct Reply<'a> {
+    head: ReplyHead,
+    /// Where its payload is received.
+    into: Span,
+    /// Whether the pages of that memory may be moved into the window.
+    is_movable: bool,
+    filled: usize,
+    deadline: Instant,
+    /// The fault that waits for it, and the index of the touched page.
+    touched: Option<(&'a Fault, u32)>,
+    /// Whether that page is installed.
+    has_page: bool,
+}
+
+impl Reply<'_> {
+    /// Where page `index` begins in the payload.
+    fn start_of(&self, index: u32) -> usize {
+        (!self.head.zero_map & low_bits(index)).count_ones() as usize * PAGE
+    }
+
+    /// Whole pages received from page `index` on.
+    fn pages_from(&self, index: u32) -> u32 {
+        (self.filled.saturating_sub(self.start_of(index)) / PAGE) as u32
+    }
+}
+
+/// Rejects a reply whose head does not fit the request: losing the page is better than installing wrong bytes.
+pub(crate) fn check(head: &ReplyHead, count: u32, home: &str) -> Result<(), FetchError> {
+    let pages = (!head.zero_map & low_bits(count)).count_ones() as usize;
+    if head.bytes == pages * PAGE && head.filled <= head.bytes {
+        return Ok(());
+    }
+    Err(FetchError {
+        node: home.to_owned(),
+        code: "bad_frame",
+        detail: format!("its reply has {} bytes for {pages} pages", head.bytes),
+        temporary: false,
+    })
 }
 
 fn no_room() -> FetchError {

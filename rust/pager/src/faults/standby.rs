@@ -11,7 +11,6 @@
 //! * What if all threads stand by? One always watches.
 //! * What if there are no more faults? After some looks it watches again, so that an idle window uses no CPU.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::faults::wait::{Waiter, Woken};
@@ -46,7 +45,7 @@ impl<'a> Standby<'a> {
 
     /// Records that this thread found a fault, and is about to serve it.
     pub fn found_fault(&mut self) {
-        if self.target.serving.load(Ordering::Relaxed) == 0 {
+        if self.target.dispatch().is_idle() {
             self.unneeded += 1;
         } else {
             self.unneeded = 0;
@@ -90,18 +89,16 @@ impl<'a> Standby<'a> {
     }
 
     fn stand_by(&mut self) {
-        let watching = &self.target.watching;
-        let others_watch = |count: usize| (count > 1).then(|| count - 1);
-        if watching.fetch_update(Ordering::AcqRel, Ordering::Acquire, others_watch).is_ok() {
-            self.waiter.ignore_faults(&*self.target.uffd);
+        if self.target.dispatch().stop_watching() {
+            self.waiter.ignore_faults(self.target.uffd());
             self.stands_by = true;
         }
     }
 
     fn watch_again(&mut self) {
         // Without the memory for it, this thread goes on looking now and then.
-        if self.stands_by && self.waiter.watch_faults(&*self.target.uffd).is_ok() {
-            self.target.watching.fetch_add(1, Ordering::AcqRel);
+        if self.stands_by && self.waiter.watch_faults(self.target.uffd()).is_ok() {
+            self.target.dispatch().watch_again();
             (self.stands_by, self.unneeded, self.quiet_looks) = (false, 0, 0);
         }
     }

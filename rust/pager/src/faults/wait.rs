@@ -3,14 +3,17 @@
 //! Several fault threads wait on one userfaultfd. Each watches it exclusively through its own epoll, so that a fault
 //! wakes one of them: the sleeping thread that began to watch first. A single faulting thread is therefore served by a
 //! single fault thread, and the others are in reserve.
+//!
+//! A wake-up costs more than many waits last, so a thread may poll before it sleeps. Previous waits decide whether it
+//! does: each that ended within the limit, polled or slept, counts in favour, the others against.
 
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::event::{EventfdFlags, Timespec, epoll, eventfd};
-use weft_sys::clock;
+use weft_sys::{clock, cpu};
 
 const FAULTS: u64 = 0;
 const DOORBELL: u64 = 1;
@@ -108,5 +111,42 @@ impl Waiter {
             }
         }
         Ok(woken)
+    }
+}
+
+/// Longest polling time. It equals the cost of a wake-up, so a wait takes at most twice as long as it must.
+const SPIN_MAX: Duration = Duration::from_micros(50);
+/// Short waits in a row after which the confidence is at its maximum.
+const TRUST_MAX: u32 = 8;
+
+/// Decides, for one thread, whether to poll during the next wait.
+#[derive(Debug)]
+pub struct Spin {
+    limit: Duration,
+    trust: u32,
+}
+
+impl Spin {
+    /// Polls for at most `limit`, and never on one CPU, where the awaited thread could not run meanwhile.
+    pub fn new(limit: Duration) -> Self {
+        let limit = if cpu::allowed_count() > 1 { limit.min(SPIN_MAX) } else { Duration::ZERO };
+        Self { limit, trust: 0 }
+    }
+
+    /// How long to poll this time.
+    pub fn limit(&self) -> Duration {
+        if self.trust > 0 { self.limit } else { Duration::ZERO }
+    }
+
+    /// Records that a wait which began at `start` has ended.
+    pub fn waited_since(&mut self, start: Instant) {
+        if self.limit.is_zero() {
+            return;
+        }
+        if clock::since(start) <= self.limit {
+            self.trust = (self.trust + 1).min(TRUST_MAX);
+        } else {
+            self.trust = self.trust.saturating_sub(2);
+        }
     }
 }

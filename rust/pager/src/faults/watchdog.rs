@@ -13,10 +13,9 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use crate::FetchError;
-use crate::faults::fault::Fault;
+use crate::faults::dispatch::Fault;
 use crate::window_state::{Role, WindowState};
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
 
 /// Checks in the time of one deadline.
 const TICKS_PER_DEADLINE: u32 = 8;
@@ -99,7 +98,7 @@ impl Watch {
 /// Watches until the target is stopped.
 pub(crate) fn watch(target: &WindowState, watches: &[Arc<Watch>], wake: &Wake) {
     let _ = wake.thread.set(std::thread::current());
-    let tick = (target.fault_deadline / TICKS_PER_DEADLINE).clamp(TICK_MIN, TICK_MAX);
+    let tick = (target.fault_deadline() / TICKS_PER_DEADLINE).clamp(TICK_MIN, TICK_MAX);
     // For each fault thread, the last fault that was given up on its behalf.
     let mut rescued = vec![0u64; watches.len()];
     let mut begun_before = 0;
@@ -139,9 +138,9 @@ pub(crate) fn watch(target: &WindowState, watches: &[Arc<Watch>], wake: &Wake) {
 fn rescue(target: &WindowState, owner: usize, page: u64) {
     let error = Arc::new(stuck(target, page));
     let mut pages = vec![page];
-    target.in_flight.lock_unpoisoned().abandon(owner, page, |waiting| pages.push(waiting));
+    target.in_flight().abandon(owner, page, |waiting| pages.push(waiting));
     for page in pages {
-        target.counters.watchdog_rescues.add(1);
+        target.counters().watchdog_rescues.add(1);
         target.give_up(page, &error, Role::FaultThread);
     }
 }
@@ -149,7 +148,7 @@ fn rescue(target: &WindowState, owner: usize, page: u64) {
 /// With every fault thread stuck, reads the waiting faults and gives them up.
 fn give_up_unread(target: &WindowState) {
     while let Ok(Some(fault)) = target.next_fault() {
-        target.counters.watchdog_rescues.add(1);
+        target.counters().watchdog_rescues.add(1);
         target.give_up(fault.page, &Arc::new(stuck(target, fault.page)), Role::FaultThread);
     }
 }

@@ -28,7 +28,7 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_paging::written_ranges::{RUNS_MAX, RunSet};
 use weft_sys::clock;
-use weft_sys::lock::{MutexExt, RwLockExt};
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
@@ -87,23 +87,23 @@ impl Pager {
         let _inside = self.gate.enter()?;
         // One flush at a time: this one would miss pages that another has taken and not yet sent.
         let _one = self.flushing.lock_unpoisoned();
-        if self.target.mode != RegionMode::Exclusive {
+        if self.target.mode() != RegionMode::Exclusive {
             return Ok(0);
         }
-        self.target.pinned_writes.lock_unpoisoned().begin();
+        self.target.pinned_writes().begin();
         let pace = Pace::new(BATCH_BYTES_MAX.min(self.fitting_bytes() / 4 / PAGE_BYTES * PAGE_BYTES));
         let mut progress =
             Progress { deadline, patience, pace, writes: Vec::new(), bytes: 0, flushed: 0, failed: Vec::new() };
         loop {
-            let refused = self.target.counters.evictions_refused.get();
+            let refused = self.target.counters().evictions_refused.get();
             let written = self.take_written()?;
-            self.target.pinned_writes.lock_unpoisoned().note_new_pins();
+            self.target.pinned_writes().note_new_pins();
             for (start, end) in written {
                 let mut offset = start;
                 while offset < end {
                     let room = (progress.pace.bytes() - progress.bytes).min(end - offset);
                     // The program has unmapped it since, so it can be neither read nor sent.
-                    let Some((address, contiguous)) = self.target.window.read_unpoisoned().address_of(offset) else {
+                    let Some((address, contiguous)) = self.target.addresses().address_of(offset) else {
                         break;
                     };
                     let len = contiguous.min(room);
@@ -117,32 +117,32 @@ impl Pager {
             }
             self.send(&mut progress)?;
             // Pages that were leaving when the written ones were taken, and that their home node refused, are back.
-            if refused == self.target.counters.evictions_refused.get() || !progress.failed.is_empty() {
+            if refused == self.target.counters().evictions_refused.get() || !progress.failed.is_empty() {
                 break;
             }
         }
         if progress.failed.is_empty()
             && let Some(sink) = self.sink.lock_unpoisoned().as_mut()
         {
-            match (sink.commit(progress.deadline), &self.target.local) {
+            match (sink.commit(progress.deadline), self.target.local()) {
                 (Err(errors), _) => progress.failed = errors,
-                (Ok(()), Some(local)) => drop(local.unflushed.remove_range(0, self.target.pages)),
+                (Ok(()), Some(local)) => drop(local.unflushed.remove_range(0, self.target.pages())),
                 (Ok(()), None) => {}
             }
         }
         if progress.failed.is_empty() {
-            self.target.pinned_writes.lock_unpoisoned().end();
+            self.target.pinned_writes().end();
             self.forget_unpinned().map_err(PagerError::system("find out which pages are pinned"))?;
             return Ok(progress.flushed);
         }
-        self.target.refusing.note(&progress.failed);
+        self.target.refusing().note(&progress.failed);
         Err(PagerError::NotFlushed { flushed: progress.flushed, unsent: self.unsent_bytes(), errors: progress.failed })
     }
 
     /// Bytes that a flush tried and failed to send. (Writes since the last flush are known only to the kernel until the
     /// next.)
     pub fn unsent_bytes(&self) -> u64 {
-        self.target.unsent.lock_unpoisoned().bytes()
+        self.target.unsent().bytes()
     }
 
     /// Bytes that were written and are not yet at their home nodes, as far as write tracking shows.
@@ -150,30 +150,30 @@ impl Pager {
     /// # Errors
     /// The kernel's, while scanning for written pages.
     pub fn dirty_bytes(&self) -> Result<u64, PagerError> {
-        if self.target.mode != RegionMode::Exclusive {
+        if self.target.mode() != RegionMode::Exclusive {
             return Ok(0);
         }
         let _inside = self.gate.enter()?;
         // While the evictor sends pages, they are in neither the window nor their home nodes.
         let sink = self.sink.lock_unpoisoned();
-        let mut dirty = self.target.unsent.lock_unpoisoned().clone();
-        for piece in self.target.window.read_unpoisoned().pieces() {
+        let mut dirty = self.target.unsent().clone();
+        for piece in self.target.addresses().pieces() {
             let add = |start: u64, end: u64| {
                 let offset = piece.offset + (start - piece.address);
                 dirty.insert(offset, offset + (end - start));
             };
             self.target
-                .pagemap
+                .pagemap()
                 .written(piece.address, piece.address + piece.len, add)
                 .map_err(PagerError::system("scan the window for written pages"))?;
         }
-        self.target.lost.each(|page| dirty.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
+        self.target.lost().each(|page| dirty.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         drop(sink);
-        if let Some(local) = self.target.local.as_ref().filter(|_| self.target.limit().is_some()) {
+        if let Some(local) = self.target.local().filter(|_| self.target.limit().is_some()) {
             self.remove_unchanged(local, &mut dirty);
         }
         let _sink = self.sink.lock_unpoisoned();
-        let evicted = self.target.local.iter().flat_map(|local| local.unflushed.blocks());
+        let evicted = self.target.local().into_iter().flat_map(|local| local.unflushed.blocks());
         let only_evicted = evicted.map(|(block, pages)| {
             let first = u64::from(block) * BLOCK_PAGES;
             let here = dirty.within(first * PAGE_BYTES, (first + BLOCK_PAGES) * PAGE_BYTES);
@@ -193,7 +193,7 @@ impl Pager {
                 let _sink = self.sink.lock_unpoisoned();
                 let _exempt = local.exempt(Exempt::Flusher);
                 for page in section / PAGE_BYTES..end.min(section + SECTION_BYTES) / PAGE_BYTES {
-                    if !self.target.share.has(page) || self.target.is_unchanged(local, page) {
+                    if !self.target.share().has(page) || self.target.is_unchanged(local, page) {
                         dirty.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES);
                     }
                 }
@@ -206,8 +206,8 @@ impl Pager {
     fn take_written(&self) -> Result<Vec<(u64, u64)>, PagerError> {
         let changed = self.changed_through_pins()?;
         let _sink = self.sink.lock_unpoisoned();
-        let window = self.target.window.read_unpoisoned();
-        let mut unsent = self.target.unsent.lock_unpoisoned();
+        let window = self.target.addresses();
+        let mut unsent = self.target.unsent();
         let mut exact = unsent.is_empty();
         for piece in window.pieces() {
             let take = |start: u64, end: u64| {
@@ -215,13 +215,13 @@ impl Pager {
                 unsent.insert(offset, offset + (end - start));
             };
             self.target
-                .pagemap
+                .pagemap()
                 .take_written(piece.address, piece.address + piece.len, take)
                 .map_err(PagerError::system("scan the window for written pages"))?;
         }
         changed.iter().for_each(|page| unsent.insert(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         // For the scan, poisoned pages count as written.
-        self.target.lost.each(|page| unsent.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
+        self.target.lost().each(|page| unsent.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         exact &= unsent.len() < RUNS_MAX;
         if exact {
             return Ok(unsent.iter().collect());
@@ -240,7 +240,7 @@ impl Pager {
                     here.push((piece.offset + (start - piece.address), piece.offset + (end - piece.address)));
                 };
                 self.target
-                    .pagemap
+                    .pagemap()
                     .resident(address_of(from), address_of(to), keep)
                     .map_err(PagerError::system("scan the window for what is here"))?;
             }
@@ -252,18 +252,18 @@ impl Pager {
     /// Pages that changed since they were sent, regardless of the kernel's write tracking.
     fn changed_through_pins(&self) -> Result<Vec<u64>, PagerError> {
         let mut changed = Vec::new();
-        let suspects = self.target.pinned_writes.lock_unpoisoned().suspects();
-        self.target.counters.pages_compared.add(suspects.len() as u64);
+        let suspects = self.target.pinned_writes().suspects();
+        self.target.counters().pages_compared.add(suspects.len() as u64);
         for (page, sum) in suspects {
-            let Some((address, _)) = self.target.window.read_unpoisoned().address_of(page * PAGE_BYTES) else {
+            let Some((address, _)) = self.target.addresses().address_of(page * PAGE_BYTES) else {
                 continue;
             };
             let mut is_here = false;
             self.target
-                .pagemap
+                .pagemap()
                 .resident(address, address + PAGE_BYTES, |_, _| is_here = true)
                 .map_err(PagerError::system("scan the window for what is here"))?;
-            let is_lost = self.target.lost.first_in(page, page + 1).is_some();
+            let is_lost = self.target.lost().first_in(page, page + 1).is_some();
             if is_here && !is_lost && checksum_of(span_at(address, PAGE_BYTES)) != sum {
                 changed.push(page);
             }
@@ -280,7 +280,7 @@ impl Pager {
             writes = self.target.without(&writes, &progress.failed);
         }
         // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for room.
-        let local = self.target.local.as_ref();
+        let local = self.target.local();
         if let Some(local) = local {
             local.let_evictor_pass();
         }
@@ -309,11 +309,11 @@ impl Pager {
                 came_home
             }
         };
-        let mut unsent = self.target.unsent.lock_unpoisoned();
+        let mut unsent = self.target.unsent();
         for (offset, span) in &came_home {
             unsent.remove(*offset, offset + span.len() as u64);
             progress.flushed += span.len() as u64;
-            self.target.counters.bytes_flushed.add(span.len() as u64);
+            self.target.counters().bytes_flushed.add(span.len() as u64);
         }
         Ok(())
     }
@@ -325,7 +325,7 @@ impl Pager {
             let start = span.base() as u64;
             let keep = |from: u64, to: u64| here.push((offset + (from - start), span_at(from, to - from)));
             self.target
-                .pagemap
+                .pagemap()
                 .resident(start, start + span.len() as u64, keep)
                 .map_err(PagerError::system("scan the window for what is here"))?;
         }
@@ -344,7 +344,7 @@ impl Pager {
             for run in pages.chunk_by(|one, next| one == next) {
                 let (start, len) = (offset + done as u64, run.len() * PAGE);
                 if run[0] {
-                    self.target.unsent.lock_unpoisoned().remove(start, start + len as u64);
+                    self.target.unsent().remove(start, start + len as u64);
                     self.note_unchanged(local, start / PAGE_BYTES, run.len() as u64);
                 } else {
                     changed.push((start, span.part(done, len).expect("inside")));
@@ -357,7 +357,7 @@ impl Pager {
 
     /// Records pages that are not sent because they did not change, if pinned pages may change untracked afterwards.
     fn note_unchanged(&self, local: &LocalMemory, first: u64, count: u64) {
-        let mut pinned_writes = self.target.pinned_writes.lock_unpoisoned();
+        let mut pinned_writes = self.target.pinned_writes();
         if pinned_writes.is_wanted() {
             let known = (first..first + count).filter_map(|page| Some((page, local.home_checksums.get(page)?)));
             known.for_each(|(page, sum)| pinned_writes.note(page, sum));
@@ -366,13 +366,13 @@ impl Pager {
 
     /// Records checksums of the pages about to be sent, if pinned pages may change untracked afterwards.
     fn note_if_pinned(&self, writes: &[(u64, Span)]) {
-        if !self.target.pinned_writes.lock_unpoisoned().is_wanted() {
+        if !self.target.pinned_writes().is_wanted() {
             return;
         }
         for (offset, span) in writes {
             for index in 0..span.len() / PAGE {
                 let sum = checksum_of(span.part(index * PAGE, PAGE).expect("within the span"));
-                self.target.pinned_writes.lock_unpoisoned().note(offset / PAGE_BYTES + index as u64, sum);
+                self.target.pinned_writes().note(offset / PAGE_BYTES + index as u64, sum);
             }
         }
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
-use weft_sys::lock::{MutexExt, RwLockExt};
+use weft_sys::lock::MutexExt;
 
 use crate::eviction::evictor::Evictor;
 use crate::eviction::window_eviction::Exempt;
@@ -26,10 +26,10 @@ impl Pager {
     /// # Errors
     /// The kernel's.
     pub(crate) fn forget_unpinned(&self) -> io::Result<()> {
-        let Some(local) = &self.target.local else { return Ok(()) };
+        let Some(local) = self.target.local() else { return Ok(()) };
         let Some(staging) = &local.staging else { return Ok(()) };
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
-        let suspects = self.target.pinned_writes.lock_unpoisoned().suspects();
+        let suspects = self.target.pinned_writes().suspects();
         for block in suspects.chunk_by(|(page, _), (next, _)| page / BLOCK_PAGES == next / BLOCK_PAGES) {
             // Nothing leaves while this is locked. The evictor waits for it, so faults of this thread must not wait for room.
             let _sink = self.sink.lock_unpoisoned();
@@ -39,9 +39,9 @@ impl Pager {
             let movable = evictor.move_out_and_back(staging, (first / BLOCK_PAGES) as u32, wanted)?;
             for (page, sum) in block.iter().filter(|(page, _)| movable >> (page - first) & 1 == 1) {
                 if self.protect(*page) && self.target.read_checksum(local, *page) != Some(*sum) {
-                    self.target.unsent.lock_unpoisoned().insert(page * PAGE_BYTES, (page + 1) * PAGE_BYTES);
+                    self.target.unsent().insert(page * PAGE_BYTES, (page + 1) * PAGE_BYTES);
                 }
-                self.target.pinned_writes.lock_unpoisoned().forget(*page, page + 1);
+                self.target.pinned_writes().forget(*page, page + 1);
             }
         }
         Ok(())
@@ -49,8 +49,8 @@ impl Pager {
 
     /// Makes a page count as not written. Returns `false` if that is not possible now: the next flush then sends it.
     fn protect(&self, page: u64) -> bool {
-        let window = self.target.window.read_unpoisoned();
+        let window = self.target.addresses();
         let address = window.address_of(page * PAGE_BYTES);
-        address.is_some_and(|(address, _)| self.target.installer.protect(address, PAGE, true).is_ok())
+        address.is_some_and(|(address, _)| self.target.installer().protect(address, PAGE, true).is_ok())
     }
 }

@@ -18,7 +18,7 @@ impl PageSink for PlaceSink {
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut sink = self.0.sink.lock_unpoisoned();
         let written = sink.as_mut().expect("an exclusive window has a sink").write(writes, deadline);
-        written.inspect_err(|errors| self.0.target.refusing.note(errors))
+        written.inspect_err(|errors| self.0.target.refusing().note(errors))
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
@@ -28,6 +28,6 @@ impl PageSink for PlaceSink {
     fn commit(&mut self, deadline: Instant) -> Result<(), Vec<FetchError>> {
         let mut sink = self.0.sink.lock_unpoisoned();
         let committed = sink.as_mut().expect("an exclusive window has a sink").commit(deadline);
-        committed.inspect_err(|errors| self.0.target.refusing.note(errors))
+        committed.inspect_err(|errors| self.0.target.refusing().note(errors))
     }
 }
