@@ -23,6 +23,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: "process" not in item.path.parts)
 
 
+@pytest.fixture
+def without_tier(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pages that leave this process go straight to their lenders, however well they compress."""
+    monkeypatch.setenv("WEFT_COMPRESSED_TIER", "off")
+
+
 @pytest.fixture(scope="session")
 def cuda_double(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Compile the double of CUDA's driver. A process can load only one."""

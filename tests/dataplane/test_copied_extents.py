@@ -70,6 +70,7 @@ def lenders() -> Iterator[dict[str, Lender]]:
         lender.close()
 
 
+@pytest.mark.usefixtures("without_tier")
 def test_copy_omits_unflushed_writes(lenders: dict[str, Lender]) -> None:
     a, b = lenders["a"], lenders["b"]
     a.reserve_extent(REGION, 0, SIZE, 1)

@@ -56,7 +56,7 @@ def test_killed_writer_leaves_last_flush(pool: Pool) -> None:
     region = pool.cluster.region("far", size=REGION_MIB * MIB)
     with region.attach("exclusive") as memory:
         memory.numpy()[:] = 1
-    child = pool.run("outgrow", "far", 2)
+    child = pool.run("outgrow", "far", 2, WEFT_COMPRESSED_TIER="off")
     assert int(child.line_with("written", DEADLINE_S).split()[-1]) > 0
     child.kill()
     with region.attach("exclusive", local=LOCAL) as memory:
@@ -65,6 +65,7 @@ def test_killed_writer_leaves_last_flush(pool: Pool) -> None:
         del values
 
 
+@pytest.mark.usefixtures("without_tier")
 def test_exception_discards_evicted_pages(pool: Pool, caplog: pytest.LogCaptureFixture) -> None:
     region = pool.cluster.region("far", size=REGION_MIB * MIB)
 

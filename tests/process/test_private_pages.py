@@ -44,6 +44,7 @@ def test_private_attachment_sorts_beyond_local_memory(pool: Pool) -> None:
         assert bytes(memory.buffer) == content
 
 
+@pytest.mark.usefixtures("without_tier")
 def test_full_cluster_keeps_private_changes_in_local_memory(pool: Pool, caplog: pytest.LogCaptureFixture) -> None:
     region = pool.filled("data", content_of(REGION_MIB * MIB))
     free_bytes = pool.cluster.capacity().free_bytes
@@ -55,9 +56,10 @@ def test_full_cluster_keeps_private_changes_in_local_memory(pool: Pool, caplog: 
     assert "are free on 0 lenders" in caplog.text
 
 
+@pytest.mark.usefixtures("without_tier")
 def test_temporary_region_of_killed_program_is_deleted(pool: Pool) -> None:
     region = pool.filled("data", content_of(REGION_MIB * MIB))
-    child = pool.run("change", "data")
+    child = pool.run("change", "data", WEFT_COMPRESSED_TIER="off")
     child.line_with("changed", DEADLINE_S)
     (left,) = _private_regions(pool)
     assert pool.cluster.region(left).info.temporary

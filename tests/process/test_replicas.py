@@ -112,6 +112,7 @@ def test_drain_moves_memory_while_a_program_writes(three: Pool) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("without_tier")
 def test_drain_keeps_flushed_content_until_next_flush(three: Pool) -> None:
     content = content_of(REGION_MIB * MIB)
     region = three.filled("far", content).unseal()

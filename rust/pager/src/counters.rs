@@ -63,8 +63,16 @@ counters! {
     pages_lost,
     /// Pages given up by the watchdog because their fault thread was stuck.
     watchdog_rescues,
-    /// Pages that left local memory to make room.
+    /// Pages that left the window to make room, for the compressed tier or their home nodes.
     pages_evicted,
+    /// Those of them that entered the compressed tier.
+    pages_compressed,
+    /// Pages that came back from there.
+    pages_restored,
+    /// Faults that found their page there.
+    faults_compressed,
+    /// Microseconds that they took.
+    compressed_wait_us,
     /// Pages that were touched again while they left.
     pages_brought_back,
     /// Times that a home node refused pages that were to leave.

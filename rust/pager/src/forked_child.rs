@@ -307,21 +307,19 @@ impl ForkedPages for Snapshot {
             into.copy_from(content);
             return Ok(1);
         }
-        let Some(slot) = self.slot(page) else { return Ok(0) };
-        let (place, number, run) = self.pages.slots.lock_unpoisoned().find(slot);
-        let most = u64::from(run).min((into.len() / PAGE) as u64);
         // Those that follow in the same place, and have no newer content.
-        let follows =
-            |after: &u64| self.slot(page + after) == Some(slot + after) && !self.leaving.contains_key(&(page + after));
-        let count = (1..most).take_while(follows).count() as u32 + 1;
+        let slot_of = |page: u64| self.slot(page).filter(|_| !self.leaving.contains_key(&page));
+        let part = self.pages.slots.lock_unpoisoned().locate(page, (into.len() / PAGE) as u32, slot_of);
+        let Some(place) = part.place else { return Ok(0) };
         let channel = self.channel(place)?;
-        channel.post(number, count, deadline)?;
+        channel.post(part.first, part.count, deadline)?;
         let head = channel.begin(into, deadline)?;
         if head.filled < head.bytes {
             channel.fill(into, head.filled, head.bytes, deadline)?;
         }
+        let head = self.pages.unpack(part, head, into)?;
         // What follows a page of zeros is left to its own fault.
-        Ok(head.zero_map.trailing_zeros().min(count) as usize)
+        Ok(head.zero_map.trailing_zeros().min(part.pages) as usize)
     }
 }
 

@@ -18,6 +18,7 @@
 #![deny(unsafe_code)]
 
 mod calls;
+mod compressed;
 mod counters;
 mod error_messages;
 mod eviction;
@@ -47,7 +48,7 @@ pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};
 pub use page_hash::checksum;
 pub use page_operations::{Installer, SameProcess};
-pub use pager::Pager;
+pub use pager::{Compressed, Pager};
 pub use private_pages::fetching::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;

@@ -88,6 +88,9 @@ pub struct Options {
     pub readahead: Readahead,
     /// How much of the window may be in local memory.
     pub local: LocalBudget,
+    /// Whether pages that leave the window are compressed, and stay in a part of its local memory while there is room. By
+    /// default they do, unless the variable `WEFT_COMPRESSED_TIER` is `off`.
+    pub compresses: bool,
     /// Whether pages are received into those that have just left, which takes a tenth of the time of allocating others. The
     /// kernel may still read from a page that the program has handed to it without a copy (`vmsplice`, `MSG_ZEROCOPY`, a
     /// zero-copy send of io_uring), and does not tell. So this is only for programs that do no such thing.
@@ -109,6 +112,7 @@ impl Default for Options {
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,
             local: LocalBudget::Whole,
+            compresses: std::env::var_os("WEFT_COMPRESSED_TIER").is_none_or(|value| value != "off"),
             reuses_pages: false,
             inline_faults: false,
             serves_children: false,

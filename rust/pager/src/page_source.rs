@@ -121,6 +121,9 @@ pub trait PageSink: Send {
         true
     }
 
+    /// Changed pages may need room soon: asks for it, if there is none, and does not wait.
+    fn ask_for_room(&self) {}
+
     /// Changed pages had to stay: waits a moment for room, if there was none, and returns whether there is some now.
     fn await_room(&self) -> bool {
         false
@@ -140,6 +143,13 @@ pub trait PageSink: Send {
     /// # Errors
     /// As [`write`](Self::write).
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>>;
+
+    /// As [`write_unflushed`](Self::write_unflushed), for pages that are compressed already, each with its number. All of them
+    /// arrive, or none. `None` if this sink needs them as they are in the window.
+    fn write_compressed(&mut self, pages: &[(u64, &[u8])], deadline: Instant) -> Option<Result<(), Vec<FetchError>>> {
+        let _ = (pages, deadline);
+        None
+    }
 
     /// Makes everything written so far outlive the attachment.
     ///

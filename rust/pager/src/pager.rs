@@ -17,6 +17,7 @@ use weft_sys::reserved_addresses::Reservation;
 
 use crate::calls::idle_channels::{Lanes, span_at, warm_landing};
 use crate::calls::running_calls::Gate;
+use crate::compressed::tier::Tier;
 use crate::counters::Counters;
 use crate::error_messages::PagerError;
 use crate::eviction::evictor::{Evictor, SharedSink};
@@ -41,6 +42,15 @@ pub(crate) struct Memory {
     pub ours: bool,
     /// Whether it is served only where [`Pager::take_over`] says so.
     pub grows: bool,
+}
+
+/// The pages of a window that are in local memory, compressed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Compressed {
+    /// Their size in the window.
+    pub bytes: u64,
+    /// The local memory that they take.
+    pub memory_bytes: u64,
 }
 
 /// A window served by fault threads.
@@ -243,9 +253,7 @@ impl Pager {
     pub fn forget(&self, offset: u64, len: u64) -> Result<u64, PagerError> {
         let _inside = self.gate.enter()?;
         self.check_range(offset, len)?;
-        if self.target.local().is_none() {
-            return Err(cannot_leave());
-        }
+        let local = self.target.local().ok_or_else(cannot_leave)?;
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
         let (first, end) = (offset.div_ceil(PAGE_BYTES), (offset + len) / PAGE_BYTES);
         self.target.await_installs();
@@ -255,6 +263,7 @@ impl Pager {
             while blocks.peek().is_some() {
                 left += evictor.evict(&mut || blocks.next(), u64::MAX).map_err(PagerError::system("evict pages"))?;
             }
+            left += evictor.release_range(local, first, end);
             if left == end - first || !evictor.await_room() {
                 return Ok(left * PAGE_BYTES);
             }
@@ -299,6 +308,15 @@ impl Pager {
                 .map_err(PagerError::system("scan the window for what is here"))?;
         }
         Ok(bytes)
+    }
+
+    /// The pages that are in local memory, compressed. Their memory is part of [`resident_bytes`](Self::resident_bytes).
+    pub fn compressed(&self) -> Compressed {
+        let of = |tier: &Tier| Compressed {
+            bytes: tier.pages() * PAGE_BYTES,
+            memory_bytes: tier.charged_pages() * PAGE_BYTES,
+        };
+        self.target.tier().as_deref().map(of).unwrap_or_default()
     }
 
     /// Bytes of the window that are the memory of lenders on this machine.

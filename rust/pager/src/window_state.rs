@@ -1,12 +1,13 @@
 //! The memory a pager serves, and the state its threads share.
 //!
-//! Two locks order all effects. They are always taken in this order, and never held while waiting for a home node:
+//! Three locks order all effects. They are always taken in this order, and never held while waiting for a home node:
 //! * `window`: exclusive while reading userfaultfd messages and handling their events, and while pages leave; shared
 //!   while installing pages.
 //!   The kernel lets the program continue as soon as an event is *read*. This lock ensures that no thread is between
 //!   the check "this content is still valid" and the `ioctl` that installs it while another thread reads that the
 //!   content was dropped.
 //! * `in_flight`: which pages are being fetched, and by which thread.
+//! * the compressed tier.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +29,7 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
 use crate::FetchError;
+use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
 use crate::error_messages::PagerError;
 use crate::eviction::share_of_free_memory::{Share, limit_of};
@@ -153,7 +155,7 @@ impl WindowState {
         // Without write tracking, no page of a private window could be told to be unchanged, and leave.
         let are_tracked = leaves && mode != RegionMode::Read;
         let uffd = Arc::new(open_uffd(mode, are_tracked, options)?);
-        let local = match leaves.then(|| LocalMemory::new(pages, limit, options.local, mode != RegionMode::Read)) {
+        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, mode != RegionMode::Read)) {
             Some(Err(error)) if matches!(options.local, LocalBudget::Bytes(_)) => {
                 return Err(PagerError::System {
                     what: "make room for pages that leave (Linux 6.8 or newer can)",
@@ -304,6 +306,11 @@ impl WindowState {
         self.local.as_ref()
     }
 
+    /// Locks the compressed tier, if the window has one.
+    pub fn tier(&self) -> Option<MutexGuard<'_, Tier>> {
+        self.local.as_ref()?.tier()
+    }
+
     /// Which pages are in local memory, and how much the budgets of later windows must leave to this one.
     pub fn share(&self) -> &Share {
         &self.share
@@ -436,13 +443,12 @@ impl WindowState {
     }
 
     /// Forgets what the home nodes had of these pages before they were sent, and drops what is being fetched of it.
-    pub fn forget_homes(&self, writes: &[(u64, Span)]) {
+    pub fn forget_homes(&self, runs: impl IntoIterator<Item = Range<u64>>) {
         let Some(local) = self.local.as_ref().filter(|_| self.limit().is_some()) else { return };
         // No page is between being installed and being recorded.
         let _window = self.addresses_mut();
         let mut in_flight = self.in_flight();
-        for (offset, span) in writes {
-            let (first, end) = (offset / PAGE_BYTES, (offset + span.len() as u64) / PAGE_BYTES);
+        for Range { start: first, end } in runs {
             in_flight.drop_range(first, end);
             local.home_checksums.forget(first, end);
         }
@@ -475,6 +481,20 @@ impl WindowState {
         }
     }
 
+    /// Records a fetch of `count` pages from `first` on, in the slot that `begin` takes. Pages that are in the compressed tier
+    /// will not be installed: their home nodes may have older content.
+    pub fn begin_fetch(
+        &self,
+        in_flight: &mut InFlight,
+        first: u64,
+        count: u32,
+        begin: impl FnOnce(&mut InFlight) -> Option<Slot>,
+    ) -> Option<Slot> {
+        let slot = begin(in_flight)?;
+        in_flight.drop_pages(slot, self.tier().map_or(0, |tier| tier.unfetchable(first, count)));
+        Some(slot)
+    }
+
     /// Ends a fetch for which room was taken. Returns the unfinished pages for which threads wait, as bits.
     pub fn end_fetch(&self, slot: Slot, count: u32) -> u64 {
         self.give_room_back(count);
@@ -483,6 +503,9 @@ impl WindowState {
 
     /// Gives `page` up: announces the loss, and makes every touch raise SIGBUS, also for the threads that wait now.
     pub fn give_up(&self, page: u64, error: &Arc<FetchError>, role: Role) {
+        if self.restore_one(page, role) {
+            return;
+        }
         if self.lost().insert(page, error) {
             announce(self.lost().region(), page * PAGE_BYTES, &error.node, error.code, &error.detail);
             self.counters().pages_lost.add(1);
@@ -583,4 +606,9 @@ impl WindowState {
         }
         kept
     }
+}
+
+/// The runs of pages that these writes cover.
+pub(crate) fn pages_of(writes: &[(u64, Span)]) -> impl Iterator<Item = Range<u64>> {
+    writes.iter().map(|(offset, span)| offset / PAGE_BYTES..(offset + span.len() as u64) / PAGE_BYTES)
 }

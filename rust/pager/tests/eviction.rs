@@ -25,6 +25,10 @@ fn small() -> Options {
     Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options() }
 }
 
+fn with_and_without_tier(test: impl Fn(Options)) {
+    [false, true].into_iter().for_each(|compresses| test(Options { compresses, ..small() }));
+}
+
 fn resident(pager: &Pager) -> u64 {
     let (start, mut bytes) = (pager.span().base() as u64, 0);
     let found = |start: u64, end: u64| bytes += end - start;
@@ -136,22 +140,24 @@ fn splice(pages: Span, into: &impl AsRawFd) {
 
 #[test]
 fn pages_in_a_pipe_keep_their_content_when_they_leave() {
-    const SPLICED: u64 = 16;
-    let home = Home::fresh(PAGES);
-    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
-    (0..PAGES).for_each(|page| write_word(&pager, page, page + 1));
-    let (mut reader, writer) = std::io::pipe().expect("a pipe");
-    assert_eq!(touch(&pager, SPLICED), SPLICED + 1);
-    let first = page_of(&pager, 0);
-    // The kernel fetches those that are missing.
-    splice(span_of(first, SPLICED), &writer);
-    for _ in 0..2 {
-        assert!((SPLICED..PAGES).all(|page| touch(&pager, page) == page + 1));
-    }
-    let mut bytes = vec![0; SPLICED as usize * PAGE];
-    reader.read_exact(&mut bytes).expect("it is all there");
-    let words = bytes.chunks_exact(PAGE).map(|page| u64::from_le_bytes(page[..8].try_into().expect("eight")));
-    assert_eq!(words.collect::<Vec<_>>(), (1..=SPLICED).collect::<Vec<_>>());
+    with_and_without_tier(|small| {
+        const SPLICED: u64 = 16;
+        let home = Home::fresh(PAGES);
+        let Some(pager) = window(&home, RegionMode::Exclusive, &small) else { return };
+        (0..PAGES).for_each(|page| write_word(&pager, page, page + 1));
+        let (mut reader, writer) = std::io::pipe().expect("a pipe");
+        assert_eq!(touch(&pager, SPLICED), SPLICED + 1);
+        let first = page_of(&pager, 0);
+        // The kernel fetches those that are missing.
+        splice(span_of(first, SPLICED), &writer);
+        for _ in 0..2 {
+            assert!((SPLICED..PAGES).all(|page| touch(&pager, page) == page + 1));
+        }
+        let mut bytes = vec![0; SPLICED as usize * PAGE];
+        reader.read_exact(&mut bytes).expect("it is all there");
+        let words = bytes.chunks_exact(PAGE).map(|page| u64::from_le_bytes(page[..8].try_into().expect("eight")));
+        assert_eq!(words.collect::<Vec<_>>(), (1..=SPLICED).collect::<Vec<_>>());
+    });
 }
 
 #[test]
@@ -198,52 +204,54 @@ fn receive_all(receiver: &TcpStream, into: Span) {
 /// Set `WEFT_EVICTION_ROUNDS` for a longer run.
 #[test]
 fn no_update_is_lost_under_eviction() {
-    const WRITERS: u64 = 3;
-    let rounds = std::env::var("WEFT_EVICTION_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
-    let home = Home::fresh(PAGES / 2);
-    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
-    let done = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let pager = &pager;
-        let writers: Vec<_> = (0..WRITERS)
-            .map(|writer| {
-                scope.spawn(move || {
-                    // Each writer counts in a word of its own on every page, in an order of its own. The first has the
-                    // kernel write: it receives the new count into the window.
-                    let (mut sender, receiver) = connected();
-                    for round in 0..rounds {
-                        for step in 0..PAGES / 2 {
-                            let page = (step * (2 * writer + 1) * 641 + writer * 97) % (PAGES / 2);
-                            let word = page_of(pager, page).part(8 * writer as usize, 8).expect("inside");
-                            let mut count = [0; 8];
-                            word.copy_to(&mut count);
-                            assert_eq!(u64::from_le_bytes(count), round, "writer {writer}, page {page}");
-                            let count = (round + 1).to_le_bytes();
-                            if writer == 0 {
-                                sender.write_all(&count).expect("send");
-                                receive_all(&receiver, word);
-                            } else {
-                                word.copy_from(&count);
+    with_and_without_tier(|small| {
+        const WRITERS: u64 = 3;
+        let rounds = std::env::var("WEFT_EVICTION_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
+        let home = Home::fresh(PAGES / 2);
+        let Some(pager) = window(&home, RegionMode::Exclusive, &small) else { return };
+        let done = AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            let pager = &pager;
+            let writers: Vec<_> = (0..WRITERS)
+                .map(|writer| {
+                    scope.spawn(move || {
+                        // Each writer counts in a word of its own on every page, in an order of its own. The first has the
+                        // kernel write: it receives the new count into the window.
+                        let (mut sender, receiver) = connected();
+                        for round in 0..rounds {
+                            for step in 0..PAGES / 2 {
+                                let page = (step * (2 * writer + 1) * 641 + writer * 97) % (PAGES / 2);
+                                let word = page_of(pager, page).part(8 * writer as usize, 8).expect("inside");
+                                let mut count = [0; 8];
+                                word.copy_to(&mut count);
+                                assert_eq!(u64::from_le_bytes(count), round, "writer {writer}, page {page}");
+                                let count = (round + 1).to_le_bytes();
+                                if writer == 0 {
+                                    sender.write_all(&count).expect("send");
+                                    receive_all(&receiver, word);
+                                } else {
+                                    word.copy_from(&count);
+                                }
                             }
                         }
-                    }
+                    })
                 })
-            })
-            .collect();
-        // Flushes send the same pages as the evictor.
-        let flusher = scope.spawn(|| {
-            while !done.load(Ordering::Relaxed) {
-                pager.flush(soon()).expect("flush");
-            }
+                .collect();
+            // Flushes send the same pages as the evictor.
+            let flusher = scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    pager.flush(soon()).expect("flush");
+                }
+            });
+            let results: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
+            done.store(true, Ordering::Relaxed);
+            flusher.join().expect("flusher");
+            results.into_iter().for_each(|result| result.expect("no update is lost"));
         });
-        let results: Vec<_> = writers.into_iter().map(|writer| writer.join()).collect();
-        done.store(true, Ordering::Relaxed);
-        flusher.join().expect("flusher");
-        results.into_iter().for_each(|result| result.expect("no update is lost"));
+        pager.flush(soon()).expect("flush");
+        println!("{} pages were evicted", pager.counters().pages_evicted.get());
+        assert!((0..PAGES / 2).all(|page| home.first_byte(page) == rounds as u8));
     });
-    pager.flush(soon()).expect("flush");
-    println!("{} pages were evicted", pager.counters().pages_evicted.get());
-    assert!((0..PAGES / 2).all(|page| home.first_byte(page) == rounds as u8));
 }
 
 #[test]
@@ -318,21 +326,23 @@ fn copying_before_dropping_loses_updates() {
 
 #[test]
 fn refused_pages_stay_and_leave_later() {
-    let home = Home::fresh(PAGES);
-    home.refuses_writes.store(true, Ordering::Relaxed);
-    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
-    for page in 0..PAGES {
-        write_word(&pager, page, page + 1);
-    }
-    let error = pager.flush(soon()).expect_err("half of the pages were refused");
-    assert!(matches!(error, PagerError::NotFlushed { .. }), "{error}");
-    home.refuses_writes.store(false, Ordering::Relaxed);
-    await_that(|| resident(&pager) <= LOCAL_PAGES);
-    for page in 0..PAGES {
-        assert_eq!(touch(&pager, page), page + 1);
-    }
-    pager.flush(soon()).expect("flush");
-    assert!((0..PAGES).all(|page| home.first_byte(page) == (page + 1) as u8));
+    with_and_without_tier(|small| {
+        let home = Home::fresh(PAGES);
+        home.refuses_writes.store(true, Ordering::Relaxed);
+        let Some(pager) = window(&home, RegionMode::Exclusive, &small) else { return };
+        for page in 0..PAGES {
+            write_word(&pager, page, page + 1);
+        }
+        let error = pager.flush(soon()).expect_err("half of the pages were refused");
+        assert!(matches!(error, PagerError::NotFlushed { .. }), "{error}");
+        home.refuses_writes.store(false, Ordering::Relaxed);
+        await_that(|| resident(&pager) <= LOCAL_PAGES);
+        for page in 0..PAGES {
+            assert_eq!(touch(&pager, page), page + 1);
+        }
+        pager.flush(soon()).expect("flush");
+        assert!((0..PAGES).all(|page| home.first_byte(page) == (page + 1) as u8));
+    });
 }
 
 /// Refuses every page, after the program has changed the memory that it came from.
@@ -378,26 +388,30 @@ fn refused_pages_return_to_memory_that_cannot_take_moved_ones() {
 
 #[test]
 fn window_with_locked_pages_stays_within_its_budget() {
-    let home = Home::written(PAGES);
-    let Some(pager) = window(&home, RegionMode::Read, &small()) else { return };
-    lock(&pager, 64);
-    for _ in 0..2 {
-        assert!((0..PAGES).all(|page| touch(&pager, page) == page));
-    }
-    await_that(|| resident(&pager) <= LOCAL_PAGES);
+    with_and_without_tier(|small| {
+        let home = Home::written(PAGES);
+        let Some(pager) = window(&home, RegionMode::Read, &small) else { return };
+        lock(&pager, 64);
+        for _ in 0..2 {
+            assert!((0..PAGES).all(|page| touch(&pager, page) == page));
+        }
+        await_that(|| resident(&pager) <= LOCAL_PAGES);
+    });
 }
 
 #[test]
 fn window_made_read_only_stays_within_its_budget() {
-    let home = Home::written(PAGES);
-    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
-    (0..PAGES).for_each(|page| write_byte(&pager, page, 1));
-    pager.flush(soon()).expect("flush");
-    pager.make_read_only().expect("permissions");
-    for _ in 0..2 {
-        assert!((0..PAGES).all(|page| touch(&pager, page) & 0xff == 1));
-    }
-    await_that(|| resident(&pager) <= LOCAL_PAGES);
+    with_and_without_tier(|small| {
+        let home = Home::written(PAGES);
+        let Some(pager) = window(&home, RegionMode::Exclusive, &small) else { return };
+        (0..PAGES).for_each(|page| write_byte(&pager, page, 1));
+        pager.flush(soon()).expect("flush");
+        pager.make_read_only().expect("permissions");
+        for _ in 0..2 {
+            assert!((0..PAGES).all(|page| touch(&pager, page) & 0xff == 1));
+        }
+        await_that(|| resident(&pager) <= LOCAL_PAGES);
+    });
 }
 
 #[test]

@@ -146,6 +146,11 @@ impl InFlight {
         }
     }
 
+    /// Marks pages of one run as dropped; bit 0 of `pages` is its first page.
+    pub fn drop_pages(&mut self, slot: Slot, pages: u64) {
+        self.slots[slot.0].as_mut().expect("a slot is used until it is ended").dropped |= pages;
+    }
+
     /// Marks pages as leaving; bit 0 of `pages` is page `first`. `place` is where their content is meanwhile, a number of
     /// the caller's choice.
     pub fn leave(&mut self, first: u64, pages: u64, place: usize) {

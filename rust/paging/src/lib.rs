@@ -4,7 +4,8 @@
 //! ([`stripes_and_bands`]), where a window's bytes are mapped ([`mapped_addresses`]), what to fetch ahead
 //! ([`readahead`]), what is already being fetched ([`inflight`]), which pages are here ([`residency`]) and which leave
 //! first ([`eviction`]), what was written and not yet sent home ([`written_ranges`]), which node owns a page
-//! ([`directory`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), and
+//! ([`directory`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
+//! of local memory holds compressed pages ([`tier_size`]) and which pages are worth it ([`tier_admission`]), and
 //! where in a window arrays are ([`array_space`]).
 
 #![forbid(unsafe_code)]
@@ -19,6 +20,8 @@ pub mod readahead;
 pub mod residency;
 pub mod statistics;
 pub mod stripes_and_bands;
+pub mod tier_admission;
+pub mod tier_size;
 pub mod touch_order;
 pub mod written_ranges;
 

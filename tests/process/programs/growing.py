@@ -7,6 +7,7 @@ import ctypes
 import hashlib
 import mmap
 import os
+import random
 import resource
 import signal
 import subprocess
@@ -24,7 +25,9 @@ EVICTED_S_MAX = 30
 
 
 def content(number: int) -> bytes:
-    """One MiB that differs from every other."""
+    """One MiB that differs from every other. Three of four do not compress, and so go to lenders."""
+    if number % 4:
+        return random.Random(number).randbytes(MIB)
     return hashlib.sha256(str(number).encode()).digest() * (MIB // 32)
 
 

@@ -67,9 +67,10 @@ class Worker:
             self.wrong += int((self._words[piece] != self._copy[piece]).sum())
 
     def write(self) -> None:
-        """Writes new content to whole pages."""
+        """Writes new content to whole pages, which compresses well, a little or not at all."""
         part = self._part(512)
         content = self._numbers.integers(1, 1 << 62, part.stop - part.start, dtype=np.uint64)
+        content.reshape(-1, PAGE_WORDS)[:, self._random.choice((16, 100, 250, PAGE_WORDS)) :] = content[0]
         self._words[part] = self._copy[part] = content
 
     def change(self) -> None:
@@ -156,8 +157,9 @@ def main() -> None:
         for thread in threads:
             thread.join()
         steps = ", ".join(f"{name} {sum(each.steps.get(name, 0) for each in workers)}" for name in workers[0].steps)
-        evicted = memory.stats().evicted_pages
-        print(f"{evicted} pages left, {sum(worker.wrong for worker in workers)} wrong words; {steps}", flush=True)
+        stats, wrong = memory.stats(), sum(worker.wrong for worker in workers)
+        compressed = f"{stats.counters['pages_compressed']} compressed, {stats.counters['pages_restored']} restored"
+        print(f"{stats.evicted_pages} pages left ({compressed}), {wrong} wrong words; {steps}", flush=True)
         del words, workers, threads
 
 

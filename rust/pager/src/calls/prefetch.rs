@@ -12,10 +12,12 @@ use weft_paging::inflight::{Slot, low_bits};
 
 use crate::FetchError;
 use crate::calls::idle_channels::{Lane, content_of, unavailable};
+use crate::compressed::restoring::Restorer;
 use crate::error_messages::PagerError;
 use crate::faults::arrived_pages::RunPart;
 use crate::faults::requested_batches::check;
 use crate::options::CALLER_SLOTS;
+use crate::page_source::RUN_PAGES_MAX;
 use crate::pager::Pager;
 use crate::window_state::{Origin, PAGE, Role, WindowState};
 use weft_sys::clock;
@@ -65,6 +67,7 @@ impl Pager {
             if let Some(lost) = gone.first().and_then(|page| self.target.lost().unavailable(*page)) {
                 return Err(PagerError::Unavailable(Box::new(lost)));
             }
+            self.restore(section, section_end, deadline)?;
             let mut batches = self.missing(section, section_end)?;
             // The scan for missing pages reports poisoned pages as present, so add them here.
             batches.extend(passing.iter().map(|page| Batch { first: *page, count: 1 }));
@@ -76,6 +79,27 @@ impl Pager {
                 result?;
             }
             section = section_end;
+        }
+        Ok(())
+    }
+
+    /// Brings back the pages of `first..end` that are in the compressed tier.
+    fn restore(&self, first: u64, end: u64, deadline: Instant) -> Result<(), PagerError> {
+        let Some(local) = self.target.local() else { return Ok(()) };
+        let mut restorer = None;
+        for start in (first..end).step_by(RUN_PAGES_MAX as usize) {
+            let count = (end - start).min(RUN_PAGES_MAX.into());
+            let pages = local.tier().map_or(0, |tier| tier.bits(start, count as u32)).count_ones();
+            if pages == 0 {
+                continue;
+            }
+            if !local.budget.take(pages.into(), deadline) {
+                return Err(PagerError::TimedOut { what: "making room in local memory" });
+            }
+            let restorer = restorer.get_or_insert_with(Restorer::default);
+            let restored = restorer.restore(&self.target, start, start + count, false, Role::Caller);
+            self.target.give_room_back(pages);
+            restored.map_err(|error| unavailable(&self.target, start, &error))?;
         }
         Ok(())
     }
@@ -162,7 +186,9 @@ impl Fetch<'_> {
                 }
                 // Fault threads have slots of their own. Callers share theirs and may have to wait for one.
                 let owner = self.target.dispatch().threads();
-                let slot = self.target.in_flight().begin_few(batch.first, batch.count, owner, CALLER_SLOTS);
+                let slot = self.target.begin_fetch(&mut self.target.in_flight(), batch.first, batch.count, |runs| {
+                    runs.begin_few(batch.first, batch.count, owner, CALLER_SLOTS)
+                });
                 let Some(slot) = slot else {
                     self.target.give_room_back(batch.count);
                     break;

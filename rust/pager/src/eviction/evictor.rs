@@ -17,13 +17,14 @@
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
 //!   some can leave, up to what the machine can spare.
 //! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
+//! * Which pages are compressed instead of sent? See [`crate::compressed`].
 //! * What if a forked child shares the page? It leaves in a later round, once this process has a copy of its own.
 
-use std::cell::{Cell, LazyCell};
+use std::cell::{Cell, LazyCell, RefCell};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
@@ -37,14 +38,15 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
 use crate::calls::idle_channels::span_at;
-use crate::eviction::pages_in_transit::{STAGED_BLOCKS, Staging, bits_between, runs_of};
+use crate::compressed::entering::{Entering, Staged};
+use crate::eviction::pages_in_transit::{STAGED_BLOCKS, Staging, bits_between, bits_of, runs_of};
 use crate::eviction::window_eviction::{Exempt, LocalMemory};
 use crate::faults::lost_pages::warn;
 use crate::flushing::pace::Pace;
 use crate::options::RegionMode;
 use crate::page_source::PageSink;
 use crate::refusing_lenders::Refusals;
-use crate::window_state::{PAGE, Role, WindowState};
+use crate::window_state::{PAGE, Role, WindowState, pages_of};
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;
@@ -56,17 +58,6 @@ pub(crate) type Victims<'a> = &'a mut dyn FnMut() -> Option<(u32, u64)>;
 const RETRY: Duration = Duration::from_millis(50);
 /// Blocks looked at in one round, so that blocks that cannot leave do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;
-
-/// A block on its way out.
-struct Leaving {
-    block: u32,
-    /// Where its content is.
-    place: usize,
-    /// The pages that left the window.
-    pages: u64,
-    /// Those of them that their home nodes do not have.
-    changed: u64,
-}
 
 /// Pages of a block that may leave.
 struct Victim {
@@ -84,32 +75,48 @@ struct Victim {
 struct Round {
     /// Whether home nodes take changed pages now.
     sends: bool,
+    /// Whether changed pages may enter the compressed tier.
+    compresses_changes: bool,
     /// Whether home nodes may take them later, so that blocks with pages that stayed are tried again.
     retries: bool,
-    leaving: Vec<Leaving>,
+    leaving: Vec<Staged>,
     /// Blocks with pages that stayed, to be tried again.
     later: Vec<u32>,
     /// How many pages left the window.
     pages: u64,
+    /// Those of them whose room was given back already.
+    freed: u64,
 }
 
 pub(crate) struct Evictor {
-    target: Arc<WindowState>,
-    sink: SharedSink,
+    pub(super) target: Arc<WindowState>,
+    pub(super) sink: SharedSink,
     refusals: Refusals,
     pace: Cell<Pace>,
+    /// `None` if pages pass the compressed tier by.
+    entering: Option<RefCell<Entering>>,
+    /// When a home node last refused pages of the tier.
+    pub(super) refused_at: Cell<Option<Instant>>,
 }
 
 impl Evictor {
-    /// An evictor for a window with local memory.
+    /// An evictor for a window with local memory. It sends pages home without compressing them.
     pub fn new(target: Arc<WindowState>, sink: SharedSink) -> Self {
         let pace = Pace::new(STAGED_BLOCKS as u64 * BLOCK_PAGES * PAGE_BYTES);
-        Self { target, sink, refusals: Refusals::default(), pace: Cell::new(pace) }
+        Self {
+            target,
+            sink,
+            refusals: Refusals::default(),
+            pace: Cell::new(pace),
+            entering: None,
+            refused_at: Cell::new(None),
+        }
     }
 
     /// Evicts until the target is stopped.
-    pub fn serve(self) {
+    pub fn serve(mut self) {
         let target = Arc::clone(&self.target);
+        self.entering = target.tier().map(|_| RefCell::default());
         let local = target.local().expect("an evictor needs a budget");
         let _exempt = local.exempt(Exempt::Evictor);
         let mut next_look = clock::now();
@@ -120,19 +127,23 @@ impl Evictor {
                 until_look = local.follow_machine(target.share(), target.pages());
                 next_look = clock::now() + until_look;
             }
+            local.charge_tier();
             let excess = local.budget.excess();
             if excess == 0 {
                 local.budget.await_shortage(until_look, || target.stopped());
                 continue;
             }
             let sendable = local.staging.as_ref().map_or(u64::MAX, |_| self.pace.get().bytes() / PAGE_BYTES);
-            let wanted = excess.min(sendable);
+            let released = self.shrink_tier(local, sendable);
+            let wanted = local.budget.excess().min(sendable);
+            let tried = self.pages_tried(local);
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
                 warn(target.lost().region(), &format!("pages cannot leave ({error}); more will stay in local memory"));
             }
             match evicted {
+                _ if wanted == 0 || released > 0 || self.pages_tried(local) > tried => local.budget.enforce(),
                 Ok(left) if left < wanted && self.await_room() => {}
                 Ok(0) | Err(_) => {
                     // Better than faults that fail, as long as the kernel need not kill the program for it.
@@ -158,6 +169,20 @@ impl Evictor {
         }
     }
 
+    /// A number that grows when pages enter the tier, or turn out not to compress. The next round gets further then.
+    fn pages_tried(&self, local: &LocalMemory) -> u64 {
+        self.target.counters().pages_compressed.get() + local.tier().map_or(0, |mut tier| tier.incompressible().count())
+    }
+
+    /// What compresses the pages of the next block, if the tier takes them. If home nodes do too, it takes them only where that
+    /// pays. Those of a private window always get them compressed, and so hold more.
+    fn entering(&self, local: &LocalMemory, homes_take_them: bool) -> Option<&RefCell<Entering>> {
+        let (limit, may_pass) = (local.budget.limit(), homes_take_them && self.target.mode() != RegionMode::Private);
+        self.entering.as_ref().filter(|_| {
+            local.tier().is_some_and(|mut tier| tier.has_room(limit) && (!may_pass || tier.admits_next(limit)))
+        })
+    }
+
     /// If changed pages had to stay for want of room, waits for it a moment. Returns whether they may leave now.
     pub fn await_room(&self) -> bool {
         self.sink.lock_unpoisoned().as_ref().is_some_and(|sink| sink.await_room())
@@ -170,8 +195,14 @@ impl Evictor {
         while dropped < pages_wanted {
             let Some((block, allowed)) = next() else { break };
             let first = u64::from(block) * BLOCK_PAGES;
+            let pages = self.target.share().bits(block) & allowed;
+            let events = self.target.counters().events.get();
+            let mut entering = self.entering(local, true).map(RefCell::borrow_mut);
+            if let Some(entering) = &mut entering {
+                entering.read_from_window(&self.target, local, block, pages);
+            }
             let window = self.target.settled(|| self.target.addresses());
-            for (index, count) in runs_of(self.target.share().bits(block) & allowed) {
+            for (index, count) in runs_of(pages) {
                 for (address, page, count) in mapped(&window, first + u64::from(index), count) {
                     // Recorded first: a page that arrives in between counts as here although it is gone, until its block
                     // is evicted again. The other way round, a page would stay for ever.
@@ -186,6 +217,11 @@ impl Evictor {
                     dropped += gone;
                     local.budget.give_back(gone);
                 }
+            }
+            // If the program has moved the window meanwhile, other memory may have been read.
+            if let Some(entering) = entering.filter(|_| self.target.counters().events.get() == events) {
+                entering.insert(&self.target, local, block, pages, 0);
+                local.charge_tier();
             }
         }
         locked.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
@@ -205,12 +241,20 @@ impl Evictor {
         let mut sink = local.before_flush(|| shared.lock_unpoisoned());
         let mut round = Round {
             sends: sink.as_ref().is_some_and(|sink| sink.takes_pages()),
+            compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
             retries: sink.is_some(),
             ..Round::default()
         };
+        if let Some(mut tier) = local.tier() {
+            tier.incompressible().expire(round.sends, clock::now());
+        }
+        let has_changes = local.tier().is_some_and(|tier| tier.changed_pages() > 0);
+        if let Some(sink) = sink.as_ref().filter(|_| !round.sends && has_changes) {
+            sink.ask_for_room();
+        }
         // What left the window before an error still has to arrive.
         let result = self.take_some(local, staging, next, pages_wanted, &mut round);
-        let Round { leaving, mut later, pages, sends, .. } = round;
+        let Round { leaving, mut later, pages, freed, sends, .. } = round;
         let refused = self.send(local, staging, &leaving, sink.as_mut().filter(|_| sends));
         for (index, pages) in &refused {
             self.put_back(staging, &leaving[*index], *pages);
@@ -224,7 +268,7 @@ impl Evictor {
             staging.left(each.place, receives && each.pages == u64::MAX && all_left)?;
         }
         later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
-        local.budget.give_back(pages);
+        local.budget.give_back(pages - freed);
         let left = pages - refused.iter().map(|(_, pages)| u64::from(pages.count_ones())).sum::<u64>();
         self.target.counters().pages_evicted.add(left);
         result.map(|()| left)
@@ -241,21 +285,27 @@ impl Evictor {
     ) -> io::Result<()> {
         // Whether writes are tracked. Those through a pin are not. A page that is pinned later counts as written.
         let tracked = LazyCell::new(|| !pins::any());
-        for _ in 0..BLOCKS_MAX {
-            if round.leaving.len() == STAGED_BLOCKS || round.pages >= pages_wanted {
-                break;
-            }
+        let mut blocks = 0;
+        while blocks < BLOCKS_MAX && round.leaving.len() < STAGED_BLOCKS && round.pages < pages_wanted {
             let Some((block, allowed)) = next() else { break };
             if round.leaving.iter().any(|each| each.block == block) {
                 // A page that was touched again would leave with newer content than it left with before.
                 round.later.push(block);
                 continue;
             }
-            let here = self.target.share().bits(block) & allowed;
+            let incompressible = local.tier().map_or(0, |mut tier| tier.incompressible().bits(block));
+            let here = self.target.share().bits(block) & allowed & !incompressible;
+            if here == 0 && incompressible != 0 {
+                round.later.push(block);
+                continue;
+            }
+            blocks += 1;
             if here != 0 {
                 let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
                 self.compare(local, &mut victim, &tracked)?;
-                let left = self.take_out(local, staging, victim, round.sends)?;
+                let entering = self.entering(local, round.sends);
+                let takes_changes = round.sends || round.compresses_changes && entering.is_some();
+                let mut left = self.take_out(local, staging, victim, takes_changes)?;
                 let stayed = self.target.share().bits(block) & here;
                 if stayed != 0 && self.target.children().began() {
                     self.unshare(block, stayed);
@@ -265,14 +315,38 @@ impl Evictor {
                     round.later.push(block);
                 }
                 round.pages += u64::from(left.pages.count_ones());
-                if left.pages == 0 {
+                let kept = entering
+                    .map_or(0, |entering| self.compress(local, staging, &mut entering.borrow_mut(), &mut left, round));
+                if kept == left.pages {
+                    // Nothing is left to send, so faults need not wait for the end of the round.
                     staging.left(left.place, false)?;
+                    round.freed += u64::from(kept.count_ones());
+                    local.budget.give_back(kept.count_ones().into());
                 } else {
                     round.leaving.push(left);
                 }
             }
         }
         Ok(())
+    }
+
+    /// Puts pages that have left the window into the tier. Returns those that need not be sent any more.
+    fn compress(
+        &self,
+        local: &LocalMemory,
+        staging: &Staging,
+        entering: &mut Entering,
+        left: &mut Staged,
+        round: &Round,
+    ) -> u64 {
+        let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
+        let kept = entering.take_staged(&self.target, staging, Staged { pages, ..*left }, !round.sends);
+        left.changed &= !kept;
+        if let Some(mut tier) = local.tier().filter(|_| !round.sends) {
+            tier.incompressible().add(left.block, left.changed, clock::now());
+        }
+        local.charge_tier();
+        kept
     }
 
     /// Gives this process its own copies of pages, so that they can leave next time: the kernel does not move those that it
@@ -288,7 +362,7 @@ impl Evictor {
     }
 
     /// Moves the pages of a block out of the window. Unless it `sends` changed pages, only unchanged ones leave.
-    fn take_out(&self, local: &LocalMemory, staging: &Staging, mut victim: Victim, sends: bool) -> io::Result<Leaving> {
+    fn take_out(&self, local: &LocalMemory, staging: &Staging, mut victim: Victim, sends: bool) -> io::Result<Staged> {
         let (block, place) = (victim.block, staging.place()?);
         let first = u64::from(block) * BLOCK_PAGES;
         let (moved, unwritten) = {
@@ -337,7 +411,7 @@ impl Evictor {
         }
         drop(unsent);
         local.forecast.left(block, moved.count_ones(), changed.count_ones());
-        Ok(Leaving { block, place, pages: moved, changed })
+        Ok(Staged { block, place, pages: moved, changed })
     }
 
     /// Finds the pages that were not written since their home nodes had them, and takes their checksums if they are not
@@ -397,7 +471,7 @@ impl Evictor {
         &self,
         local: &LocalMemory,
         staging: &Staging,
-        leaving: &[Leaving],
+        leaving: &[Staged],
         sink: Option<&mut Box<dyn PageSink>>,
     ) -> Vec<(usize, u64)> {
         let mut writes = Vec::new();
@@ -414,11 +488,8 @@ impl Evictor {
             // Written between the check and the move, in a window whose writes stay in it.
             return leaving.iter().map(|each| each.changed).enumerate().filter(|(_, pages)| *pages != 0).collect();
         };
-        let began = clock::now();
-        let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
-        self.pace.set(self.pace.get().after(clock::since(began)));
-        self.target.forget_homes(&writes);
-        let arrived = if errors.is_empty() { writes } else { self.target.without(&writes, &errors) };
+        let (arrived, _) = self.write(sink.as_mut(), writes.clone());
+        self.target.forget_homes(pages_of(&writes));
         let mut refused: Vec<u64> = leaving.iter().map(|each| each.changed).collect();
         let mut unsent = self.target.unsent();
         let mut pinned_writes = self.target.pinned_writes();
@@ -426,7 +497,6 @@ impl Evictor {
             let (first, end) = (offset / PAGE_BYTES, (offset + span.len() as u64) / PAGE_BYTES);
             unsent.remove(*offset, offset + span.len() as u64);
             pinned_writes.forget(first, end);
-            self.target.counters().bytes_evicted.add(span.len() as u64);
             for (block, bits) in blocks_of(first, end) {
                 local.unflushed.add(block, bits);
                 let index = leaving.iter().position(|each| each.block == block).expect("it was sent");
@@ -435,8 +505,26 @@ impl Evictor {
         }
         drop((unsent, pinned_writes));
         self.forget_dropped(&arrived);
-        self.note_refusal(&errors);
         refused.into_iter().enumerate().filter(|(_, pages)| *pages != 0).collect()
+    }
+
+    /// Writes pages to their home nodes. Returns those that arrived, and the errors of the others.
+    pub(super) fn write(
+        &self,
+        sink: &mut dyn PageSink,
+        writes: Vec<(u64, Span)>,
+    ) -> (Vec<(u64, Span)>, Vec<FetchError>) {
+        let began = clock::now();
+        let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
+        let arrived = if errors.is_empty() { writes } else { self.target.without(&writes, &errors) };
+        self.note_write(began, arrived.iter().map(|(_, span)| span.len() as u64).sum(), &errors);
+        (arrived, errors)
+    }
+
+    pub(super) fn note_write(&self, began: Instant, arrived_bytes: u64, errors: &[FetchError]) {
+        self.pace.set(self.pace.get().after(clock::since(began)));
+        self.target.counters().bytes_evicted.add(arrived_bytes);
+        self.note_refusal(errors);
     }
 
     /// In a private window, a page that the program dropped shows the region's content again, also if it was dropped
@@ -491,7 +579,7 @@ impl Evictor {
             self.target.share().remove(block, moved);
             moved
         };
-        self.put_back(staging, &Leaving { block, place, pages: moved, changed: 0 }, moved);
+        self.put_back(staging, &Staged { block, place, pages: moved, changed: 0 }, moved);
         self.target.in_flight().all_left();
         if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
@@ -501,7 +589,7 @@ impl Evictor {
     }
 
     /// Moves pages from staging back into the window, where they count as written.
-    fn put_back(&self, staging: &Staging, from: &Leaving, pages: u64) {
+    fn put_back(&self, staging: &Staging, from: &Staged, pages: u64) {
         let first = u64::from(from.block) * BLOCK_PAGES;
         for index in bits_of(pages) {
             let page = first + u64::from(index);
@@ -589,9 +677,4 @@ fn mapped(window: &Window, page: u64, count: u32) -> impl Iterator<Item = (u64, 
         }
         None
     })
-}
-
-/// The indices of the set bits.
-fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
-    runs_of(bits).flat_map(|(first, count)| first..first + count)
 }

@@ -141,14 +141,19 @@ impl Staging {
 
     /// The checksum of a page that has left the window, or that is received for it. Only the thread that has its place may
     /// ask.
-    #[expect(unsafe_code, reason = "copying the page would take as long again")]
     pub fn checksum(&self, page: Span) -> u64 {
+        self.read(page, checksum)
+    }
+
+    /// Calls `reader` with the content of such a page.
+    #[expect(unsafe_code, reason = "copying the page would take as long as its checksum")]
+    pub fn read<T>(&self, page: Span, reader: impl FnOnce(&[u8]) -> T) -> T {
         let memory = self.memory.span();
         assert!(
             page.base() >= memory.base() && page.base() as usize + page.len() <= memory.base() as usize + memory.len()
         );
         // SAFETY: the program cannot reach this memory. Only the kernel writes to it, for the thread that has the place.
-        checksum(unsafe { page.bytes() })
+        reader(unsafe { page.bytes() })
     }
 
     /// Moves the `count` pages at `address` to a place, from page `index` on. Pages that are missing, pinned or shared
@@ -198,6 +203,11 @@ fn moves_zeros(uffd: &Uffd, memory: Span) -> io::Result<bool> {
     Ok(moves)
 }
 
+/// The first page of a block.
+pub(crate) fn first_of(block: u32) -> u64 {
+    u64::from(block) * BLOCK_PAGES
+}
+
 /// Bits `from..to`.
 pub(crate) fn bits_between(from: u64, to: u64) -> u64 {
     let below = |count: u64| if count >= 64 { u64::MAX } else { (1 << count) - 1 };
@@ -218,6 +228,11 @@ pub(crate) fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
         base = first + count;
         Some((first, count))
     })
+}
+
+/// The indices of the set bits.
+pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
+    runs_of(bits).flat_map(|(first, count)| first..first + count)
 }
 
 #[cfg(test)]

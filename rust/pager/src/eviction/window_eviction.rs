@@ -2,8 +2,8 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
@@ -14,13 +14,14 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::OwnMemory;
 use weft_sys::memory_left_for_others::{self};
 
+use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
 use crate::eviction::free_room::Budget;
 use crate::eviction::pages_in_transit::Staging;
 use crate::eviction::share_of_free_memory::{Share, fitting_limit, limit_of};
 use crate::eviction::write_forecast::WriteForecast;
 use crate::flushing::lender_checksums::HomeChecksums;
-use crate::options::LocalBudget;
+use crate::options::{LocalBudget, Options};
 
 /// How often the free memory is looked at: at least once a second, and at most a hundred times.
 const LOOK_MIN: Duration = Duration::from_millis(10);
@@ -45,6 +46,8 @@ pub(crate) struct LocalMemory {
     pub home_checksums: HomeChecksums,
     /// Pages on their way home. `None` for a read-only window: its pages can be dropped at any time.
     pub staging: Option<Staging>,
+    /// The compressed pages; `None` if pages are not compressed.
+    pub compressed: Option<Arc<Mutex<Tier>>>,
     /// Whether pages need to be watched for writes.
     pub forecast: WriteForecast,
     /// Reads pages of the window, which could raise a signal if they were touched.
@@ -64,14 +67,15 @@ pub(crate) enum Exempt {
 }
 
 impl LocalMemory {
-    /// Room for `limit` pages of a window of `pages`, or for all of them; what was `wanted` decides later changes.
+    /// Room for `limit` pages of a window of `pages`, or for all of them; the budget of the `options` decides later changes.
     ///
     /// # Errors
     /// The kernel's; `EINVAL` if it cannot move pages out of a writable window (before Linux 6.8).
-    pub fn new(pages: u64, limit: Option<u64>, wanted: LocalBudget, writable: bool) -> io::Result<Self> {
+    pub fn new(pages: u64, limit: Option<u64>, options: &Options, writable: bool) -> io::Result<Self> {
         Ok(Self {
             budget: Budget::new(limit.unwrap_or(u64::MAX)),
-            wanted: Mutex::new(wanted),
+            wanted: Mutex::new(options.local),
+            compressed: options.compresses.then(|| Arc::new(Mutex::new(Tier::new()))),
             is_limited: AtomicBool::new(limit.is_some()),
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
@@ -82,6 +86,18 @@ impl LocalMemory {
             exempt: [AtomicU32::new(0), AtomicU32::new(0)],
             evictor_waits: AtomicBool::new(false),
         })
+    }
+
+    /// Locks the compressed tier, if there is one. No other lock may be taken while it is held.
+    pub fn tier(&self) -> Option<MutexGuard<'_, Tier>> {
+        self.compressed.as_ref().map(|tier| tier.lock_unpoisoned())
+    }
+
+    /// Has the budget count the memory that the tier takes now.
+    pub fn charge_tier(&self) {
+        if let Some(mut tier) = self.tier() {
+            tier.charge(&self.budget);
+        }
     }
 
     /// How many pages there may be; `None` if it was never limited.
@@ -126,6 +142,9 @@ impl LocalMemory {
         let mut policy = self.policy.lock_unpoisoned();
         blocks_of(first, end).for_each(|(block, _)| policy.arrived(block));
         drop(policy);
+        if let Some(mut tier) = self.tier() {
+            tier.arrived(first, end);
+        }
         self.budget.take_always(new);
     }
 
@@ -133,6 +152,9 @@ impl LocalMemory {
     pub fn dropped(&self, first: u64, end: u64, gone: u64) {
         self.budget.give_back(gone);
         self.home_checksums.forget(first, end);
+        if let Some(mut tier) = self.tier() {
+            tier.dropped(first, end);
+        }
     }
 
     /// Runs `lock` for the evictor, which a flush lets pass between two of its parts.
@@ -176,14 +198,12 @@ impl Drop for Exemption<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Instant;
 
     use weft_paging::directory::PageDirectory;
     use weft_sys::memory::Mapping;
 
     use super::*;
-    use crate::options::Options;
     use crate::pager::Pager;
     use crate::window_state::PAGE;
 

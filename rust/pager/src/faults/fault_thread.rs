@@ -19,11 +19,13 @@ use std::time::{Duration, Instant};
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::Owner;
 use weft_paging::inflight::{Joined, Slot};
+use weft_paging::readahead::Run;
 use weft_sys::clock;
 use weft_sys::cpu::Cpus;
 use weft_sys::memory::Mapping;
 
 use crate::FetchError;
+use crate::compressed::restoring::Restorer;
 use crate::faults::arrived_pages::{Content, RunPart};
 use crate::faults::cpu_follower::CpuFollower;
 use crate::faults::dispatch::Fault;
@@ -58,6 +60,7 @@ pub(crate) struct FaultThread {
     pub channel: Option<Box<dyn PageChannel>>,
     /// Receives replies. Its pages are never unmapped, so receiving into it never faults.
     pub landing: Mapping,
+    pub restorer: Restorer,
     /// Requests posted and not completed, in order.
     pub batches: VecDeque<Batch>,
     watch: Arc<Watch>,
@@ -83,6 +86,7 @@ impl FaultThread {
             target,
             channel: None,
             landing,
+            restorer: Restorer::default(),
             batches: VecDeque::with_capacity(BATCHES_MAX),
             watch,
             spin: Spin::new(options.spin),
@@ -252,6 +256,10 @@ impl FaultThread {
             target.statistics().record_local(elapsed_us(fault));
             return true;
         }
+        self.must_not_wait = self.target.local().is_some_and(|local| local.is_exempt(fault.thread));
+        if self.restore_touched(fault) {
+            return true;
+        }
         let joined = target.in_flight().join(fault.page, self.index);
         if let Some(joined) = joined.filter(|joined| self.is_fetched_elsewhere(joined)) {
             self.hand_over(joined, fault);
@@ -310,16 +318,16 @@ impl FaultThread {
             self.target.give_up(fault.page, &Arc::new(error), Role::FaultThread);
             return true;
         }
-        self.must_not_wait = self.target.local().is_some_and(|local| local.is_exempt(fault.thread));
         let under_way = self.batches.iter().any(|batch| batch.has(fault.page));
-        let limit = |page| self.target.run_at(page);
+        let limit = |page| self.target.run_here_or_at(page);
         let advice = self.target.prefetcher().advise(fault.page, under_way, &limit);
         if !under_way {
             if self.is_full() {
                 self.settle();
             }
-            match self.post(fault.page, advice.now, fault.deadline, false) {
-                Ok(None) => {}
+            let now = advice.now.min(self.target.run_at(fault.page).max(1));
+            match self.post(fault.page, now, fault.deadline, false) {
+                Ok(None) => drop(self.restore_ahead(Run { first: fault.page + 1, count: now - 1 })),
                 // Another thread began to fetch the page since this one checked.
                 Ok(Some(joined)) => {
                     self.hand_over(joined, fault);

@@ -12,6 +12,7 @@ use weft_sys::clock;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::calls::idle_channels::span_at;
+use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
 use crate::faults::dispatch::Fault;
 use crate::faults::lost_pages::announce;
@@ -154,7 +155,9 @@ impl WindowState {
     /// The process has forked. While the window is locked, no page leaves or is dropped, so this is what the child has.
     fn forked(&self, window: &Window, descriptor: i32) {
         let uffd = Uffd::of_child(descriptor, self.uffd());
-        let Some(mut memory) = self.origin().source().and_then(|source| source.snapshot()) else { return };
+        let stored = || self.origin().source().and_then(|source| source.snapshot());
+        let tier = self.local().and_then(|local| local.compressed.as_ref());
+        let Some(mut memory) = tier.map_or_else(stored, |tier| InheritedPages::now(tier, stored)) else { return };
         if let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) {
             self.in_flight().each_leaving(|page, place, index| {
                 let mut content = vec![0; PAGE];

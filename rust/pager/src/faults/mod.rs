@@ -1,6 +1,7 @@
 //! Page faults: reads them from the kernel, fetches the missing pages, and installs them.
 
 pub(crate) mod arrived_pages;
+mod compressed_faults;
 pub(crate) mod cpu_follower;
 pub(crate) mod dispatch;
 pub(crate) mod distance;

@@ -69,14 +69,14 @@ impl FaultThread {
         let slot = {
             let mut in_flight = self.target.in_flight();
             if ahead {
-                in_flight.begin_ahead(first, count, self.index)
+                self.target.begin_fetch(&mut in_flight, first, count, |runs| runs.begin_ahead(first, count, self.index))
             } else {
                 let joined = in_flight.join(first, self.index).filter(|joined| self.is_fetched_elsewhere(joined));
                 if joined.is_some() {
                     self.target.give_room_back(count);
                     return Ok(joined);
                 }
-                in_flight.begin(first, count, self.index)
+                self.target.begin_fetch(&mut in_flight, first, count, |runs| runs.begin(first, count, self.index))
             }
             .expect("a slot for every batch")
         };
@@ -214,8 +214,11 @@ impl FaultThread {
     }
 
     /// Requests pages before they are touched. If that fails, they are left to their faults.
-    fn post_ahead(&mut self, ahead: Ahead) {
+    pub fn post_ahead(&mut self, ahead: Ahead) {
         for run in ahead.runs() {
+            if self.restore_ahead(run) == low_bits(run.count) {
+                continue;
+            }
             let missing = self.target.trim(run.first, run.first + u64::from(run.count));
             let first = missing.start;
             let count = ((missing.end - first) as u32).min(self.target.run_at(first));
@@ -286,7 +289,11 @@ impl FaultThread {
         let installed = self.target.install(part, content, written, Role::FaultThread);
         if installed.is_ok() {
             reply.has_page = true;
-            self.target.statistics().record_remote(elapsed_us(fault));
+            let waited_us = elapsed_us(fault);
+            self.target.statistics().record_remote(waited_us);
+            if let Some((local, mut tier)) = self.target.local().zip(self.target.tier()) {
+                tier.note_far_fault(fault.page, waited_us, local.budget.limit());
+            }
         }
         drop(counting);
         installed.map_err(Refusal::Here)

@@ -17,6 +17,7 @@
 //! * What if one home node is gone? The pages of the others are sent all the same, and the error says which were not.
 //! * What if a page leaves local memory before it is sent? Then the evictor has sent it; see
 //!   [`crate::eviction::evictor`].
+//! * What if it is in the compressed tier? See [`crate::compressed`].
 //! * What if a page is written through a pin, which the kernel does not track? See
 //!   [`crate::flushing::pinned_page_checksums`].
 //! * What if the kernel counts a page as written that was only moved into the window? Its checksum tells, and it is not
@@ -33,14 +34,16 @@ use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::calls::idle_channels::span_at;
+use crate::compressed::write_back::WRITTEN_PAGES_MAX;
 use crate::error_messages::PagerError;
 use crate::eviction::pages_in_transit::bits_between;
 use crate::eviction::window_eviction::{Exempt, LocalMemory};
 use crate::flushing::pace::Pace;
 use crate::options::RegionMode;
 use crate::page_hash::checksum_of;
+use crate::page_source::PageSink;
 use crate::pager::Pager;
-use crate::window_state::PAGE;
+use crate::window_state::{PAGE, WindowState, pages_of};
 
 /// Most ranges given to the sink at once. Bounds the list, and how much is sent again when one write fails.
 const WRITES_MAX: usize = 256;
@@ -63,6 +66,22 @@ struct Progress {
     flushed: u64,
     /// Home nodes that did not take their pages, each with its first error. This flush does not try them again.
     failed: Vec<FetchError>,
+}
+
+/// Keeps changed pages out of the compressed tier until it is dropped.
+struct Flushing<'a>(&'a WindowState);
+
+impl<'a> Flushing<'a> {
+    fn begin(target: &'a WindowState) -> Self {
+        target.tier().into_iter().for_each(|mut tier| tier.set_flushing(true));
+        Self(target)
+    }
+}
+
+impl Drop for Flushing<'_> {
+    fn drop(&mut self) {
+        self.0.tier().into_iter().for_each(|mut tier| tier.set_flushing(false));
+    }
 }
 
 impl Pager {
@@ -94,6 +113,8 @@ impl Pager {
         let pace = Pace::new(BATCH_BYTES_MAX.min(self.fitting_bytes() / 4 / PAGE_BYTES * PAGE_BYTES));
         let mut progress =
             Progress { deadline, patience, pace, writes: Vec::new(), bytes: 0, flushed: 0, failed: Vec::new() };
+        let _flushing = Flushing::begin(&self.target);
+        self.send_compressed(&mut progress)?;
         loop {
             let refused = self.target.counters().evictions_refused.get();
             let written = self.take_written()?;
@@ -136,7 +157,12 @@ impl Pager {
             return Ok(progress.flushed);
         }
         self.target.refusing().note(&progress.failed);
-        Err(PagerError::NotFlushed { flushed: progress.flushed, unsent: self.unsent_bytes(), errors: progress.failed })
+        let compressed = self.target.tier().map_or(0, |tier| tier.changed_pages()) * PAGE_BYTES;
+        Err(PagerError::NotFlushed {
+            flushed: progress.flushed,
+            unsent: self.unsent_bytes() + compressed,
+            errors: progress.failed,
+        })
     }
 
     /// Bytes that a flush tried and failed to send. (Writes since the last flush are known only to the kernel until the
@@ -294,10 +320,50 @@ impl Pager {
         }
         let Some(sink) = sink.as_mut().filter(|_| !writes.is_empty()) else { return Ok(()) };
         self.note_if_pinned(&writes);
+        let came_home = self.write_part(sink.as_mut(), writes.clone(), progress);
+        self.target.forget_homes(pages_of(&writes));
+        let mut unsent = self.target.unsent();
+        came_home.iter().for_each(|(offset, span)| unsent.remove(*offset, offset + span.len() as u64));
+        Ok(())
+    }
+
+    /// Sends the changed pages of the compressed tier.
+    fn send_compressed(&self, progress: &mut Progress) -> Result<(), PagerError> {
+        let Some(local) = self.target.local() else { return Ok(()) };
+        // A round of the evictor that began before the flush may still add some.
+        let sink = self.sink.lock_unpoisoned();
+        let changed = local.tier().map(|tier| tier.changed_blocks()).unwrap_or_default();
+        drop(sink);
+        let mut rest = &changed[..];
+        while !rest.is_empty() {
+            let pages = (progress.pace.bytes() / PAGE_BYTES).min(WRITTEN_PAGES_MAX);
+            let blocks;
+            (blocks, rest) = rest.split_at(((pages / BLOCK_PAGES) as usize).clamp(1, rest.len()));
+            local.let_evictor_pass();
+            let mut sink = self.sink.lock_unpoisoned();
+            let Some(sink) = sink.as_mut() else { break };
+            let send = |writes: Vec<_>| {
+                let writes =
+                    if progress.failed.is_empty() { writes } else { self.target.without(&writes, &progress.failed) };
+                if writes.is_empty() { writes } else { self.write_part(sink.as_mut(), writes, progress) }
+            };
+            self.target
+                .write_back(blocks, |outgoing| outgoing.send_plain(send))
+                .map_err(PagerError::system("map memory for compressed pages"))?;
+        }
+        Ok(())
+    }
+
+    /// Writes one part of a flush, and returns what came home.
+    fn write_part(
+        &self,
+        sink: &mut dyn PageSink,
+        writes: Vec<(u64, Span)>,
+        progress: &mut Progress,
+    ) -> Vec<(u64, Span)> {
         let began = clock::now();
         let result = sink.write(&writes, progress.deadline);
         progress.pace = progress.pace.after(clock::since(began));
-        self.target.forget_homes(&writes);
         let came_home = match result {
             Ok(()) => {
                 progress.deadline = progress.patience.map_or(progress.deadline, |patience| clock::now() + patience);
@@ -309,13 +375,10 @@ impl Pager {
                 came_home
             }
         };
-        let mut unsent = self.target.unsent();
-        for (offset, span) in &came_home {
-            unsent.remove(*offset, offset + span.len() as u64);
-            progress.flushed += span.len() as u64;
-            self.target.counters().bytes_flushed.add(span.len() as u64);
-        }
-        Ok(())
+        let bytes = came_home.iter().map(|(_, span)| span.len() as u64).sum();
+        progress.flushed += bytes;
+        self.target.counters().bytes_flushed.add(bytes);
+        came_home
     }
 
     /// The parts of `writes` that are still in the window. The others have left for their home nodes.

@@ -4,12 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_paging::inflight::low_bits;
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::forked_child::Snapshot;
 use crate::page_source::{ForkedPages, PageChannel, PageSource, ReplyHead};
-use crate::private_pages::space_on_lenders::{Part, PrivatePages};
+use crate::private_pages::packed_slots::unpack;
+use crate::private_pages::slots::{Packing, Part};
+use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::window_state::PAGE;
 
 /// Fetches each page from where it is.
@@ -84,7 +88,7 @@ impl PrivateChannel {
         if head.filled < head.bytes {
             head.filled = channel.fill(into, head.filled, head.bytes, deadline)?;
         }
-        Ok(head)
+        self.pages.unpack(part, head, into)
     }
 
     /// Receives all parts of a reply, also after an error: later replies follow on the same connections.
@@ -94,7 +98,7 @@ impl PrivateChannel {
         let mut failed = None;
         for _ in 0..count {
             let (part, unposted) = self.parts.pop_front().expect("a request has parts");
-            let rest = into.part(whole.bytes, part.count as usize * PAGE).expect("as long as the request");
+            let rest = into.part(whole.bytes, part.pages as usize * PAGE).expect("as long as the request");
             let received = unposted.map_or_else(|| self.receive(part, rest, deadline), Err);
             match received {
                 Ok(head) => {
@@ -103,7 +107,7 @@ impl PrivateChannel {
                 }
                 Err(error) => failed = failed.or(Some(error)),
             }
-            pages += part.count;
+            pages += part.pages;
         }
         whole.filled = whole.bytes;
         failed.map_or(Ok(whole), Err)
@@ -133,7 +137,7 @@ impl PageChannel for PrivateChannel {
 
     fn begin(&mut self, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
         let count = self.requests.pop_front().expect("a request was posted");
-        if count > 1 {
+        if count > 1 || self.parts[0].0.packing.is_some() {
             return self.receive_parts(count, into, deadline);
         }
         let (part, _) = self.parts.pop_front().expect("a request has parts");
@@ -155,5 +159,52 @@ impl PageChannel for PrivateChannel {
 
     fn outstanding(&self) -> usize {
         self.requests.len() + usize::from(self.begun.is_some())
+    }
+}
+
+impl PrivatePages {
+    /// Turns the whole reply to a part into its pages, if it is one of packed slots. `into` begins with the reply, and has room
+    /// for the pages.
+    ///
+    /// # Errors
+    /// A slot does not hold what was written there.
+    pub(crate) fn unpack(&self, part: Part, head: ReplyHead, into: Span) -> Result<ReplyHead, FetchError> {
+        let Some(Packing { starts, .. }) = part.packing else { return Ok(head) };
+        let page_of = |index: u32| into.part(index as usize * PAGE, PAGE).expect("as long as the request");
+        let (mut slot, mut content) = ([0; PAGE], [0; PAGE]);
+        let sent_before = |number: u32| (!head.zero_map & low_bits(number)).count_ones();
+        if head.bytes != sent_before(part.count) as usize * PAGE {
+            return Err(self.damaged(part.page));
+        }
+        let mut copied = None;
+        // From the end, so that no page overwrites a slot that is still needed.
+        for index in (0..part.pages).rev() {
+            let number = (starts & low_bits(index + 1)).count_ones() - 1;
+            match copied.replace(number) {
+                Some(before) if before == number => {}
+                _ if head.zero_map >> number & 1 == 1 => slot.fill(0),
+                _ => page_of(sent_before(number)).copy_to(&mut slot),
+            }
+            let page = part.page + u64::from(index);
+            if !unpack(&slot, page, &mut content) && !self.is_stale(part, number) {
+                return Err(self.damaged(page));
+            }
+            page_of(index).copy_from(&content);
+        }
+        let bytes = part.pages as usize * PAGE;
+        Ok(ReplyHead { zero_map: 0, bytes, filled: bytes })
+    }
+
+    /// Whether a slot of a part was freed after it was requested. All its pages have changed or were dropped then, and the
+    /// pager installs none of them.
+    fn is_stale(&self, part: Part, number: u32) -> bool {
+        part.packing.is_some_and(|packing| {
+            self.slots.lock_unpoisoned().was_freed(packing.slot + u64::from(number), packing.frees)
+        })
+    }
+
+    fn damaged(&self, page: u64) -> FetchError {
+        let detail = "it returned other bytes than the compressed page that it was given".to_owned();
+        FetchError { node: self.home(page).to_string(), code: "bad_frame", detail, temporary: false }
     }
 }

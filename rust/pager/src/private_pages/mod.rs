@@ -2,5 +2,7 @@
 //! region.
 
 pub(crate) mod fetching;
+pub(crate) mod packed_slots;
+pub(crate) mod slots;
 pub(crate) mod space_on_lenders;
 pub(crate) mod storing;

@@ -9,15 +9,35 @@ use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::page_source::PageSink;
+use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::window_state::PAGE;
 
 /// Stores changed pages in places, for the window's evictor.
 pub struct PrivateSink(pub Arc<PrivatePages>);
 
+impl PrivateSink {
+    fn write_slots(&self, mut runs: Vec<(usize, u64, Span)>, deadline: Instant) -> Result<(), Vec<FetchError>> {
+        runs.sort_by_key(|(place, ..)| *place);
+        let mut result = Ok(());
+        for group in runs.chunk_by(|one, next| one.0 == next.0) {
+            let sink = self.0.sink_to(group[0].0);
+            let writes: Vec<_> = group.iter().map(|(_, offset, content)| (*offset, *content)).collect();
+            result = result.and(sink.lock_unpoisoned().write(&writes, deadline));
+        }
+        result
+    }
+}
+
 impl PageSink for PrivateSink {
     fn takes_pages(&self) -> bool {
         self.0.has_room()
+    }
+
+    fn ask_for_room(&self) {
+        if !self.0.has_room() {
+            self.0.ask();
+        }
     }
 
     fn await_room(&self) -> bool {
@@ -29,17 +49,18 @@ impl PageSink for PrivateSink {
             let first = offset / PAGE_BYTES;
             first..first + (span.len() / PAGE) as u64
         });
-        self.0.store(pages, |stored| {
-            let mut runs = runs_of(writes, stored);
-            runs.sort_by_key(|(place, ..)| *place);
-            let mut result = Ok(());
-            for group in runs.chunk_by(|one, next| one.0 == next.0) {
-                let sink = self.0.sink_to(group[0].0);
-                let writes: Vec<_> = group.iter().map(|(_, offset, content)| (*offset, *content)).collect();
-                result = result.and(sink.lock_unpoisoned().write(&writes, deadline));
-            }
-            result
+        let pages: Vec<u64> = pages.collect();
+        let members: Vec<_> = pages.chunks(1).collect();
+        self.0.store(&members, false, |stored| {
+            self.write_slots(runs_of(writes.iter().map(|(_, span)| *span), stored), deadline)
         })
+    }
+
+    fn write_compressed(&mut self, pages: &[(u64, &[u8])], deadline: Instant) -> Option<Result<(), Vec<FetchError>>> {
+        let packed = Packed::of(pages);
+        let content = [Span::of_const(packed.bytes())];
+        let members: Vec<_> = packed.members().collect();
+        Some(self.0.store(&members, true, |stored| self.write_slots(runs_of(content.into_iter(), stored), deadline)))
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
@@ -51,11 +72,11 @@ impl PageSink for PrivateSink {
     }
 }
 
-/// Splits writes into runs of pages that are stored one after the other: the place, the offset there, and the content.
-/// `stored` has the place of each page, and its number there.
-fn runs_of(writes: &[(u64, Span)], mut stored: &[(usize, u64)]) -> Vec<(usize, u64, Span)> {
-    let mut runs = Vec::with_capacity(writes.len());
-    for (_, span) in writes {
+/// Splits contents into runs of slots that are stored one after the other: the place, the offset there, and the content.
+/// `stored` has the place of each slot, and its number there.
+fn runs_of(contents: impl Iterator<Item = Span>, mut stored: &[(usize, u64)]) -> Vec<(usize, u64, Span)> {
+    let mut runs = Vec::new();
+    for span in contents {
         let (pages, rest) = stored.split_at(span.len() / PAGE);
         let mut done = 0;
         for run in pages.chunk_by(|one, next| (one.0, one.1 + 1) == *next) {

@@ -252,8 +252,9 @@ pub fn available(made: Result<Pager, PagerError>) -> Option<Pager> {
     }
 }
 
+/// Pages that leave go straight to their home node.
 pub fn options() -> Options {
-    Options { threads: 2, ..Options::default() }
+    Options { threads: 2, compresses: false, ..Options::default() }
 }
 
 /// One page of the window.

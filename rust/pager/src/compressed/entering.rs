@@ -1,0 +1,114 @@
+//! Compresses pages that leave the window, and puts them into the tier.
+
+use weft_paging::PAGE_BYTES;
+
+use crate::compressed::codec::Compressor;
+use crate::eviction::pages_in_transit::{Staging, bits_of, first_of, runs_of};
+use crate::eviction::window_eviction::LocalMemory;
+use crate::window_state::{PAGE, WindowState};
+
+/// The compressed pages of one block, before they enter the tier.
+#[derive(Default)]
+pub(crate) struct Entering {
+    compressor: Compressor,
+    bytes: Vec<u8>,
+    /// Each page's index in the block, and where it begins and ends in `bytes`.
+    pages: Vec<(u32, usize, usize)>,
+}
+
+impl Entering {
+    /// Compresses `pages` of a block that are in a place of the staging memory, and puts them into the tier. Unless it
+    /// `tries_all`, it passes over pages that are unlikely to compress. Returns the pages that need not be sent any more: they
+    /// are in the tier, are back in the window, or were dropped. The sink must be locked.
+    pub fn take_staged(&mut self, target: &WindowState, staging: &Staging, from: Staged, tries_all: bool) -> u64 {
+        let Some(local) = target.local() else { return 0 };
+        let Staged { block, place, pages, changed } = from;
+        self.clear();
+        for index in bits_of(pages) {
+            if self.compressor.tries_next() || tries_all {
+                staging.read(staging.page(place, index), |content| self.add(index, content));
+            }
+        }
+        let compressed = self.pages.iter().fold(0, |bits, (index, ..)| bits | 1 << index);
+        if compressed == 0 {
+            return 0;
+        }
+        let first = first_of(block);
+        // A fault or a fork finds each page either in staging or in the tier.
+        let window = target.addresses();
+        let mut in_flight = target.in_flight();
+        let leaving = bits_of(compressed).filter(|index| in_flight.leaving(first + u64::from(*index)).is_some());
+        let (wanted, entered) =
+            self.insert(target, local, block, leaving.fold(0, |bits, index| bits | 1 << index), changed);
+        let done = compressed & !wanted | entered;
+        for (index, count) in runs_of(done) {
+            in_flight.stay_all(first + u64::from(index), first + u64::from(index + count));
+        }
+        drop((in_flight, window));
+        // From here on the tier knows that they are changed.
+        local.unflushed.add(block, entered & changed);
+        for (index, count) in runs_of(entered & changed) {
+            let (start, end) = (first + u64::from(index), first + u64::from(index + count));
+            target.unsent().remove(start * PAGE_BYTES, end * PAGE_BYTES);
+            target.pinned_writes().forget(start, end);
+        }
+        done
+    }
+
+    /// Compresses pages of a read-only window that are about to be dropped. Call it without a lock: a page that the program
+    /// drops just now faults.
+    pub fn read_from_window(&mut self, target: &WindowState, local: &LocalMemory, block: u32, pages: u64) {
+        self.clear();
+        let mut content = [0; PAGE];
+        for index in bits_of(pages) {
+            let address = target.addresses().address_of((first_of(block) + u64::from(index)) * PAGE_BYTES);
+            if self.compressor.tries_next()
+                && address.is_some_and(|(address, _)| local.memory.read(address, &mut content).is_ok())
+            {
+                self.add(index, &content);
+            }
+        }
+    }
+
+    /// Puts those of the compressed `pages` into the tier that are not in the window. Returns them, and those for which there
+    /// was memory.
+    pub fn insert(
+        &self,
+        target: &WindowState,
+        local: &LocalMemory,
+        block: u32,
+        pages: u64,
+        changed: u64,
+    ) -> (u64, u64) {
+        let Some(mut tier) = local.tier() else { return (pages, 0) };
+        // A page that arrives after this look takes the tier's lock next, and removes its entry.
+        let wanted = pages & !target.share().bits(block);
+        let chosen = self.pages.iter().filter(|(index, ..)| wanted >> index & 1 == 1);
+        let entered = tier.insert(block, chosen.map(|&(index, start, end)| (index, &self.bytes[start..end])), changed);
+        target.counters().pages_compressed.add(entered.count_ones().into());
+        (wanted, entered)
+    }
+
+    fn clear(&mut self) {
+        self.bytes.clear();
+        self.pages.clear();
+    }
+
+    fn add(&mut self, index: u32, content: &[u8]) {
+        if let Some(compressed) = self.compressor.compress(content) {
+            self.pages.push((index, self.bytes.len(), self.bytes.len() + compressed.len()));
+            self.bytes.extend_from_slice(compressed);
+        }
+    }
+}
+
+/// Pages of a block that have left the window.
+#[derive(Clone, Copy)]
+pub(crate) struct Staged {
+    pub block: u32,
+    /// Where their content is.
+    pub place: usize,
+    pub pages: u64,
+    /// Those of them that their home nodes do not have.
+    pub changed: u64,
+}

@@ -1,0 +1,101 @@
+//! Brings pages back from the tier into the window.
+
+use weft_paging::PAGE_BYTES;
+use weft_paging::readahead::WINDOW_PAGES_MAX;
+use weft_sys::memory::Span;
+use weft_sys::uffd::{Halt, Why};
+
+use crate::FetchError;
+use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
+use crate::faults::arrived_pages::Content;
+use crate::window_state::{PAGE, Role, WindowState};
+
+/// Pages that are installed with one system call. They stay in the CPU's cache until then.
+const RESTORED_PAGES: usize = 16;
+
+/// One thread's memory for restoring pages. It is not on the stack, which is the program's for inline faults.
+pub(crate) struct Restorer {
+    compressed: Box<CopyRoom>,
+    /// A page more than is used, so that the used part can begin at a page boundary.
+    plain: Vec<u8>,
+}
+
+impl Default for Restorer {
+    fn default() -> Self {
+        Self { compressed: Box::new([0; COMPRESSED_BYTES_MAX]), plain: vec![0; (RESTORED_PAGES + 1) * PAGE] }
+    }
+}
+
+impl Restorer {
+    /// Installs those of pages `first..end` that are in the tier, and returns how many. With `written`, they count as
+    /// written.
+    ///
+    /// # Errors
+    /// The machine refused, for lack of memory. The remaining pages stay in the tier.
+    pub fn restore(
+        &mut self,
+        target: &WindowState,
+        first: u64,
+        end: u64,
+        written: bool,
+        role: Role,
+    ) -> Result<u64, FetchError> {
+        let (mut page, mut restored, mut tries) = (first, 0, 0);
+        while page < end {
+            // While this is held, the program drops no page, and none leaves again.
+            let window = target.addresses();
+            let (address, contiguous) = window.address_of(page * PAGE_BYTES).unwrap_or((0, 0));
+            let most = (contiguous / PAGE_BYTES).min(end - page).min(RESTORED_PAGES as u64);
+            let Some((content, is_changed)) = self.decompress(target, page, most as usize) else {
+                page += 1;
+                continue;
+            };
+            let count = (content.len() / PAGE) as u32;
+            // A changed page counts as written, because the window has its only copy from now on.
+            let result = target.place(address, page, count, Content::Bytes(content), written || is_changed);
+            let done = result.as_ref().map_or_else(|halt| (halt.done / PAGE) as u64, |()| count.into());
+            target.lost().remove(page, page + done);
+            drop(window);
+            target.counters().pages_restored.add(done);
+            (page, restored) = (page + done, restored + done);
+            match result {
+                Ok(()) => {}
+                Err(Halt { why: Why::Failed(error), .. }) => return Err(FetchError::not_installed(&error)),
+                Err(_) => target.await_change(role, &mut tries),
+            }
+        }
+        Ok(restored)
+    }
+
+    /// Decompresses up to `most` pages from `first` on, as far as they are in the tier and all changed or all unchanged.
+    fn decompress(&mut self, target: &WindowState, first: u64, most: usize) -> Option<(Span, bool)> {
+        let start = self.plain.as_ptr().align_offset(PAGE);
+        let plain = &mut self.plain[start..][..most * PAGE];
+        let (mut count, mut are_changed) = (0, None);
+        for into in plain.chunks_exact_mut(PAGE) {
+            let Some(copied) = target.tier()?.copy(first + count as u64, &mut self.compressed) else { break };
+            if *are_changed.get_or_insert(copied.is_changed) != copied.is_changed {
+                break;
+            }
+            decompress_own(copied.bytes, into);
+            count += 1;
+        }
+        Some((Span::of(&mut plain[..count * PAGE]), are_changed?))
+    }
+}
+
+impl WindowState {
+    /// Brings a page back if it is in the tier, for a thread without a [`Restorer`]. Returns whether it did.
+    pub fn restore_one(&self, page: u64, role: Role) -> bool {
+        let is_compressed = self.tier().is_some_and(|tier| tier.has(page));
+        is_compressed && matches!(Restorer::default().restore(self, page, page + 1, false, role), Ok(1))
+    }
+
+    /// How many pages from `page` on may be brought together: from the tier, or by one request.
+    pub fn run_here_or_at(&self, page: u64) -> u32 {
+        if self.tier().is_some_and(|tier| tier.has(page)) {
+            return (self.pages() - page).min(WINDOW_PAGES_MAX.into()) as u32;
+        }
+        self.run_at(page)
+    }
+}

@@ -1,0 +1,376 @@
+//! The compressed pages of one window: which there are, which came first, and how much room they may take.
+
+use std::collections::VecDeque;
+
+use weft_paging::PAGE_BYTES;
+use weft_paging::residency::{BLOCK_PAGES, blocks_of};
+use weft_paging::tier_admission::Admission;
+use weft_paging::tier_size::TierSize;
+
+use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom};
+use crate::compressed::heirs::Heirs;
+use crate::compressed::incompressible::Incompressible;
+use crate::compressed::records::{Entry, Record, Records};
+use crate::compressed::size_classes::SizeClasses;
+use crate::eviction::free_room::Budget;
+use crate::eviction::pages_in_transit::{bits_of, first_of};
+
+/// What the tables take for each compressed page, roughly.
+const RECORD_BYTES: u64 = 24;
+/// This part of the budget stays plain in any case, and at least 4 MiB: room for all that the fault threads fetch at a time.
+const PLAIN_PART_MIN: u64 = 8;
+const PLAIN_PAGES_MIN: u64 = 1024;
+/// The queue is cleared of groups without pages when it has doubled, and is at least this long.
+const QUEUE_GROUPS_MIN: usize = 1024;
+
+/// Pages of one block that entered together.
+#[derive(Clone, Copy)]
+struct Group {
+    block: u32,
+    stamp: u32,
+}
+
+/// A copy of a compressed page.
+pub(crate) struct Copied<'a> {
+    pub bytes: &'a [u8],
+    pub is_changed: bool,
+}
+
+/// Changed pages of a block that are being written to their lenders.
+struct Sending {
+    block: u32,
+    pages: u64,
+    /// Those that the program has dropped since.
+    dropped: u64,
+}
+
+/// The compressed pages of one window. Its lock is taken after all others.
+pub(crate) struct Tier {
+    memory: SizeClasses,
+    records: Records,
+    /// Oldest first.
+    queue: VecDeque<Group>,
+    queue_groups_max: usize,
+    /// How many pages have entered, and how many have left for their lenders, plus 1.
+    entered: u32,
+    left: u32,
+    pages: u64,
+    changed: u64,
+    sending: Vec<Sending>,
+    /// Whether a flush is under way, so that changed pages may not enter.
+    is_flushing: bool,
+    size: TierSize,
+    admission: Admission,
+    /// The pages of the budget that it has taken.
+    charged: u64,
+    heirs: Heirs,
+    incompressible: Incompressible,
+}
+
+impl Tier {
+    /// An empty tier.
+    pub fn new() -> Self {
+        Self {
+            memory: SizeClasses::default(),
+            records: Records::default(),
+            queue: VecDeque::new(),
+            queue_groups_max: QUEUE_GROUPS_MIN,
+            entered: 1,
+            left: 1,
+            pages: 0,
+            changed: 0,
+            sending: Vec::new(),
+            is_flushing: false,
+            size: TierSize::default(),
+            admission: Admission::default(),
+            charged: 0,
+            heirs: Heirs::default(),
+            incompressible: Incompressible::default(),
+        }
+    }
+
+    /// How many pages it holds.
+    pub fn pages(&self) -> u64 {
+        self.pages
+    }
+
+    /// How many of them their lenders do not have.
+    pub fn changed_pages(&self) -> u64 {
+        self.changed
+    }
+
+    /// How many pages of the budget it takes.
+    pub fn charged_pages(&self) -> u64 {
+        self.charged
+    }
+
+    /// Whether it holds a page.
+    pub fn has(&self, page: u64) -> bool {
+        self.entry(page).is_some()
+    }
+
+    /// Which of the `count` pages from `first` on it holds, as bits.
+    pub fn bits(&self, first: u64, count: u32) -> u64 {
+        self.bits_where(first, count, |_, _| true)
+    }
+
+    /// Which of the `count` pages from `first` on must not be fetched from their lenders, as bits.
+    pub fn unfetchable(&self, first: u64, count: u32) -> u64 {
+        let is_sent = |page: u64| {
+            let has = |each: &Sending| each.pages >> (page % BLOCK_PAGES) & 1 == 1;
+            self.sending.iter().any(|each| u64::from(each.block) == page / BLOCK_PAGES && has(each))
+        };
+        (0..count)
+            .filter(|index| is_sent(first + u64::from(*index)))
+            .fold(self.bits(first, count), |bits, index| bits | 1 << index)
+    }
+
+    /// Copies a compressed page.
+    pub fn copy<'a>(&self, page: u64, room: &'a mut CopyRoom) -> Option<Copied<'a>> {
+        let Entry { slot, len, is_changed } = self.entry(page)?;
+        let bytes = &mut room[..len.into()];
+        self.memory.copy(slot, bytes);
+        Some(Copied { bytes, is_changed })
+    }
+
+    /// Whether more pages fit, with a budget of `limit` pages.
+    pub fn has_room(&self, limit: u64) -> bool {
+        self.used_pages() + self.incompressible.count() < ceiling(limit)
+    }
+
+    /// Whether the pages of the next block are worth compressing, if they could go to their lenders as well.
+    pub fn admits_next(&mut self, limit: u64) -> bool {
+        self.used_pages() < self.wanted_pages(limit) / 8 * 7 || self.admission.admits_next()
+    }
+
+    /// Whether changed pages may enter.
+    pub fn takes_changes(&self) -> bool {
+        !self.is_flushing
+    }
+
+    /// A flush begins or ends.
+    pub fn set_flushing(&mut self, is_flushing: bool) {
+        self.is_flushing = is_flushing;
+    }
+
+    /// Adds compressed pages of a block, each with its index there. Returns those for which there was memory, as bits.
+    pub fn insert<'a>(&mut self, block: u32, pages: impl Iterator<Item = (u32, &'a [u8])>, changed: u64) -> u64 {
+        let mut inserted = 0_u64;
+        for (index, compressed) in pages {
+            let page = u64::from(block) * BLOCK_PAGES + u64::from(index);
+            self.remove(page);
+            let Ok(slot) = self.memory.push(page, compressed) else { break };
+            let is_changed = changed >> index & 1 == 1;
+            let entry = Some(Entry { slot, len: compressed.len() as u16, is_changed });
+            self.records.set(page, Record { entry, stamp: self.entered });
+            self.pages += 1;
+            self.changed += u64::from(is_changed);
+            inserted |= 1 << index;
+        }
+        if inserted != 0 {
+            self.enqueue(Group { block, stamp: self.entered });
+            self.entered = self.entered.wrapping_add(inserted.count_ones());
+        }
+        inserted
+    }
+
+    /// Pages `first..end` are in the window now.
+    pub fn arrived(&mut self, first: u64, end: u64) {
+        let before = self.pages;
+        (first..end).for_each(|page| self.remove(page));
+        self.admission.left(before - self.pages, 0);
+    }
+
+    /// The program dropped pages `first..end`.
+    pub fn dropped(&mut self, first: u64, end: u64) {
+        (first..end.min(self.records.end())).for_each(|page| self.remove(page));
+        self.incompressible.dropped(first, end);
+        for each in &mut self.sending {
+            let start = u64::from(each.block) * BLOCK_PAGES;
+            let inside = blocks_of(first.max(start), end.min(start + BLOCK_PAGES));
+            each.dropped |= inside.fold(0, |bits, (_, more)| bits | more) & each.pages;
+        }
+    }
+
+    /// Gives unused memory back to the kernel, and has the budget count the rest.
+    pub fn charge(&mut self, budget: &Budget) {
+        self.memory.trim();
+        let pages = self.memory.resident_frames() + self.pages * RECORD_BYTES / PAGE_BYTES;
+        let before = std::mem::replace(&mut self.charged, pages);
+        if pages > before { budget.take_always(pages - before) } else { budget.give_back(before - pages) }
+    }
+
+    /// A fault is about to bring a page back.
+    pub fn note_near_fault(&mut self, page: u64, limit: u64) {
+        if self.has(page) {
+            self.size.near_fault(self.entered.wrapping_sub(self.records.get(page).stamp).into(), limit);
+        }
+    }
+
+    /// A fault has waited for a page from a lender.
+    pub fn note_far_fault(&mut self, page: u64, waited_us: u64, limit: u64) {
+        if self.has(page) || self.records.get(page).stamp == 0 {
+            return;
+        }
+        let age = self.left.wrapping_sub(self.records.get(page).stamp);
+        self.records.set(page, Record::default());
+        let ratio = self.pages as f64 / self.used_pages().max(1) as f64;
+        self.size.far_fault(age.into(), waited_us, ratio, limit);
+    }
+
+    /// By how many pages of memory it is larger than it should be.
+    pub fn excess(&self, limit: u64) -> u64 {
+        self.used_pages().saturating_sub(self.wanted_pages(limit))
+    }
+
+    /// The oldest pages, by block: those that take `memory_pages`, or about `pages_max` of them. They count as the newest
+    /// afterwards, so that pages which cannot leave keep no others back.
+    pub fn oldest(&mut self, memory_pages: u64, pages_max: u64) -> Vec<(u32, u64)> {
+        let (mut blocks, mut bytes, mut pages) = (Vec::new(), 0, 0);
+        for _ in 0..self.queue.len() {
+            if bytes >= memory_pages * PAGE_BYTES || pages >= pages_max {
+                break;
+            }
+            let Some(group) = self.queue.pop_front() else { break };
+            let bits = self.pages_of(group);
+            if bits != 0 {
+                let entries = bits_of(bits).filter_map(|index| self.entry(first_of(group.block) + u64::from(index)));
+                bytes += entries.map(|entry| u64::from(entry.len) + RECORD_BYTES).sum::<u64>();
+                pages += u64::from(bits.count_ones());
+                blocks.push((group.block, bits));
+                self.queue.push_back(group);
+            }
+        }
+        merged(blocks)
+    }
+
+    /// All changed pages, by block, ascending.
+    pub fn changed_blocks(&self) -> Vec<(u32, u64)> {
+        let blocks = merged(self.queue.iter().filter(|_| self.changed > 0).map(|group| (group.block, 0)).collect());
+        blocks.into_iter().map(|(block, _)| (block, self.changed_in(block))).filter(|(_, bits)| *bits != 0).collect()
+    }
+
+    /// The changed pages of a block.
+    pub fn changed_in(&self, block: u32) -> u64 {
+        self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| entry.is_changed)
+    }
+
+    /// The changed ones among these pages are about to be written to their lenders. Returns them. Until
+    /// [`end_sending`](Self::end_sending), none of them is fetched, even if the program drops it.
+    pub fn begin_sending(&mut self, block: u32, pages: u64) -> u64 {
+        let pages = pages & self.changed_in(block);
+        if pages != 0 {
+            self.sending.push(Sending { block, pages, dropped: 0 });
+        }
+        pages
+    }
+
+    /// The lenders have pages `first..end` now. No page may have entered since they were copied.
+    pub fn sent(&mut self, first: u64, end: u64) {
+        for page in first..end {
+            if self.entry(page).is_some_and(|entry| entry.is_changed) {
+                self.records.change(page, |entry| Entry { is_changed: false, ..entry });
+                self.changed -= 1;
+            }
+        }
+    }
+
+    /// The pages that the program has dropped while they were being sent.
+    pub fn dropped_while_sent(&self) -> Vec<u64> {
+        let pages = |each: &Sending| {
+            let first = first_of(each.block);
+            bits_of(each.dropped).map(move |index| first + u64::from(index))
+        };
+        self.sending.iter().flat_map(pages).collect()
+    }
+
+    /// Nothing is being sent any more.
+    pub fn end_sending(&mut self) {
+        self.sending.clear();
+    }
+
+    /// Removes those of these pages that their lenders have. Returns how many.
+    pub fn release(&mut self, block: u32, pages: u64) -> u64 {
+        let unchanged = pages & self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| !entry.is_changed);
+        for page in bits_of(unchanged).map(|index| first_of(block) + u64::from(index)) {
+            self.remove(page);
+            self.records.set(page, Record { entry: None, stamp: self.left });
+        }
+        self.admission.left(0, unchanged.count_ones().into());
+        self.left = self.left.wrapping_add(unchanged.count_ones());
+        unchanged.count_ones().into()
+    }
+
+    /// The forked children that may need pages of the tier.
+    pub fn heirs(&mut self) -> &mut Heirs {
+        &mut self.heirs
+    }
+
+    /// The pages that were turned away, and that no lender takes.
+    pub fn incompressible(&mut self) -> &mut Incompressible {
+        &mut self.incompressible
+    }
+
+    fn wanted_pages(&self, limit: u64) -> u64 {
+        // A tier at its ceiling would turn pages away, and keep older ones.
+        self.size.pages(limit).min(ceiling(limit) / 8 * 7)
+    }
+
+    fn used_pages(&self) -> u64 {
+        self.memory.used_frames() + self.pages * RECORD_BYTES / PAGE_BYTES
+    }
+
+    fn entry(&self, page: u64) -> Option<Entry> {
+        self.records.get(page).entry
+    }
+
+    fn bits_where(&self, first: u64, count: u32, wanted: impl Fn(u64, Entry) -> bool) -> u64 {
+        let pages = (first..(first + u64::from(count)).min(self.records.end()))
+            .filter(|page| self.entry(*page).is_some_and(|entry| wanted(*page, entry)));
+        pages.fold(0, |bits, page| bits | 1 << (page - first))
+    }
+
+    /// The pages of a group that are still here.
+    fn pages_of(&self, group: Group) -> u64 {
+        self.bits_where(first_of(group.block), BLOCK_PAGES as u32, |page, _| {
+            self.records.get(page).stamp == group.stamp
+        })
+    }
+
+    fn enqueue(&mut self, group: Group) {
+        if self.queue.len() >= self.queue_groups_max {
+            let mut queue = std::mem::take(&mut self.queue);
+            queue.retain(|group| self.pages_of(*group) != 0);
+            self.queue_groups_max = QUEUE_GROUPS_MIN.max(2 * queue.len());
+            self.queue = queue;
+        }
+        self.queue.push_back(group);
+    }
+
+    fn remove(&mut self, page: u64) {
+        let Some(Entry { slot, len, is_changed }) = self.entry(page) else { return };
+        if self.heirs.need(page) {
+            let bytes = &mut [0; COMPRESSED_BYTES_MAX][..len.into()];
+            self.memory.copy(slot, bytes);
+            self.heirs.keep(page, bytes);
+        }
+        if let Some(moved) = self.memory.remove(len.into(), slot) {
+            self.records.change(moved, |entry| Entry { slot, ..entry });
+        }
+        self.records.set(page, Record::default());
+        self.pages -= 1;
+        self.changed -= u64::from(is_changed);
+    }
+}
+
+/// The most pages of a budget of `limit` that a tier takes.
+fn ceiling(limit: u64) -> u64 {
+    limit.saturating_sub((limit / PLAIN_PART_MIN).max(PLAIN_PAGES_MIN))
+}
+
+/// The same pages, ascending, with each block once.
+fn merged(mut blocks: Vec<(u32, u64)>) -> Vec<(u32, u64)> {
+    blocks.sort_unstable();
+    let merge = |same: &[(u32, u64)]| (same[0].0, same.iter().fold(0, |bits, (_, more)| bits | more));
+    blocks.chunk_by(|one, next| one.0 == next.0).map(merge).collect()
+}

@@ -1,0 +1,110 @@
+//! Writes changed pages of the tier to their lenders.
+
+use std::io;
+use std::ops::Range;
+
+use weft_paging::PAGE_BYTES;
+use weft_sys::memory::{Mapping, Span};
+
+use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
+use crate::eviction::pages_in_transit::{bits_of, first_of};
+use crate::options::RegionMode;
+use crate::window_state::{PAGE, WindowState, pages_of};
+
+/// Most pages that are written at a time: 4 MiB, so that the round trip hardly counts.
+pub(crate) const WRITTEN_PAGES_MAX: u64 = 1024;
+
+/// Ranges of the region, each with its content.
+type Writes = Vec<(u64, Span)>;
+
+/// Copies of changed pages of the tier, ascending.
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    bytes: Vec<u8>,
+    /// Each page's number, and where it is in `bytes`.
+    pages: Vec<(u64, Range<usize>)>,
+}
+
+impl Outgoing {
+    /// The runs of pages.
+    pub fn pages(&self) -> Vec<Range<u64>> {
+        let runs = self.pages.chunk_by(|(page, _), (next, _)| page + 1 == *next);
+        runs.map(|run| run[0].0..run[0].0 + run.len() as u64).collect()
+    }
+
+    /// Each page's number, and its compressed content.
+    pub fn compressed(&self) -> Vec<(u64, &[u8])> {
+        self.pages.iter().map(|(page, bytes)| (*page, &self.bytes[bytes.clone()])).collect()
+    }
+
+    /// Decompresses them for `send`, which returns what has arrived. Returns the same, as runs of pages.
+    ///
+    /// # Errors
+    /// There is no memory to decompress them into.
+    pub fn send_plain(&self, send: impl FnOnce(Writes) -> Writes) -> io::Result<Vec<Range<u64>>> {
+        let memory = Mapping::missing(self.pages.len() * PAGE, true)?;
+        let part = |index: usize, count: usize| memory.span().part(index * PAGE, count * PAGE).expect("room for all");
+        // One system call instead of a fault for each page. If it fails, the faults come.
+        let _ = memory.span().unshare();
+        let mut content = [0; PAGE];
+        for (index, (_, bytes)) in self.pages.iter().enumerate() {
+            decompress_own(&self.bytes[bytes.clone()], &mut content);
+            part(index, 1).copy_from(&content);
+        }
+        let mut done = 0;
+        let write_of = |pages: Range<u64>| {
+            let count = (pages.end - pages.start) as usize;
+            done += count;
+            (pages.start * PAGE_BYTES, part(done - count, count))
+        };
+        Ok(pages_of(&send(self.pages().into_iter().map(write_of).collect())).collect())
+    }
+}
+
+impl WindowState {
+    /// Writes the changed ones among these pages of the tier through `send`, which returns those that have arrived. They stay
+    /// in the tier, as unchanged pages. The blocks must be ascending, and the sink must be locked.
+    ///
+    /// # Errors
+    /// That of `send`.
+    pub fn write_back(
+        &self,
+        blocks: &[(u32, u64)],
+        send: impl FnOnce(&Outgoing) -> io::Result<Vec<Range<u64>>>,
+    ) -> io::Result<()> {
+        let (mut outgoing, mut room) = (Outgoing::default(), [0; COMPRESSED_BYTES_MAX]);
+        for &(block, pages) in blocks {
+            let Some(mut tier) = self.tier() else { break };
+            for page in bits_of(tier.begin_sending(block, pages)).map(|index| first_of(block) + u64::from(index)) {
+                let compressed = tier.copy(page, &mut room).expect("only pages of the tier are sent").bytes;
+                outgoing.pages.push((page, outgoing.bytes.len()..outgoing.bytes.len() + compressed.len()));
+                outgoing.bytes.extend_from_slice(compressed);
+            }
+        }
+        if outgoing.pages.is_empty() {
+            return Ok(());
+        }
+        let arrived = send(&outgoing);
+        // This waits for a fork that is being recorded, which must find these pages changed, or their new slots.
+        self.forget_homes(outgoing.pages());
+        if let Some(mut tier) = self.tier() {
+            arrived.iter().flatten().for_each(|pages| tier.sent(pages.start, pages.end));
+        }
+        self.end_sending();
+        arrived.map(drop)
+    }
+
+    /// In a private window, a page that the program dropped shows the region's content again, also if it was dropped while it
+    /// was sent.
+    fn end_sending(&self) {
+        // No page is dropped meanwhile, and no child is made.
+        let _window = self.addresses();
+        let dropped = self.tier().map(|tier| tier.dropped_while_sent()).unwrap_or_default();
+        if let Some(source) = self.origin().source().filter(|_| self.mode() == RegionMode::Private) {
+            dropped.into_iter().for_each(|page| source.dropped(page, page + 1));
+        }
+        if let Some(mut tier) = self.tier() {
+            tier.end_sending();
+        }
+    }
+}

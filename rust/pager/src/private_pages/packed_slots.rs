@@ -1,0 +1,93 @@
+//! Slots that hold several compressed pages, so that lenders keep them as they leave the compressed tier.
+//!
+//! A lender knows nothing of this: it stores 4 KiB as for any page. Only the process that wrote a slot reads it.
+//!
+//! ```text
+//! page << 16 | length  u64   that many bytes of LZ4   page << 16 | length  u64   ...   zeros
+//! ```
+
+use crate::compressed::codec::decompress;
+use crate::window_state::PAGE;
+
+const HEADER_BYTES: usize = size_of::<u64>();
+const LENGTH_BITS: u32 = 16;
+
+/// Compressed pages, in order, packed into as many slots as they need.
+#[derive(Default)]
+pub(crate) struct Packed {
+    bytes: Vec<u8>,
+    /// The pages of each slot.
+    members: Vec<Vec<u64>>,
+}
+
+impl Packed {
+    pub fn of(pages: &[(u64, &[u8])]) -> Self {
+        let mut packed = Self::default();
+        for (page, compressed) in pages {
+            if packed.bytes.len() + HEADER_BYTES + compressed.len() > packed.members.len() * PAGE {
+                packed.bytes.resize(packed.members.len() * PAGE, 0);
+                packed.members.push(Vec::new());
+            }
+            packed.bytes.extend((page << LENGTH_BITS | compressed.len() as u64).to_le_bytes());
+            packed.bytes.extend_from_slice(compressed);
+            packed.members.last_mut().expect("added above").push(*page);
+        }
+        packed.bytes.resize(packed.members.len() * PAGE, 0);
+        packed
+    }
+
+    /// The content of all slots.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The pages of each slot.
+    pub fn members(&self) -> impl Iterator<Item = &[u64]> {
+        self.members.iter().map(Vec::as_slice)
+    }
+}
+
+/// Decompresses `page` out of the content of a slot. Returns `false` if it is not there, or is damaged.
+#[must_use]
+pub(crate) fn unpack(mut slot: &[u8], page: u64, into: &mut [u8]) -> bool {
+    while let Some((header, rest)) = slot.split_first_chunk() {
+        let header = u64::from_le_bytes(*header);
+        let len = (header & ((1 << LENGTH_BITS) - 1)) as usize;
+        match rest.split_at_checked(len).filter(|_| len > 0) {
+            Some((compressed, _)) if header >> LENGTH_BITS == page => return decompress(compressed, into),
+            Some((_, rest)) => slot = rest,
+            None => break,
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+        #[test]
+        fn pages_are_found_in_their_slots_only(lengths in prop::collection::vec(0usize..2900, 1..12)) {
+            let content = |len: usize| (0..PAGE).map(|at| if at < len { ((at * at * 7919) >> 7) as u8 } else { 1 }).collect::<Vec<_>>();
+            let compressed: Vec<_> = lengths.iter().map(|len| lz4::block::compress(&content(*len), None, false).expect("a page")).collect();
+            let packed = Packed::of(&(0..).zip(compressed.iter().map(Vec::as_slice)).collect::<Vec<_>>());
+            let mut into = [0; PAGE];
+            for (members, slot) in packed.members().zip(packed.bytes().chunks(PAGE)) {
+                for (page, len) in (0..).zip(&lengths) {
+                    prop_assert_eq!(unpack(slot, page, &mut into), members.contains(&page));
+                    prop_assert!(!members.contains(&page) || into[..] == content(*len));
+                }
+            }
+        }
+
+        #[test]
+        fn any_bytes_can_be_looked_at(mut slot in prop::collection::vec(any::<u8>(), 8..200), len in 0u64..300) {
+            slot[..8].copy_from_slice(&len.to_le_bytes());
+            let _ = unpack(&slot, 0, &mut [0; PAGE]);
+        }
+    }
+}

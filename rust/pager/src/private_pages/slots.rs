@@ -1,0 +1,229 @@
+//! Which page of a private window is in which slot of its places.
+//!
+//! A slot has 4 KiB. It holds one page as it is, or several compressed ones ([`super::packed_slots`]). A packed slot is
+//! written once, and is free when all its pages have gone elsewhere. So it holds one page at worst, like any other.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use crate::page_source::{PageSink, PageSource};
+
+/// Memory of other nodes for changed pages.
+pub(crate) struct Place {
+    /// The slot of its first page.
+    pub first: u64,
+    pub pages: u64,
+    pub source: Arc<dyn PageSource>,
+    pub sink: Arc<Mutex<Box<dyn PageSink>>>,
+}
+
+/// What a slot holds.
+#[derive(Clone, Copy, Default)]
+struct Content {
+    /// How many pages of this process.
+    pages: u16,
+    is_packed: bool,
+    /// Whether a forked child may read it.
+    is_shared: bool,
+    /// How many slots had been freed when it last was, itself included.
+    freed_at: u64,
+}
+
+/// Which page is in which slot.
+#[derive(Default)]
+pub(crate) struct Slots {
+    /// For each page of the window its slot plus 1, or 0. Memory is used only where pages have slots.
+    of_pages: Vec<u32>,
+    /// For each slot that was ever used. The others are free too.
+    contents: Vec<Content>,
+    /// Ordered, so that slots which became free together are used together again.
+    free: BTreeSet<u32>,
+    /// How often a slot was freed.
+    frees: u64,
+    places: Vec<Place>,
+    /// How many pages have a slot.
+    stored: u64,
+    /// One past the last page that ever had a slot.
+    end: usize,
+    /// How many forked children may read the slots that are shared.
+    snapshots: usize,
+    /// Slots that only children need.
+    retired: Vec<u32>,
+}
+
+impl Slots {
+    /// No place yet, for a window of `pages`.
+    pub fn new(pages: usize) -> Self {
+        Self { of_pages: vec![0; pages], ..Self::default() }
+    }
+
+    /// How many pages the window has.
+    pub fn window_pages(&self) -> u64 {
+        self.of_pages.len() as u64
+    }
+
+    pub fn place(&self, index: usize) -> &Place {
+        &self.places[index]
+    }
+
+    /// Adds the slots of a place, which follow all others.
+    pub fn add_place(&mut self, place: Place) {
+        self.places.push(place);
+    }
+
+    pub fn of(&self, page: u64) -> Option<u64> {
+        self.of_pages[page as usize].checked_sub(1).map(u64::from)
+    }
+
+    /// Takes a slot for these pages, which lose the ones they had: their content is elsewhere until it is written. A single
+    /// page that is not `packed` keeps its slot, if nothing else needs that.
+    pub fn take(&mut self, pages: &[u64], is_packed: bool) -> u64 {
+        let is_own = |slot: &u64| !self.contents[*slot as usize].is_packed && !self.contents[*slot as usize].is_shared;
+        if let Some(slot) = self.of(pages[0]).filter(is_own).filter(|_| !is_packed) {
+            return slot;
+        }
+        pages.iter().for_each(|page| self.release(*page));
+        // New slots first, so that pages that leave together are together.
+        let slot = if (self.contents.len() as u64) < self.count() {
+            self.contents.push(Content::default());
+            self.contents.len() - 1
+        } else {
+            self.free.pop_first().expect("there was room for a round") as usize
+        };
+        self.contents[slot].is_packed = is_packed;
+        slot as u64
+    }
+
+    /// The new slot that was taken for these pages is written.
+    pub fn assign(&mut self, pages: &[u64], slot: u64) {
+        for &page in pages {
+            self.of_pages[page as usize] = u32::try_from(slot + 1).expect("slots are counted in 32 bits");
+            self.contents[slot as usize].pages += 1;
+            self.stored += 1;
+            self.end = self.end.max(page as usize + 1);
+        }
+    }
+
+    /// A slot that was taken could not be written.
+    pub fn give_back(&mut self, slot: u64) {
+        self.free_if_empty(slot as u32);
+    }
+
+    /// Takes the slot of a page away, if it has one.
+    pub fn release(&mut self, page: u64) {
+        let Some(slot) = self.of(page) else { return };
+        self.of_pages[page as usize] = 0;
+        self.contents[slot as usize].pages -= 1;
+        self.stored -= 1;
+        self.free_if_empty(slot as u32);
+    }
+
+    fn free_if_empty(&mut self, slot: u32) {
+        let content = &mut self.contents[slot as usize];
+        match (content.pages, content.is_shared) {
+            (0, true) => self.retired.push(slot),
+            (0, false) => {
+                self.frees += 1;
+                content.freed_at = self.frees;
+                self.free.insert(slot);
+            }
+            _ => {}
+        }
+    }
+
+    /// Keeps the content of all slots that are in use, until [`unshare`](Self::unshare). Returns for each page its slot
+    /// plus 1, or 0.
+    pub fn share(&mut self) -> Vec<u32> {
+        self.contents.iter_mut().for_each(|content| content.is_shared |= content.pages > 0);
+        self.snapshots += 1;
+        self.of_pages[..self.end].to_vec()
+    }
+
+    /// One more child reads the slots that a snapshot names.
+    pub fn share_again(&mut self) {
+        self.snapshots += 1;
+    }
+
+    /// A child does not read its slots any more.
+    pub fn unshare(&mut self) {
+        self.snapshots -= 1;
+        if self.snapshots == 0 {
+            self.contents.iter_mut().for_each(|content| content.is_shared = false);
+            std::mem::take(&mut self.retired).into_iter().for_each(|slot| self.free_if_empty(slot));
+        }
+    }
+
+    pub fn count(&self) -> u64 {
+        self.places.last().map_or(0, |place| place.first + place.pages)
+    }
+
+    pub fn count_free(&self) -> u64 {
+        self.count() - self.contents.len() as u64 + self.free.len() as u64
+    }
+
+    /// How many pages have a slot.
+    pub fn count_stored(&self) -> u64 {
+        self.stored
+    }
+
+    /// The place that has a slot, and its number there.
+    pub fn find(&self, slot: u64) -> (usize, u64) {
+        let index = self.places.partition_point(|place| place.first + place.pages <= slot);
+        (index, slot - self.places[index].first)
+    }
+
+    /// Where `page` is, and how many of the `most` pages from it on follow it there. `slot_of` has the slot of each page.
+    pub fn locate(&self, page: u64, most: u32, slot_of: impl Fn(u64) -> Option<u64>) -> Part {
+        let later = page + 1..page + u64::from(most);
+        let Some(slot) = slot_of(page) else {
+            let count = later.take_while(|page| slot_of(*page).is_none()).count() as u32 + 1;
+            return Part { place: None, first: page, count, page, pages: count, packing: None };
+        };
+        let (index, first) = self.find(slot);
+        let count_max = u64::from(self.places[index].source.run_at(first));
+        let is_packed = self.contents[slot as usize].is_packed;
+        let (mut last, mut pages, mut starts) = (slot, 1, 1);
+        for next in later.map_while(slot_of) {
+            let is_next =
+                next == last + 1 && next - slot < count_max && self.contents[next as usize].is_packed == is_packed;
+            if next != last && !is_next {
+                break;
+            }
+            starts |= u64::from(is_next) << pages;
+            (last, pages) = (next, pages + 1);
+        }
+        let count = (last - slot + 1) as u32;
+        let packing = is_packed.then_some(Packing { starts, slot, frees: self.frees });
+        Part { place: Some(index), first, count, page, pages, packing }
+    }
+
+    /// Whether a slot was freed since a [`Packing`] was made.
+    pub fn was_freed(&self, slot: u64, frees: u64) -> bool {
+        self.contents[slot as usize].freed_at > frees
+    }
+}
+
+/// Consecutive pages that one request fetches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    /// The place; `None` for the region.
+    pub place: Option<usize>,
+    /// What to request there.
+    pub first: u64,
+    pub count: u32,
+    /// The pages of the window that this brings.
+    pub page: u64,
+    pub pages: u32,
+    pub packing: Option<Packing>,
+}
+
+/// How the pages of a part lie in packed slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Packing {
+    /// The pages that are in another slot than the one before, as bits.
+    pub starts: u64,
+    /// The first slot.
+    pub slot: u64,
+    /// How often a slot had been freed by then.
+    pub frees: u64,
+}
