@@ -104,3 +104,17 @@ def test_fault_rate_expires_without_reports() -> None:
         assert (await fault_metrics(client))[0] == 0.0
 
     run_with_coordinator(scenario)
+
+
+def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_clients_read() -> None:
+    async def scenario(client: ApiClient) -> None:
+        lender = FakeLender(client, "a")
+        await client.create_cluster(lender)
+        path = await attach(client, lender)
+        use = {"size_bytes": 9, "memory_bytes": 3, "away_bytes": 5, "faults": 2}
+        assert (await client.ok("POST", f"{path}/faults", {"resident_bytes": 7, "compressed": use}))["takes_compressed"]
+        [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
+        assert (attachment["compressed"], attachment["reported"]["resident_bytes"]) == (use, 7)
+        assert "compressed" not in attachment["reported"]
+
+    run_with_coordinator(scenario)

@@ -82,7 +82,8 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
 class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A region. `faults_per_s` is its heat: the remote page faults of the programs that have it attached.
 
-    `silent` are lenders that do not answer now.
+    `silent` are lenders that do not answer now. The programs have `local_bytes` in their own memory, of which
+    `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders.
     """
 
     name: str
@@ -98,6 +99,9 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     faults_per_s: float
     local_bytes: int
     silent: list[str] = []
+    compressed_bytes: int = 0
+    compressed_memory_bytes: int = 0
+    away_bytes: int = 0
 
 
 class LogLine(msgspec.Struct, frozen=True, kw_only=True):

@@ -71,11 +71,25 @@ class ExtentReads(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     read_us: Annotated[float, Meta(ge=0)] = 0.0
 
 
+class CompressedUse(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a program's pages are, besides those that it has plain.
+
+    `size_bytes` are in its own memory, compressed into `memory_bytes` of what is resident. `away_bytes` are in its
+    memory in neither form. `faults` found their page compressed, and did not wait for a lender.
+    """
+
+    size_bytes: Count = 0
+    memory_bytes: Count = 0
+    away_bytes: Count = 0
+    faults: Count = 0
+
+
 class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
     """The fault counts as a request body.
 
     The body also says how much of the region is in the program's own memory, which generation of the layout it uses,
-    and which extents it reads most.
+    and which extents it reads most. `compressed` is only for a coordinator that has answered `takes_compressed`:
+    earlier ones refuse it.
     """
 
     budget_bytes: Count = 0
@@ -83,6 +97,7 @@ class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
     evicted_pages: Count = 0
     layout_generation: Count = 0
     extents: Annotated[list[ExtentReads], Meta(max_length=EXTENT_READS_MAX)] = []
+    compressed: CompressedUse | msgspec.UnsetType = msgspec.UNSET
 
 
 class FaultsTaken(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,6 +105,7 @@ class FaultsTaken(msgspec.Struct, frozen=True, kw_only=True):
 
     ok: Literal[True] = True
     layout_generation: int = 0
+    takes_compressed: bool = False
 
 
 class RefusalsBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -161,6 +177,7 @@ class AttachmentInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     holder: str
     generation: int
     reported: FaultsBody | None = None
+    compressed: CompressedUse | None = None
 
 
 class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -289,7 +306,9 @@ def _attachment_info(attachment: Attachment, reported: FaultsBody | None) -> Att
         mode=attachment.mode.value,
         holder=attachment.holder,
         generation=attachment.generation,
-        reported=reported,
+        # Earlier clients refuse a report with a field that they do not know.
+        reported=reported and msgspec.structs.replace(reported, compressed=msgspec.UNSET),
+        compressed=(reported and reported.compressed) or None,
     )
 
 

@@ -221,5 +221,7 @@ def _attached(attachment: AttachmentInfo) -> str:
     if reported is None or not reported.budget_bytes:
         return who
     here = f"{format_size(reported.resident_bytes)} of {format_size(reported.budget_bytes)} local"
+    if (use := attachment.compressed) is not None and use.size_bytes:
+        here += f" ({format_size(use.memory_bytes)} of it hold {format_size(use.size_bytes)} compressed)"
     waited_s = reported.remote_fault_us_sum / 1_000_000
     return f"{who}, {here}, {reported.remote_faults:,} faults took {waited_s:,.1f} s"

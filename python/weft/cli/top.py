@@ -71,8 +71,8 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
     """The whole screen, as many lines high. Names of users are text here, never markup."""
     cluster, nodes, regions = shown.cluster, shown.nodes or [], shown.regions or []
     assert cluster is not None, "the whole summary has the totals"
-    guests = _guests(regions)
-    room = max(3, lines - _HEADINGS - (guests is not None))
+    guests, compressed = _guests(regions), _compressed(regions)
+    room = max(3, lines - _HEADINGS - (guests is not None) - (compressed is not None))
     lending = _lending(nodes)[: room // _LENDING_PART]
     room -= len(lending)
     region_lines = min(len(regions), room // 3)
@@ -92,6 +92,8 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
     parts += [Text(one, style="red") for one in troubles[:_TROUBLES_MAX]]
     if regions:
         parts.append(_regions(regions[:region_lines]))
+    if compressed is not None:
+        parts.append(compressed)
     if log_lines:
         parts.append(_log((shown.log or [])[-log_lines:]))
     return Group(*parts)
@@ -174,6 +176,22 @@ def _regions(regions: list[RegionOverview]) -> Table:
             Text(f"{region.faults_per_s:,.0f}"),
         )
     return table
+
+
+def _compressed(regions: list[RegionOverview]) -> Text | None:
+    """Where the memory of the programs is, if some of it is compressed."""
+    compressed_bytes = sum(region.compressed_bytes for region in regions)
+    if not compressed_bytes:
+        return None
+    memory_bytes = sum(region.compressed_memory_bytes for region in regions)
+    plain_bytes = max(0, sum(region.local_bytes for region in regions) - memory_bytes)
+    return Text(
+        f"programs: {format_size(plain_bytes)} plain, {format_size(compressed_bytes)} compressed "
+        f"(saves {format_size(max(0, compressed_bytes - memory_bytes))}), "
+        f"{format_size(sum(region.away_bytes for region in regions))} away",
+        overflow="ellipsis",
+        no_wrap=True,
+    )
 
 
 def _log(lines: list[LogLine]) -> Table:

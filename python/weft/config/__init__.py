@@ -19,7 +19,7 @@ from weft.config.addresses import (
 )
 from weft.config.announcement import Announcement, is_discovery_on, read_announcement, write_announcement
 from weft.config.availability import read_availability_policy
-from weft.config.client import coordinator_url, lend_command, rdma_choice
+from weft.config.client import coordinator_url, lend_command, names_coordinator, rdma_choice
 from weft.config.committee import CommitteeSettings, read_committee_settings
 from weft.config.coordinator import (
     HEARTBEAT_S,
@@ -108,6 +108,7 @@ __all__ = [
     "keep_secret",
     "lend_command",
     "make_directory",
+    "names_coordinator",
     "node_name",
     "own_names",
     "parse_invitation",

@@ -29,6 +29,12 @@ def coordinator_url(env: Mapping[str, str]) -> str:
     return f"http://{join_address(reachable_host(host or COORDINATOR_HOST), port or COORDINATOR_PORT)}"
 
 
+def names_coordinator(env: Mapping[str, str]) -> bool:
+    """Whether a variable or `weft up` says where the coordinator is."""
+    is_set = bool(text_of(env, "WEFT_COORDINATOR")) or listen_address(env) != (None, None)
+    return is_set or _own_machine(env) is not None
+
+
 def lend_command(env: Mapping[str, str]) -> str:
     """The command that lends memory of this machine: `weft up` if it takes part in a cluster in that way."""
     with contextlib.suppress(Misconfigured):

@@ -18,6 +18,9 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     `budget_bytes` is how much of the window may be in local memory, `resident_bytes` how much is, and `shared_bytes`
     how much is the memory of lenders on this machine. `bytes_by_lender` is what was fetched.
+
+    `compressed_bytes` of the window are here compressed, and take `compressed_memory_bytes` of `resident_bytes`.
+    `away_bytes` are here in neither form.
     """
 
     local_faults: int
@@ -34,13 +37,31 @@ class FaultStats(Struct, frozen=True, kw_only=True):
     budget_bytes: int = 0
     resident_bytes: int = 0
     shared_bytes: int = 0
+    compressed_bytes: int = 0
+    compressed_memory_bytes: int = 0
+    away_bytes: int = 0
     bytes_by_lender: Mapping[str, int] = {}
     counters: Mapping[str, int] = {}
 
     @property
     def evicted_pages(self) -> int:
-        """Pages that left local memory to make room."""
+        """Pages that were compressed or sent away to make room."""
         return self.counters.get("pages_evicted", 0)
+
+    @property
+    def plain_bytes(self) -> int:
+        """How much of the window is here without compression."""
+        return max(0, self.resident_bytes - self.compressed_memory_bytes)
+
+    @property
+    def saved_bytes(self) -> int:
+        """The local memory that compression saves now."""
+        return max(0, self.compressed_bytes - self.compressed_memory_bytes)
+
+    @property
+    def compressed_faults(self) -> int:
+        """The local faults that found their page compressed, and so did not wait for a lender."""
+        return self.counters.get("faults_compressed", 0)
 
     @property
     def faults(self) -> int:
@@ -55,10 +76,11 @@ class FaultStats(Struct, frozen=True, kw_only=True):
     def __repr__(self) -> str:
         """A line for people. The histograms alone would fill a screen."""
         took = "" if self.remote_median_latency_us is None else f", {self.remote_median_latency_us} µs each"
+        compressed = f"{format_size(self.compressed_bytes)} compressed to {format_size(self.compressed_memory_bytes)}, "
         return (
             f"<FaultStats: {self.remote_faults:,} remote faults{took}, {self.local_faults:,} local; "
             f"{format_size(self.resident_bytes)} of {format_size(self.budget_bytes)} here, "
-            f"{self.evicted_pages:,} pages evicted>"
+            f"{compressed if self.compressed_bytes else ''}{self.evicted_pages:,} pages evicted>"
         )
 
     @classmethod

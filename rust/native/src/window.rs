@@ -597,7 +597,13 @@ impl Window {
             stats.set_item(format!("{prefix}_histogram"), histogram(py, distribution)?)?;
         }
         stats.set_item("budget_bytes", pager.budget_bytes())?;
-        stats.set_item("resident_bytes", pager.resident_bytes().map_err(|error| errors::pager(&error))?)?;
+        let resident = pager.resident_bytes().map_err(|error| errors::pager(&error))?;
+        stats.set_item("resident_bytes", resident)?;
+        let compressed = pager.compressed();
+        stats.set_item("compressed_bytes", compressed.bytes)?;
+        stats.set_item("compressed_memory_bytes", compressed.memory_bytes)?;
+        let here = resident.saturating_sub(compressed.memory_bytes) + compressed.bytes + pager.shared_bytes();
+        stats.set_item("away_bytes", (pager.span().len() as u64).saturating_sub(here))?;
         stats.set_item("shared_bytes", pager.shared_bytes())?;
         stats.set_item("bytes_by_lender", pager.bytes_by_home().into_py_dict(py)?)?;
         for (name, count) in pager.counters().all() {

@@ -111,7 +111,7 @@ pub fn forbids_fork() -> bool {
         return false;
     }
     warn(
-        "the program cannot fork any more: part of its memory is on other machines, and only a process with CAP_SYS_PTRACE may pass that on to a child. `weft run --swap` can as root",
+        "the program cannot fork any more: part of its memory is compressed or on other machines, and only a process with CAP_SYS_PTRACE may pass that on to a child. `weft run --swap` can as root",
     );
     true
 }
@@ -282,7 +282,13 @@ impl Heap {
         let mut used = Use { here_bytes, taken_bytes: reserved_range::taken(), ..Use::default() };
         if let Some(served) = self.served.get() {
             let faults = served.pager.statistics();
-            used.away_bytes = served.pages.stored_bytes();
+            let compressed = served.pager.compressed();
+            (used.compressed_bytes, used.compressed_memory_bytes) = (compressed.bytes, compressed.memory_bytes);
+            used.compressed_faults = served.pager.counters().faults_compressed.get();
+            used.compressed_fault_us = served.pager.counters().compressed_wait_us.get();
+            // Pages that came back keep their slots.
+            let content_here = here_bytes.saturating_sub(compressed.memory_bytes) + compressed.bytes;
+            used.away_bytes = served.pages.stored_bytes().min(used.taken_bytes.saturating_sub(content_here));
             used.remote_faults = faults.remote_faults;
             used.remote_fault_us = faults.remote.counted().iter().map(|(us, count)| us * count).sum();
             used.evicted_pages = served.pager.counters().pages_evicted.get();

@@ -29,14 +29,19 @@ pub enum Said {
 /// What a process uses, for `weft top` and for its share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Use {
-    /// Bytes of its heap that are on this machine.
+    /// The memory that its heap takes on this machine.
     pub here_bytes: u64,
-    /// Bytes of its heap that are on other machines. Unchanged pages that came back are there too.
+    /// Bytes of its heap that are compressed here, and the part of `here_bytes` that they take.
+    pub compressed_bytes: u64,
+    pub compressed_memory_bytes: u64,
+    /// Bytes of its heap that are only on other machines.
     pub away_bytes: u64,
     /// Bytes of its heap in all.
     pub taken_bytes: u64,
     pub remote_faults: u64,
     pub remote_fault_us: u64,
+    pub compressed_faults: u64,
+    pub compressed_fault_us: u64,
     pub evicted_pages: u64,
 }
 

@@ -5,17 +5,27 @@ import secrets
 import shutil
 import sys
 from pathlib import Path
+from typing import Final
 
 import click
 
-from weft.cli.connection import connect, coordinator_option
-from weft.cli.failure import CommandFailed
+from weft import config
+from weft.cli.connection import PATIENCE_S, coordinator_option
+from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.region import replicas_option
 from weft.cli.run.preload_library import run_by_library
-from weft.cli.run.sizes import plan_sizes
+from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
 from weft.cli.run.unservable_programs import find_obstacle
+from weft.client import connect
 from weft.client.regions.lenders_elsewhere import describe_lack
+from weft.model.errors import Unreachable
+from weft.model.sizes import parse_size
+
+_ALONE: Final = (
+    "weft: there is no cluster, so what does not fit into --local is only compressed; `weft up` starts one, and "
+    "`--remote 0` does not look for one"
+)
 
 
 @click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
@@ -24,12 +34,14 @@ from weft.client.regions.lenders_elsewhere import describe_lack
     "--local", metavar="SIZE", help="How much of its memory stays on this machine; by default half of what is free."
 )
 @click.option(
-    "--remote", metavar="SIZE", help="How much may go to other machines; by default half of what they have free."
+    "--remote",
+    metavar="SIZE",
+    help="How much may go to other machines; by default half of what they have free. With 0, no cluster is needed.",
 )
 @replicas_option
 @click.option("--library", "way", flag_value="library", help="Load a library into the program, or refuse.")
 @click.option("--swap", "way", flag_value="swap", help="Let the kernel swap, or refuse. Needs root.")
-@click.option("-v", "--verbose", is_flag=True, help="Say which of the two is used, and why.")
+@click.option("-v", "--verbose", is_flag=True, help="Say which of the two is used and why, and where the memory was.")
 @coordinator_option
 def run(
     command: tuple[str, ...],
@@ -40,11 +52,11 @@ def run(
     verbose: bool,
     coordinator: str | None,
 ) -> None:
-    """Run any program, unchanged, with memory of other machines.
+    """Run any program, unchanged, with compressed memory and memory of other machines.
 
-    The pages that the program uses least move to the machines that lend memory, and come back when it touches them. A
-    library in the program does that where it can; for all others the kernel does, which needs root. The status is the
-    program's.
+    The pages that the program uses least are compressed, move on to the machines that lend memory, and come back when
+    it touches them. Without a cluster they are only compressed. A library in the program does that where it can; for
+    all others the kernel swaps to the cluster, which needs root. The status is the program's.
     """
     found = shutil.which(command[0])
     if found is None:
@@ -52,14 +64,38 @@ def run(
     chosen, reason = _choose(Path(found), way)
     if verbose:
         click.echo(f"weft: {reason}", err=True)
-    with connect(coordinator) as cluster:
-        sizes = plan_sizes(cluster, local, remote, replicas)
-        url = cluster.url
-        if (lack := describe_lack(cluster)) is not None:
-            click.echo(f"weft: {lack}", err=True)
+    with failures_as_sentences():
+        url, sizes = _plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
-    start = run_by_library if chosen == "library" else run_by_swap
-    sys.exit(start(url, region, command, sizes))
+    if chosen == "library":
+        sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose))
+    if url is None:
+        raise CommandFailed(f"--remote 0 leaves nothing to swap to, and only the library compresses; {reason}")
+    sys.exit(run_by_swap(url, region, command, sizes))
+
+
+def _plan(
+    coordinator: str | None, local: str | None, remote: str | None, replicas: int, *, may_be_alone: bool
+) -> tuple[str | None, Sizes]:
+    """The coordinator's URL, and the program's memory. Without a URL, it has only that of this machine.
+
+    A cluster that the user has named or set up must answer: its memory is counted on.
+    """
+    if remote is not None and parse_size(remote) == 0:
+        return None, plan_sizes_alone(local)
+    with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+        try:
+            sizes = plan_sizes(cluster, local, remote, replicas)
+            lack = describe_lack(cluster)
+        except Unreachable:
+            is_wanted = coordinator is not None or remote is not None or replicas > 1
+            if is_wanted or not may_be_alone or config.names_coordinator(os.environ):
+                raise
+            click.echo(_ALONE, err=True)
+            return None, plan_sizes_alone(local)
+        if lack is not None:
+            click.echo(f"weft: {lack}", err=True)
+        return cluster.url, sizes
 
 
 def _choose(program: Path, way: str | None) -> tuple[str, str]:

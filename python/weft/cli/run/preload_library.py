@@ -4,7 +4,7 @@ import os
 import signal
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -18,25 +18,32 @@ from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN
 from weft.client import connect
 
 _SPACE_PART: Final = 4
+# How much of a program usually fits into its local memory, compressed.
+_COMPRESSED_TIMES: Final = 3
 # What a shell returns for a program that touched a lost page.
 _LOST_PAGE: Final = 128 + signal.SIGBUS
 
 
-def run_by_library(coordinator: str, region: str, command: Sequence[str], sizes: Sizes) -> int:
-    """Run the program and return its status. `region` begins the names of its memory on other machines."""
+def run_by_library(
+    coordinator: str | None, region: str, command: Sequence[str], sizes: Sizes, *, is_verbose: bool
+) -> int:
+    """Run the program and return its status. `region` begins the names of its memory on other machines.
+
+    Without a coordinator, all of its memory stays on this machine, compressed as far as it must be.
+    """
     with (
         failures_as_sentences(),
         _loadable() as library,
-        connect(coordinator) as cluster,
-        Supervisor(cluster, region, sizes) as supervisor,
+        connect(coordinator) if coordinator is not None else nullcontext() as cluster,
+        Supervisor(cluster, region, sizes, is_verbose=is_verbose) as supervisor,
     ):
-        space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (sizes.local_bytes + sizes.remote_bytes))
+        space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (_COMPRESSED_TIMES * sizes.local_bytes + sizes.remote_bytes))
         environment = {
             "LD_PRELOAD": " ".join([str(library), *os.environ.get("LD_PRELOAD", "").split()]),
             "WEFT_RUN": f"{supervisor.socket_name} {supervisor.token} {sizes.local_bytes} {space_bytes}",
         }
         status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
-    if status == _LOST_PAGE and sizes.replicas == 1:
+    if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
         click.echo("weft: `weft run --replicas 2` keeps each page on two machines, so that one may end", err=True)
     return status
 

@@ -25,14 +25,12 @@ class Sizes(Struct, frozen=True, kw_only=True):
 
 def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
     """Take what was asked for, or half of what is free here and elsewhere."""
-    local_bytes = measure_memory().available_bytes // 2 if local is None else parse_size(local)
-    if local_bytes < _LOCAL_BYTES_MIN:
-        raise CommandFailed(f"--local is {format_size(local_bytes)}; a program needs {format_size(_LOCAL_BYTES_MIN)}")
+    local_bytes = _plan_local(local)
     if remote is not None:
         remote_bytes = parse_size(remote)
         if remote_bytes < _REMOTE_BYTES_MIN:
             raise CommandFailed(
-                f"--remote is {format_size(remote_bytes)}; use {format_size(_REMOTE_BYTES_MIN)} or more"
+                f"--remote is {format_size(remote_bytes)}; use {format_size(_REMOTE_BYTES_MIN)} or more, or 0 for none"
             )
     else:
         free_bytes = cluster.capacity().free_bytes
@@ -40,7 +38,19 @@ def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas
         if remote_bytes < _REMOTE_BYTES_MIN:
             raise CommandFailed(
                 f"the other machines have {format_size(free_bytes)} free, and this takes half of that, at least "
-                f"{format_size(replicas * _REMOTE_BYTES_MIN)}; `weft up` on another machine lends more"
+                f"{format_size(replicas * _REMOTE_BYTES_MIN)}; `weft up` on another machine lends more, and "
+                "`--remote 0` only compresses"
             )
-    local_bytes = local_bytes // _PAGE_BYTES * _PAGE_BYTES
     return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas)
+
+
+def plan_sizes_alone(local: str | None) -> Sizes:
+    """The same for a program that gets no memory of other machines."""
+    return Sizes(local_bytes=_plan_local(local), remote_bytes=0, replicas=1)
+
+
+def _plan_local(local: str | None) -> int:
+    local_bytes = measure_memory().available_bytes // 2 if local is None else parse_size(local)
+    if local_bytes < _LOCAL_BYTES_MIN:
+        raise CommandFailed(f"--local is {format_size(local_bytes)}; a program needs {format_size(_LOCAL_BYTES_MIN)}")
+    return local_bytes // _PAGE_BYTES * _PAGE_BYTES

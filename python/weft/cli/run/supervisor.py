@@ -50,11 +50,13 @@ _EXCESS: Final = 1.5
 class Supervisor:
     """Serves the processes of one program, in threads. Ends with its `with` block."""
 
-    def __init__(self, cluster: Cluster, region: str, sizes: Sizes) -> None:
-        """`region` begins the names of the places."""
+    def __init__(self, cluster: Cluster | None, region: str, sizes: Sizes, *, is_verbose: bool = False) -> None:
+        """`region` begins the names of the places. Without a cluster there are none."""
         self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
         self.token = secrets.token_hex(16)
         """Processes of the program have it in their environment. Every user can list the socket's name."""
+        self.is_verbose = is_verbose
+        """Whether each process says at its end where its memory was."""
         self._cluster = cluster
         self._region = region
         self._sizes = sizes
@@ -92,6 +94,10 @@ class Supervisor:
 
     def make_place(self, process: "_Process", size_bytes: int, number: int) -> RemotePlace:
         """Make a place for a process, or a smaller one if there is not enough. Raises CapacityExceeded."""
+        if self._cluster is None:
+            raise CapacityExceeded(
+                "it does not fit into --local even compressed; give it more, or start a cluster with `weft up`"
+            )
         with self._lock:
             left_bytes = self._sizes.remote_bytes - sum(each.remote_bytes for each in self._processes)
         if left_bytes < _PLACE_BYTES_MIN:
@@ -192,6 +198,7 @@ class _Process:
         self._places: list[RemotePlace] = []
         self._children: dict[int, tuple[int, int, int]] = {}
         self._use: Mapping[str, int] = {}
+        self._peak_use: Mapping[str, int] = {}
         self._share_bytes = 0
         self._refusal = ""
         self._has_warned = False
@@ -217,8 +224,9 @@ class _Process:
 
     @property
     def whole_bytes(self) -> int:
-        """What it uses here and on other machines. Pages that came back may be counted there too."""
-        counted_bytes = self.here_bytes + self._use.get("away_bytes", 0)
+        """What it uses here and on other machines, without compression. Pages that came back may count twice."""
+        saved_bytes = self._use.get("compressed_bytes", 0) - self._use.get("compressed_memory_bytes", 0)
+        counted_bytes = self.here_bytes + saved_bytes + self._use.get("away_bytes", 0)
         return min(counted_bytes, self._use.get("taken_bytes", counted_bytes))
 
     def say(self, name: str, message: Mapping[str, Any]) -> None:
@@ -260,6 +268,7 @@ class _Process:
         match name:
             case "use":
                 self._use = message
+                self._peak_use = max(self._peak_use, message, key=_moved_bytes)
                 self._report()
                 self._warn_of_excess()
                 self._warn_of_waiting()
@@ -281,7 +290,8 @@ class _Process:
 
     def _warn_of_waiting(self) -> None:
         """Say once that it waits for its memory most of the time."""
-        part = self._waiting.note(self._use["remote_fault_us"] / 1e6, time.monotonic())
+        waited_us = self._use["remote_fault_us"] + self._use["compressed_fault_us"]
+        part = self._waiting.note(waited_us / 1e6, time.monotonic())
         if not self._has_warned_of_waiting:
             self._has_warned_of_waiting = self._say_waiting(part, f"the last {WINDOW_S:.0f} s")
 
@@ -305,13 +315,7 @@ class _Process:
     def _report(self) -> None:
         """Have `weft top` show the process with its first place."""
         for place in self._places[:1]:
-            place.report(
-                remote_faults=self._use["remote_faults"],
-                remote_fault_us=self._use["remote_fault_us"],
-                local_bytes=self._share_bytes,
-                here_bytes=self._use["here_bytes"],
-                evicted_pages=self._use["evicted_pages"],
-            )
+            place.report(self._use, self._share_bytes)
 
     def _end(self) -> None:
         """Free what was kept for it. The missing pages of its children are lost with it, and must not read as zeros."""
@@ -320,9 +324,26 @@ class _Process:
             end_child(descriptor, address, size_bytes)
             os.close(descriptor)
         self._say_waiting(self._waiting.whole(time.monotonic()), "the time that it ran")
+        if self._supervisor.is_verbose and _moved_bytes(self._peak_use):
+            click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self._use)}", err=True)
         for place in self._places:
             with contextlib.suppress(WeftError):
                 place.end()
+
+
+def _moved_bytes(use: Mapping[str, int]) -> int:
+    return use.get("compressed_bytes", 0) + use.get("away_bytes", 0)
+
+
+def _describe_use(peak: Mapping[str, int], last: Mapping[str, int]) -> str:
+    """Where the memory of a process was at its peak, and how often it waited."""
+    memory_bytes = peak["compressed_memory_bytes"]
+    return (
+        f"had {format_size(max(0, peak['here_bytes'] - memory_bytes))} plain, {format_size(peak['compressed_bytes'])} "
+        f"compressed to {format_size(memory_bytes)} and {format_size(peak['away_bytes'])} away; "
+        f"{last['evicted_pages']:,} pages made room, {last['compressed_faults']:,} faults found theirs compressed, and "
+        f"{last['remote_faults']:,} did not"
+    )
 
 
 def _name_of(process: int) -> str:

@@ -103,5 +103,8 @@ class GuestMemory:
             guest,
             budget_bytes=guest.budget_bytes + window.budget_bytes,
             resident_bytes=guest.resident_bytes + window.resident_bytes,
+            compressed_bytes=window.compressed_bytes,
+            compressed_memory_bytes=window.compressed_memory_bytes,
+            away_bytes=max(0, window.away_bytes - guest.resident_bytes),
             bytes_by_lender=window.bytes_by_lender,
         )

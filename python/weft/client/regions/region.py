@@ -11,7 +11,7 @@ from typing import Final, Literal, Self, TypeVar, get_args
 
 from msgspec import Struct
 
-from weft.api.regions import FaultsBody, LayoutInfo, RegionInfo
+from weft.api.regions import CompressedUse, FaultsBody, LayoutInfo, RegionInfo
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions.attachment import Attachment, kept_by_arrays
 from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
@@ -303,6 +303,12 @@ def _faults_of(memory: RegionMemory) -> Callable[[], FaultsBody]:
             stats.budget_bytes,
             stats.resident_bytes,
             stats.evicted_pages,
+            compressed=CompressedUse(
+                size_bytes=stats.compressed_bytes,
+                memory_bytes=stats.compressed_memory_bytes,
+                away_bytes=stats.away_bytes,
+                faults=stats.compressed_faults,
+            ),
         )
 
     return faults

@@ -6,6 +6,8 @@ not take pages and others have its extents, the region goes on without it.
 
 import threading
 
+import msgspec
+
 from weft.api.regions import ExtentInfo, FaultsBody, LayoutInfo, RegionInfo, ReplicaInfo
 from weft.client.regions import forked_children
 from weft.client.regions.leased_memory import Bands, Extents, FollowedMemory
@@ -53,6 +55,7 @@ class LayoutFollower:
         self._transports = transports
         self._settled_generation = region.layout.generation
         self._most_read = MostReadExtents()
+        self._takes_compressed = False
         self._lock = threading.Lock()
         self.refusing: frozenset[str] = frozenset()
         """The lenders that refused pages, or did not answer, when that was last asked."""
@@ -87,10 +90,14 @@ class LayoutFollower:
     def _report(self, memory: FollowedMemory, faults: FaultsBody) -> bool:
         if memory.is_settled:
             self._settled_generation = self._layout.generation
-        counts = (faults.local_faults, faults.remote_faults, faults.remote_fault_us_sum)
-        here = (faults.budget_bytes, faults.resident_bytes, faults.evicted_pages)
-        body = FaultsBody(*counts, *here, self._settled_generation, self._most_read.since_last_report(memory.reads()))
+        extents = self._most_read.since_last_report(memory.reads())
+        body = msgspec.structs.replace(faults, layout_generation=self._settled_generation, extents=extents)
+        # After an error, the next report may reach an earlier version of the coordinator.
+        took_compressed, self._takes_compressed = self._takes_compressed, False
+        if not took_compressed:
+            body = msgspec.structs.replace(body, compressed=msgspec.UNSET)
         answer = self._session.ask(self._session.coordinator.tell_faults(self._name, self._attachment_id, body))
+        self._takes_compressed = answer.takes_compressed
         if answer.layout_generation > self._layout.generation:
             self._use(memory, self._session.ask(self._session.coordinator.region(self._name)).layout)
             return True

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from weft import config
-from weft.api.regions import AttachmentOpenedBody, FaultsBody, RegionInfo
+from weft.api.regions import AttachmentOpenedBody, CompressedUse, FaultsBody, RegionInfo
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions.coordinator_lease import CoordinatorLease
 from weft.client.regions.holder_lock import HolderLock, region_key
@@ -78,11 +78,16 @@ class RemotePlace:
         self._renewal = start_renewal(self, self._lease, lenders)
         say("place", place)
 
-    def report(
-        self, *, remote_faults: int, remote_fault_us: int, local_bytes: int, here_bytes: int, evicted_pages: int
-    ) -> None:
+    def report(self, use: Mapping[str, int], local_bytes: int) -> None:
         """Take what the lease's thread reports next: the memory of the whole process, with one of its places."""
-        self._faults = FaultsBody(0, remote_faults, remote_fault_us, local_bytes, here_bytes, evicted_pages)
+        compressed = CompressedUse(
+            size_bytes=use["compressed_bytes"],
+            memory_bytes=use["compressed_memory_bytes"],
+            away_bytes=use["away_bytes"],
+            faults=use["compressed_faults"],
+        )
+        counts = (use["compressed_faults"], use["remote_faults"], use["remote_fault_us"])
+        self._faults = FaultsBody(*counts, local_bytes, use["here_bytes"], use["evicted_pages"], compressed=compressed)
 
     def note_state(self, *, is_settled: bool, is_failing: bool, refusing: Sequence[str]) -> None:
         """Take what the other process says about the region."""

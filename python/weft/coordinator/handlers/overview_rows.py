@@ -166,10 +166,14 @@ class RegionRows:
             kept[region.region_id] = (region, row)
             if region.attachment_ids:
                 seen = [reports[key] for key in region.attachment_ids if key in reports]
+                uses = [report.compressed for report in seen if report.compressed is not msgspec.UNSET]
                 row = msgspec.structs.replace(
                     row,
                     faults_per_s=round(sum(rates.get(key, 0.0) for key in region.attachment_ids), 1),
                     local_bytes=sum(report.resident_bytes for report in seen),
+                    compressed_bytes=sum(use.size_bytes for use in uses),
+                    compressed_memory_bytes=sum(use.memory_bytes for use in uses),
+                    away_bytes=sum(use.away_bytes for use in uses),
                 )
             if silent := silent_lenders(region, unusable):
                 row = msgspec.structs.replace(row, silent=list(silent))
