@@ -26,7 +26,7 @@ from benches import (
     tls,
     unpack,
 )
-from benches.far import orders, unchanged
+from benches.far import compressed, orders, unchanged
 from benches.far import suite as far
 from benches.links import suite as links
 from benches.rounds import ROUNDS, Row, busy_process, floor_program, heading, in_turn, weft_program
@@ -109,6 +109,7 @@ SUITES = {
     "unpack": unpack.run,
     "far": far.run,
     "programs": unchanged.run,
+    "compressed": compressed.run,
     "orders": orders.run,
     "links": links.run,
 }

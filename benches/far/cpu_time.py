@@ -33,7 +33,7 @@ def main() -> None:
     with two_lenders() as environment:
         for name in NAMES:
             for share in SHARES:
-                command = [sys.executable, "-m", "benches.far.cpu_time", name, str(share), *_lenders()]
+                command = [sys.executable, "-m", "benches.far.cpu_time", name, str(share), *lender_processes()]
                 sample = json.loads(subprocess.check_output(command, env=os.environ | environment))
                 print(
                     f"{f'{name}, {share:.0%}':<20}" + "".join(f"{sample[column]:>11}" for column in columns), flush=True
@@ -59,19 +59,19 @@ def _counts(attachment: weft.Attachment | None, lenders: list[str]) -> Sample:
         "run time": time.perf_counter(),
         "program": time.thread_time(),
         "pager": time.process_time() - time.thread_time(),
-        "lenders": sum(map(_cpu_s, lenders)),
+        "lenders": sum(map(cpu_s_of, lenders)),
         "pages in": stats.remote_faults + stats.counters["pages_ahead"] if stats else 0,
         "pages out": stats.evicted_pages if stats else 0,
     }
 
 
-def _lenders() -> list[str]:
+def lender_processes() -> list[str]:
     """The processes that lend to this one."""
     children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
     return [child for child in children if b"weft.agent" in Path(f"/proc/{child}/cmdline").read_bytes()]
 
 
-def _cpu_s(process: str) -> float:
+def cpu_s_of(process: str) -> float:
     """User and system time. The name before them may have spaces."""
     fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S

@@ -5,6 +5,7 @@ through them in order.
 """
 
 import json
+import os
 import random
 import statistics
 import sys
@@ -23,6 +24,7 @@ WARM_UP = 2000
 
 def main() -> None:
     name, mib = sys.argv[1:]
+    os.environ["WEFT_COMPRESSED_TIER"] = "off"
     print(json.dumps(measured_in(name, int(mib) << 20, 0.25, measure)))
 
 

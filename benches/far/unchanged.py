@@ -57,6 +57,7 @@ STATIC = {"go, static"}
 """No library can be loaded into these."""
 COMPILED = {
     "hashes": ["cc", "-O2", "-pthread", str(SOURCES / "hashes.c"), "-o", "hashes"],
+    "noise": ["cc", "-O2", str(SOURCES / "noise.c"), "-o", "noise"],
     "walk": ["go", "build", "-o", "walk", str(SOURCES / "walk.go")],
 }
 
@@ -66,6 +67,7 @@ class Ran(NamedTuple):
 
     seconds: float
     digest: str
+    cpu_s: float
 
 
 class TooSlow(Exception):  # noqa: N818
@@ -94,14 +96,14 @@ def run() -> list[Row]:
         print(f"{'':<28}{'ordinary':>10}{FILE:>16}" + "".join(f"{way:>12}{'ratio':>7}" for way in FAR))
         with file_area(folder / "swap", 1 << 30) as area:
             for program, command in PROGRAMS.items():
-                if (needed := _missing(folder, command)) is not None:
+                if (needed := missing(folder, command)) is not None:
                     print(f"{program} is left out: {needed} is not installed")
                 else:
                     rows += _compare(program, folder, command, area, environment)
     return rows
 
 
-def _missing(folder: Path, command: str) -> str | None:
+def missing(folder: Path, command: str) -> str | None:
     """What a program needs and this machine lacks."""
     if command.endswith("server.sh"):
         return None if shutil.which("redis-benchmark") else "redis-server"
@@ -119,7 +121,7 @@ def prepare(folder: Path) -> None:
             subprocess.run(command, cwd=folder, check=True)
 
 
-def _peak_bytes(folder: Path, command: str) -> int:
+def peak_bytes_of(folder: Path, command: str) -> int:
     """The most memory that one process of a command has.
 
     Its parent is small, because a child's peak begins with that of its parent.
@@ -135,14 +137,14 @@ def _peak_bytes(folder: Path, command: str) -> int:
 
 
 def _compare(program: str, folder: Path, command: str, area: Path, environment: Environment) -> list[Row]:
-    run_it = partial(_run, folder, command)
-    peak_bytes = _peak_bytes(folder, command)
+    run_it = partial(run_timed, folder, command)
+    peak_bytes = peak_bytes_of(folder, command)
     remote_bytes = max(LOCAL_BYTES_MIN, 2 * peak_bytes)
 
     def swapped(local_bytes: int) -> Ran:
         for _ in range(TRIES_MAX):
             with suppress(ProgramFailed), swapped_to(area):
-                return _limited(local_bytes, run_it)
+                return run_limited(local_bytes, run_it)
         # The kernel kills programs whose pages leave too slowly for the limit.
         raise TooSlow
 
@@ -195,7 +197,7 @@ def _median(seconds: list[float]) -> str:
     return figure(median) if median < RUN_S_MAX else f"> {RUN_S_MAX}"
 
 
-def _limited(local_bytes: int, run_it: Callable[..., Ran]) -> Ran:
+def run_limited(local_bytes: int, run_it: Callable[..., Ran]) -> Ran:
     """Run in a control group like that of `weft run`."""
     group = new_group(f"weft-bench-{secrets.token_hex(4)}")
     group.make(local_bytes)
@@ -218,7 +220,7 @@ def _limited(local_bytes: int, run_it: Callable[..., Ran]) -> Ran:
         group.end()
 
 
-def _run(
+def run_timed(
     folder: Path,
     command: str,
     before: list[str] | None = None,
@@ -226,7 +228,7 @@ def _run(
     enter: ControlGroup | None = None,
 ) -> Ran:
     """Run a command, after the words `before`, or in another group."""
-    timed = f"TIMEFORMAT=%R; time {command} > output"
+    timed = f"TIMEFORMAT='%R %U %S'; time {command} > output"
     began = time.monotonic()
     with (folder / "errors").open("w+") as errors:
         process = subprocess.Popen(
@@ -248,4 +250,5 @@ def _run(
     if status != 0:
         raise ProgramFailed(f"{command} ended with {status}: {' '.join(lines)}")
     digest = hashlib.sha256((folder / "output").read_bytes()).hexdigest()
-    return Ran(float(lines[-1]), digest)
+    seconds, user_s, system_s = map(float, lines[-1].split())
+    return Ran(seconds, digest, user_s + system_s)

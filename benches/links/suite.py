@@ -110,7 +110,8 @@ def _beside_disk(content: str, megabits: int, path: Path, borrower: dict[str, st
 
 def _on_region(job: str, path: Path, borrower: dict[str, str]) -> Sample:
     command = network.on(network.BORROWER, sys.executable, "-m", "benches.links.program", job, str(path), "region")
-    return measured([*command, path.name], borrower)
+    # The compressed tier would keep pages off the link that is measured here.
+    return measured([*command, path.name], borrower | {"WEFT_COMPRESSED_TIER": "off"})
 
 
 def _on_disk(path: Path, megabits: int) -> Sample:

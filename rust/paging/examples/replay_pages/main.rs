@@ -2,7 +2,10 @@
 //!
 //! `benches/far/orders.py` records the traces and runs this. For each trace and share of its pages in local memory, it
 //! prints how many touches of 1 000 have to wait for a page, beside the least recently used order and the best possible
-//! one, which knows the future. With read-ahead it also prints how many pages were fetched.
+//! one, which knows the future. With read-ahead it also prints how many pages were fetched. With a compressed tier it
+//! prints the seconds of waiting.
+
+mod tier;
 
 use std::collections::BinaryHeap;
 use std::env;
@@ -10,6 +13,8 @@ use std::fs;
 
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst, Fifo};
 use weft_paging::readahead::{DenseReadahead, NoReadahead, Prefetcher, WINDOW_PAGES_MAX};
+
+use crate::tier::Spared;
 
 /// Shares of the pages that are in local memory, in percent.
 const SHARES: [u64; 3] = [75, 50, 25];
@@ -218,5 +223,12 @@ fn main() {
         let dense = ahead(BLOCK_PAGES, &|room| Box::new(DenseReadahead::new(room)));
         show("with read-ahead", dense.map(|(waits, _)| waits));
         show("  pages fetched", dense.map(|(_, fetched)| fetched));
+        for (way, spared) in [
+            ("seconds with a compressed tier", Spared::None),
+            ("  restored pages stay once more", Spared::Restored),
+            ("  touched pages stay once more", Spared::Touched),
+        ] {
+            show(way, rooms.map(|room| tier::waited_s(&trace, room, spared)));
+        }
     }
 }

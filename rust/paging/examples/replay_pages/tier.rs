@@ -1,0 +1,137 @@
+//! Replays a trace with a compressed tier, and with more or less knowledge of which pages are in use.
+
+use std::collections::BTreeMap;
+
+use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
+use weft_paging::readahead::{DenseReadahead, Prefetcher, Run};
+use weft_paging::tier_size::TierSize;
+
+use crate::{BLOCK_PAGES, Trace};
+
+/// Pages in the memory of one: between what SQLite and Python objects reach.
+const RATIO: u64 = 3;
+/// What a fault waits for a compressed page and for a lender's, and what each further page costs that comes with it.
+const NEAR_US: u64 = 15;
+const FAR_US: u64 = 55;
+const AHEAD_US: u64 = 4;
+/// What the first touch of a page costs that is watched for reads: the kernel resolves a fault.
+const WATCHED_US: u64 = 1;
+
+/// Which pages stay once more when their block leaves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Spared {
+    None,
+    /// Those that a fault brought back from the tier, which every kernel tells.
+    Restored,
+    /// Those that were touched after their block had last been looked at, which Linux 7.3 tells.
+    Touched,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Untouched,
+    Plain { is_used: bool },
+    Tier(u64),
+    Away(u64),
+}
+
+struct Memory {
+    places: Vec<Place>,
+    policy: FarthestFirst,
+    tier: BTreeMap<u64, usize>,
+    size: TierSize,
+    room: u64,
+    plain: u64,
+    entered: u64,
+    left: u64,
+}
+
+impl Memory {
+    /// Returns whether the page had to be brought from somewhere.
+    fn install(&mut self, page: usize, is_used: bool) -> bool {
+        let before = self.places[page];
+        match before {
+            Place::Plain { .. } => return false,
+            Place::Tier(at) => drop(self.tier.remove(&at)),
+            Place::Untouched | Place::Away(_) => {}
+        }
+        self.plain += 1;
+        while self.plain + self.tier.len() as u64 / RATIO > self.room {
+            self.make_room();
+        }
+        self.places[page] = Place::Plain { is_used };
+        self.policy.arrived((page as u64 / BLOCK_PAGES) as u32);
+        before != Place::Untouched
+    }
+
+    fn make_room(&mut self) {
+        if self.tier.len() as u64 > self.size.pages(self.room) * RATIO {
+            self.places[self.tier.pop_first().expect("it is too large").1] = Place::Away(self.left);
+            self.left += 1;
+            return;
+        }
+        let block = self.policy.next().expect("a block that is here");
+        let first = block as usize * BLOCK_PAGES as usize;
+        for page in first..self.places.len().min(first + BLOCK_PAGES as usize) {
+            match self.places[page] {
+                Place::Plain { is_used: true } => {
+                    self.places[page] = Place::Plain { is_used: false };
+                    self.policy.stayed(block);
+                }
+                Place::Plain { is_used: false } => {
+                    self.places[page] = Place::Tier(self.entered);
+                    self.tier.insert(self.entered, page);
+                    (self.entered, self.plain) = (self.entered + 1, self.plain - 1);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// The seconds that a trace waits with `room` pages of local memory.
+pub fn waited_s(trace: &Trace, room: u64, spared: Spared) -> f64 {
+    let mut memory = Memory {
+        places: vec![Place::Untouched; trace.pages as usize],
+        policy: FarthestFirst::new(trace.pages.div_ceil(BLOCK_PAGES)),
+        tier: BTreeMap::new(),
+        size: TierSize::default(),
+        room,
+        plain: 0,
+        entered: 0,
+        left: 0,
+    };
+    let mut prefetcher = DenseReadahead::new(room);
+    let limit = |page: u64| trace.pages.saturating_sub(page).min(BLOCK_PAGES) as u32;
+    let mut waited_us = 0;
+    for page in trace.touches.iter().map(|page| *page as usize) {
+        let place = memory.places[page];
+        match place {
+            Place::Plain { is_used: false } if spared == Spared::Touched => {
+                memory.places[page] = Place::Plain { is_used: true };
+                waited_us += WATCHED_US;
+                continue;
+            }
+            Place::Plain { .. } => continue,
+            Place::Untouched => {}
+            Place::Tier(at) => {
+                memory.size.near_fault(memory.entered - at, room);
+                waited_us += NEAR_US;
+            }
+            Place::Away(at) => {
+                memory.size.far_fault(memory.left - at, FAR_US, RATIO as f64, room);
+                waited_us += FAR_US;
+            }
+        }
+        memory.install(page, spared == Spared::Restored && matches!(place, Place::Tier(_)));
+        if place != Place::Untouched {
+            let advice = prefetcher.advise(page as u64, false, &limit);
+            for run in advice.ahead.runs().chain([Run { first: page as u64, count: advice.now }]) {
+                for page in run.first as usize..run.first as usize + run.count as usize {
+                    waited_us += AHEAD_US * u64::from(memory.install(page, false));
+                }
+            }
+        }
+    }
+    waited_us as f64 / 1e6
+}
