@@ -46,7 +46,7 @@ pub trait PageSource: Send + Sync {
         *self.home(page) == *node
     }
 
-    /// The program dropped the content of pages `first..end`. Their next touch shows what the region holds.
+    /// What was stored of pages `first..end` is of no use any more. A fetch of them brings what the region holds.
     fn dropped(&self, first: u64, end: u64) {
         let _ = (first, end);
     }

@@ -262,3 +262,16 @@ fn damaged_slot_is_an_error_and_not_content() {
     let refused = (0..PAGES).filter(|page| pager.prefetch(page * PAGE as u64, 1, soon()).is_err()).count();
     assert!(refused as u64 >= LOCAL_PAGES / 2, "{refused} pages were refused");
 }
+
+#[test]
+fn walk_over_scattered_slots_is_read_ahead() {
+    let Some((pager, _)) = private(PAGES, 2 * PAGES) else { return };
+    // Every other page compresses, and so leaves later than its neighbours.
+    let random = |page: u64| [QUARTER, ALL][page as usize % 2];
+    (0..PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, random(page))));
+    await_that(|| pager.forget(0, PAGES * PAGE as u64).is_ok() && pager.compressed().bytes == 0);
+    let before = pager.statistics().remote_faults;
+    (0..PAGES).for_each(|page| assert!(read(&pager, page) == content(page + 1, random(page)), "page {page}"));
+    let faults = pager.statistics().remote_faults - before;
+    assert!(faults < PAGES / 4, "{faults} faults");
+}

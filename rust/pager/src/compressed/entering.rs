@@ -5,6 +5,7 @@ use weft_paging::PAGE_BYTES;
 use crate::compressed::codec::Compressor;
 use crate::eviction::pages_in_transit::{Staging, bits_of, first_of, runs_of};
 use crate::eviction::window_eviction::LocalMemory;
+use crate::options::RegionMode;
 use crate::window_state::{PAGE, WindowState};
 
 /// The compressed pages of one block, before they enter the tier.
@@ -44,7 +45,13 @@ impl Entering {
         for (index, count) in runs_of(done) {
             in_flight.stay_all(first + u64::from(index), first + u64::from(index + count));
         }
-        drop((in_flight, window));
+        drop(in_flight);
+        if let Some(source) = target.origin().source().filter(|_| target.mode() == RegionMode::Private) {
+            // What their slots hold is old, and these may take other pages now.
+            runs_of(entered & changed)
+                .for_each(|(index, count)| source.dropped(first + u64::from(index), first + u64::from(index + count)));
+        }
+        drop(window);
         // From here on the tier knows that they are changed.
         local.unflushed.add(block, entered & changed);
         for (index, count) in runs_of(entered & changed) {

@@ -16,7 +16,7 @@ use crate::eviction::pages_in_transit::Landing;
 use crate::faults::arrived_pages::{Content, RunPart};
 use crate::faults::dispatch::Fault;
 use crate::faults::fault_thread::{Batch, FaultThread, elapsed_us};
-use crate::options::BATCHES_MAX;
+use crate::options::{BATCHES_MAX, RegionMode};
 use crate::page_source::{PageChannel, RUN_PAGES_MAX, ReplyHead};
 use crate::window_state::{PAGE, Role};
 
@@ -111,6 +111,15 @@ impl FaultThread {
                 if !target.lost().is_empty() {
                     self.recover(&target.home(batch.first));
                 }
+            }
+            // A batch of a private window may come from several nodes. The touched page faults again, and is requested alone.
+            (Err(error), Some((fault, _)))
+                if batch.count > 1
+                    && self.target.mode() == RegionMode::Private
+                    && *self.target.home(fault.page) != error.node =>
+            {
+                self.target.keep_waiting_faults();
+                self.target.wake_bits(batch.first, waiting | 1 << (fault.page - batch.first));
             }
             (Err(error), Some((fault, _))) => {
                 if clock::now() >= fault.deadline {

@@ -46,6 +46,9 @@ impl PageSource for PrivateSource {
     }
 }
 
+/// Parts that are posted at a time: half of what a connection allows. The others are posted as replies arrive.
+const POSTED_MAX: usize = 128;
+
 /// A channel, opened when first used.
 type Lazy = Option<Box<dyn PageChannel>>;
 
@@ -59,6 +62,8 @@ pub(crate) struct PrivateChannel {
     requests: VecDeque<usize>,
     /// The parts of all requests, each with the error of a part that could not be posted.
     parts: VecDeque<(Part, Option<FetchError>)>,
+    /// How many of them were posted, or could not be.
+    posted: usize,
     /// The reply that was begun and is not complete: its place, and its bytes.
     begun: Option<(Option<usize>, usize)>,
 }
@@ -66,7 +71,15 @@ pub(crate) struct PrivateChannel {
 impl PrivateChannel {
     pub fn new(pages: Arc<PrivatePages>) -> Result<Self, FetchError> {
         let region = pages.channel_to(None)?;
-        Ok(Self { pages, region, places: Vec::new(), requests: VecDeque::new(), parts: VecDeque::new(), begun: None })
+        Ok(Self {
+            pages,
+            region,
+            places: Vec::new(),
+            requests: VecDeque::new(),
+            parts: VecDeque::new(),
+            posted: 0,
+            begun: None,
+        })
     }
 
     fn channel(&mut self, place: Option<usize>) -> Result<&mut dyn PageChannel, FetchError> {
@@ -79,6 +92,22 @@ impl PrivateChannel {
             None => self.pages.channel_to(place)?,
         };
         Ok(self.places[index].insert(channel).as_mut())
+    }
+
+    fn post_parts(&mut self, deadline: Instant) {
+        while self.posted < self.parts.len().min(POSTED_MAX) {
+            let part = self.parts[self.posted].0;
+            let posted = self.channel(part.place).and_then(|channel| channel.post(part.first, part.count, deadline));
+            self.parts[self.posted].1 = posted.err();
+            self.posted += 1;
+        }
+    }
+
+    /// The oldest part, with its error if it could not be posted.
+    fn next_part(&mut self, deadline: Instant) -> (Part, Option<FetchError>) {
+        self.post_parts(deadline);
+        self.posted -= 1;
+        self.parts.pop_front().expect("a request has parts")
     }
 
     /// Receives the whole reply to one part.
@@ -97,7 +126,7 @@ impl PrivateChannel {
         let mut pages = 0;
         let mut failed = None;
         for _ in 0..count {
-            let (part, unposted) = self.parts.pop_front().expect("a request has parts");
+            let (part, unposted) = self.next_part(deadline);
             let rest = into.part(whole.bytes, part.pages as usize * PAGE).expect("as long as the request");
             let received = unposted.map_or_else(|| self.receive(part, rest, deadline), Err);
             match received {
@@ -119,17 +148,14 @@ impl PageChannel for PrivateChannel {
         let before = self.parts.len();
         let pages = Arc::clone(&self.pages);
         pages.locate(page, count, |part| self.parts.push_back((part, None)));
-        for index in before..self.parts.len() {
-            let part = self.parts[index].0;
-            let posted = self.channel(part.place).and_then(|channel| channel.post(part.first, part.count, deadline));
-            match posted {
-                // Nothing of this request is under way.
-                Err(error) if index == before => {
-                    self.parts.truncate(before);
-                    return Err(error);
-                }
-                result => self.parts[index].1 = result.err(),
-            }
+        self.post_parts(deadline);
+        if self.parts.len() == before + 1
+            && let Some(error) = self.parts[before].1.take()
+        {
+            // Nothing of this request is under way.
+            self.parts.truncate(before);
+            self.posted = before;
+            return Err(error);
         }
         self.requests.push_back(self.parts.len() - before);
         Ok(())
@@ -140,7 +166,8 @@ impl PageChannel for PrivateChannel {
         if count > 1 || self.parts[0].0.packing.is_some() {
             return self.receive_parts(count, into, deadline);
         }
-        let (part, _) = self.parts.pop_front().expect("a request has parts");
+        let (part, unposted) = self.next_part(deadline);
+        unposted.map_or(Ok(()), Err)?;
         let head = self.channel(part.place)?.begin(into, deadline)?;
         if head.filled < head.bytes {
             self.begun = Some((part.place, head.bytes));

@@ -211,11 +211,12 @@ impl PrivatePages {
         }
     }
 
-    /// How many pages from `page` on come from the same place.
+    /// How many pages from `page` on may be requested together. Slots are given in the order in which pages leave, so those
+    /// of neighbours may be far apart. They are fetched together all the same, in several parts.
     pub(crate) fn run_at(&self, page: u64) -> u32 {
         let slots = self.slots.lock_unpoisoned();
         let rest = (slots.window_pages() - page).min(u64::from(RUN_PAGES_MAX)) as u32;
-        self.part_at(&slots, page, rest).pages
+        if slots.count_stored() == 0 { self.region.run_at(page).min(rest) } else { rest }
     }
 
     /// Where `page` is, and how many of the `most` pages from it on one request can fetch from there.
