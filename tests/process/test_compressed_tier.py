@@ -70,12 +70,11 @@ def test_cluster_that_is_counted_on_must_answer(
     assert "no coordinator answers" in done.stderr
 
 
-@needs_root
-def test_program_that_does_not_fit_goes_on_and_is_told(tmp_path: Path) -> None:
-    hold = "import os, sys, time; kept = [os.urandom(1 << 20) for _ in range(48)]; time.sleep(3)"
-    done = run_alone(tmp_path, "--remote", "0", "--", "python3", "-c", hold)
-    assert done.returncode == 0, done.stderr
-    assert "does not fit into --local even compressed" in done.stderr
+def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
+    hold = "import os, signal; kept = [os.urandom(1 << 20) for _ in range(48)]; signal.pause()"
+    child = pool.run_module(*RUN[2:], "--remote", "0", "--", "python3", "-c", hold)
+    child.line_with("does not fit into --local even compressed", WHOLE_S)
+    assert child.process.poll() is None
 
 
 @needs_root

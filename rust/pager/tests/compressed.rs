@@ -275,3 +275,19 @@ fn walk_over_scattered_slots_is_read_ahead() {
     let faults = pager.statistics().remote_faults - before;
     assert!(faults < PAGES / 4, "{faults} faults");
 }
+
+#[test]
+fn tier_makes_room_for_pages_in_use_that_do_not_compress() {
+    let Some((pager, _)) = private(2 * PAGES, 2 * PAGES) else { return };
+    let hot = LOCAL_PAGES * 3 / 4;
+    (hot..2 * PAGES).for_each(|page| page_of(&pager, page).copy_from(&content(page + 1, QUARTER)));
+    assert!(pager.compressed().memory_bytes > LOCAL_BYTES_MIN / 3, "{:?}", pager.compressed());
+    fill(&pager, hot, ALL);
+    let word = std::cell::Cell::new(1);
+    await_that(|| {
+        for _ in 0..100 {
+            touch(&pager, (word.replace(next(word.get())) >> 32) % hot);
+        }
+        pager.compressed().memory_bytes < LOCAL_BYTES_MIN / 3
+    });
+}

@@ -4,6 +4,7 @@
 //! plain page less, so more faults go to the tier. Both effects can be observed, as in the adaptive replacement cache
 //! (Megiddo and Modha, 2003):
 //! * A fault on a page that was compressed just now would not have happened with a little more plain memory.
+//!   Nor would one on a page that went straight to a lender just now, because it does not compress.
 //! * A fault on a page that went to a lender lately would have been short with a larger tier.
 //!
 //! Each such fault moves the size by what it cost. The size rests where both costs are equal.
@@ -43,10 +44,17 @@ impl TierSize {
         (self.part * limit as f64) as u64
     }
 
-    /// A fault found its page in the tier, where `age` pages had followed it.
+    /// A fault found its page in the tier, and `age` pages had followed it out of plain memory.
     pub fn near_fault(&mut self, age: u64, limit: u64) {
         if (age as f64) < STEP_PART * limit as f64 {
             self.grow(-PAGES_PER_FAULT, limit);
+        }
+    }
+
+    /// A fault waited for a page that had passed the tier by, and that `age` pages had followed out of plain memory.
+    pub fn passed_fault(&mut self, age: u64, waited_us: u64, limit: u64) {
+        if (age as f64) < STEP_PART * limit as f64 {
+            self.grow(-PAGES_PER_FAULT * far_us(waited_us) / NEAR_US, limit);
         }
     }
 
@@ -60,13 +68,17 @@ impl TierSize {
         // A program that walks round its data gains nothing from a little more, and all from enough. So faults that need a
         // larger step count too, by their share of it.
         let share = STEP_PART / needed.max(STEP_PART);
-        let saved_us = waited_us.min(FAR_US_MAX) as f64 + FAR_EXTRA_US - NEAR_US;
+        let saved_us = far_us(waited_us) - NEAR_US;
         self.grow(PAGES_PER_FAULT * share * saved_us / NEAR_US, limit);
     }
 
     fn grow(&mut self, pages: f64, limit: u64) {
         self.part = (self.part + pages / limit as f64).clamp(PART_MIN, PART_MAX);
     }
+}
+
+fn far_us(waited_us: u64) -> f64 {
+    waited_us.min(FAR_US_MAX) as f64 + FAR_EXTRA_US
 }
 
 #[cfg(test)]

@@ -45,6 +45,7 @@ _HELLO_S: Final = 5.0
 _LOOK_S: Final = 2.0
 # What may be here for a moment, while pages are on their way out.
 _EXCESS: Final = 1.5
+_EXCESS_REPORTS: Final = 2
 
 
 class Supervisor:
@@ -201,6 +202,8 @@ class _Process:
         self._peak_use: Mapping[str, int] = {}
         self._share_bytes = 0
         self._refusal = ""
+        self._compressed_bytes = 0
+        self._excess_reports = 0
         self._has_warned = False
         self._has_warned_of_waiting = False
         self._waiting = WaitingTime(time.monotonic())
@@ -284,7 +287,13 @@ class _Process:
 
     def _warn_of_excess(self) -> None:
         """Say once that more of the program is here than should be, because there is no place for it."""
-        if self._refusal and not self._has_warned and self.here_bytes > _EXCESS * self._share_bytes:
+        # While more and more is compressed, the pager may only lag behind.
+        compressed_bytes, self._compressed_bytes = self._compressed_bytes, self._use["compressed_bytes"]
+        is_stuck = self._refusal and self._compressed_bytes <= compressed_bytes
+        self._excess_reports = (
+            self._excess_reports + 1 if is_stuck and self.here_bytes > _EXCESS * self._share_bytes else 0
+        )
+        if self._excess_reports >= _EXCESS_REPORTS and not self._has_warned:
             self._has_warned = True
             click.echo(f"weft: more of the program stays on this machine than it should: {self._refusal}", err=True)
 

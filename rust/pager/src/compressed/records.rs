@@ -8,9 +8,11 @@ const CHUNK_PAGES: u64 = 32_768;
 pub(super) struct Record {
     /// Where the page is in the tier, if it is.
     pub entry: Option<Entry>,
-    /// For a page in the tier, how many had entered before it. For one that left it for a lender, how many had left before
-    /// it; 0 if it never did. Both wrap around, which at worst misleads the tier's size for one fault.
+    /// For a page that is in the tier or `has_passed` it by, how many had left the window before it. For one that left the tier
+    /// for a lender, how many had done so before it; 0 if it never did. Both wrap around, which at worst misleads the tier's
+    /// size for one fault.
     pub stamp: u32,
+    pub has_passed: bool,
 }
 
 /// A compressed page.
@@ -32,10 +34,14 @@ impl Records {
         let words =
             self.0.get((page / CHUNK_PAGES) as usize).and_then(|chunk| chunk.get((page % CHUNK_PAGES) as usize));
         let [slot, len, stamp] = words.copied().unwrap_or_default();
-        Record { entry: (len != 0).then_some(Entry { slot, len: (len >> 1) as u16, is_changed: len & 1 == 1 }), stamp }
+        Record {
+            entry: (len != 0).then_some(Entry { slot, len: (len >> 1) as u16, is_changed: len & 1 == 1 }),
+            stamp,
+            has_passed: len == 0 && slot == 1,
+        }
     }
 
-    pub fn set(&mut self, page: u64, Record { entry, stamp }: Record) {
+    pub fn set(&mut self, page: u64, Record { entry, stamp, has_passed }: Record) {
         let index = (page / CHUNK_PAGES) as usize;
         if self.0.len() <= index {
             self.0.resize(index + 1, Vec::new());
@@ -43,8 +49,9 @@ impl Records {
         if self.0[index].is_empty() {
             self.0[index] = vec![[0; 3]; CHUNK_PAGES as usize];
         }
-        let (slot, len) =
-            entry.map_or((0, 0), |entry| (entry.slot, u32::from(entry.len) << 1 | u32::from(entry.is_changed)));
+        let (slot, len) = entry.map_or((has_passed.into(), 0), |entry| {
+            (entry.slot, u32::from(entry.len) << 1 | u32::from(entry.is_changed))
+        });
         self.0[index][(page % CHUNK_PAGES) as usize] = [slot, len, stamp];
     }
 

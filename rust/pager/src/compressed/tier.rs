@@ -51,7 +51,7 @@ pub(crate) struct Tier {
     /// Oldest first.
     queue: VecDeque<Group>,
     queue_groups_max: usize,
-    /// How many pages have entered, and how many have left for their lenders, plus 1.
+    /// How many pages have left the window, and how many have left the tier for their lenders, plus 1.
     entered: u32,
     left: u32,
     pages: u64,
@@ -162,7 +162,7 @@ impl Tier {
             let Ok(slot) = self.memory.push(page, compressed) else { break };
             let is_changed = changed >> index & 1 == 1;
             let entry = Some(Entry { slot, len: compressed.len() as u16, is_changed });
-            self.records.set(page, Record { entry, stamp: self.entered });
+            self.records.set(page, Record { entry, stamp: self.entered, has_passed: false });
             self.pages += 1;
             self.changed += u64::from(is_changed);
             inserted |= 1 << index;
@@ -172,6 +172,16 @@ impl Tier {
             self.entered = self.entered.wrapping_add(inserted.count_ones());
         }
         inserted
+    }
+
+    /// Pages of a block have left the window. Those that did not enter go straight to their lenders.
+    pub fn note_passed(&mut self, block: u32, pages: u64) {
+        let passed = pages & !self.bits(first_of(block), BLOCK_PAGES as u32);
+        for index in bits_of(passed) {
+            self.records
+                .set(first_of(block) + u64::from(index), Record { entry: None, stamp: self.entered, has_passed: true });
+        }
+        self.entered = self.entered.wrapping_add(passed.count_ones());
     }
 
     /// Pages `first..end` are in the window now.
@@ -209,13 +219,14 @@ impl Tier {
 
     /// A fault has waited for a page from a lender.
     pub fn note_far_fault(&mut self, page: u64, waited_us: u64, limit: u64) {
-        if self.has(page) || self.records.get(page).stamp == 0 {
-            return;
-        }
-        let age = self.left.wrapping_sub(self.records.get(page).stamp);
+        let Record { entry: None, stamp: stamp @ 1.., has_passed } = self.records.get(page) else { return };
         self.records.set(page, Record::default());
-        let ratio = self.pages as f64 / self.used_pages().max(1) as f64;
-        self.size.far_fault(age.into(), waited_us, ratio, limit);
+        if has_passed {
+            self.size.passed_fault(self.entered.wrapping_sub(stamp).into(), waited_us, limit);
+        } else {
+            let ratio = self.pages as f64 / self.used_pages().max(1) as f64;
+            self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, ratio, limit);
+        }
     }
 
     /// By how many pages of memory it is larger than it should be.
@@ -294,7 +305,7 @@ impl Tier {
         let unchanged = pages & self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| !entry.is_changed);
         for page in bits_of(unchanged).map(|index| first_of(block) + u64::from(index)) {
             self.remove(page);
-            self.records.set(page, Record { entry: None, stamp: self.left });
+            self.records.set(page, Record { entry: None, stamp: self.left, has_passed: false });
         }
         self.admission.left(0, unchanged.count_ones().into());
         self.left = self.left.wrapping_add(unchanged.count_ones());

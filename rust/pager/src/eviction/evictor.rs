@@ -183,6 +183,13 @@ impl Evictor {
         })
     }
 
+    /// Tells the tier of pages that had to make room, and may have passed it by. Faults on them show that it is too large.
+    fn note_passed(&self, local: &LocalMemory, block: u32, pages: u64) {
+        if let Some(mut tier) = local.tier().filter(|_| pages != 0 && self.entering.is_some()) {
+            tier.note_passed(block, pages);
+        }
+    }
+
     /// If changed pages had to stay for want of room, waits for it a moment. Returns whether they may leave now.
     pub fn await_room(&self) -> bool {
         self.sink.lock_unpoisoned().as_ref().is_some_and(|sink| sink.await_room())
@@ -223,6 +230,7 @@ impl Evictor {
                 entering.insert(&self.target, local, block, pages, 0);
                 local.charge_tier();
             }
+            self.note_passed(local, block, pages);
         }
         locked.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
         self.target.counters().pages_evicted.add(dropped);
@@ -317,6 +325,7 @@ impl Evictor {
                 round.pages += u64::from(left.pages.count_ones());
                 let kept = entering
                     .map_or(0, |entering| self.compress(local, staging, &mut entering.borrow_mut(), &mut left, round));
+                self.note_passed(local, block, left.pages & !kept);
                 if kept == left.pages {
                     // Nothing is left to send, so faults need not wait for the end of the round.
                     staging.left(left.place, false)?;
