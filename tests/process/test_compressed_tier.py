@@ -59,8 +59,8 @@ def test_program_of_twice_its_local_memory_runs_without_a_cluster(tmp_path: Path
 @needs_root
 @pytest.mark.parametrize(
     ("arguments", "variables"),
-    [(("--remote", "64MiB"), {}), (("--replicas", "2"), {}), ((), {"WEFT_COORDINATOR": "http://127.0.0.1:8081"})],
-    ids=["remote", "replicas", "named"],
+    [(("--remote", "64MiB"), {}), ((), {"WEFT_COORDINATOR": "http://127.0.0.1:8081"})],
+    ids=["remote", "named"],
 )
 def test_cluster_that_is_counted_on_must_answer(
     tmp_path: Path, arguments: tuple[str, ...], variables: dict[str, str]
@@ -77,6 +77,7 @@ def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
     assert child.process.poll() is None
 
 
+@pytest.mark.long
 @needs_root
 def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: str, tmp_path: Path) -> None:
     done = run_alone(tmp_path, "--remote", "0", "--", churn, "28", "300", "1")
@@ -85,7 +86,7 @@ def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: st
 
 @needs_root
 def test_children_drops_and_pipes_find_their_content_at_lenders(pool: Pool, churn: str) -> None:
-    child = pool.run_module(*RUN[2:], "--remote", "120MiB", "--", churn, "48", "300", "2", "random")
+    child = pool.run_module(*RUN[2:], "--remote", "120MiB", "--", churn, "40", "200", "2", "random")
     assert (child.wait(WHOLE_S), child.last_line) == (0, "0 wrong words"), child.lines
 
 

@@ -256,7 +256,7 @@ impl Evictor {
         if let Some(mut tier) = local.tier() {
             tier.incompressible().expire(round.sends, clock::now());
         }
-        let has_changes = local.tier().is_some_and(|tier| tier.changed_pages() > 0);
+        let has_changes = local.tier().is_some_and(|mut tier| tier.changed_pages() + tier.incompressible().count() > 0);
         if let Some(sink) = sink.as_ref().filter(|_| !round.sends && has_changes) {
             sink.ask_for_room();
         }
