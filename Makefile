@@ -258,6 +258,7 @@ sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time,
 chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region and a cache that are compared with copies; SEED=7 picks who
 	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.shadow_run --unchanged $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
 
 # What figures are printed beside and Weft itself never uses has an environment of its own.

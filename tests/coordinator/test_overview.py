@@ -42,7 +42,7 @@ def test_later_parts_have_only_changes() -> None:
             watching(client, "/overview", accept="text/event-stream") as other,
         ):
             first = (await parts(viewer, 1))[0]
-            assert set(first) == {"cluster", "nodes", "busy", "loads", "history", "regions", "log", "ledger"}
+            assert set(first) == {"cluster", "nodes", "busy", "loads", "history", "regions", "caches", "log", "ledger"}
             assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
             assert [line["kind"] for line in first["log"]][-3:] == [
                 "cluster founded",

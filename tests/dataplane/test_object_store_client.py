@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from weft.client.object_content import BufferSink, BytesSource
+from weft.client.objects.object_content import BufferSink, BytesSource
 
 from weft.dataplane.object_messages import (
     Answer,

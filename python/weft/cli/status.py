@@ -25,7 +25,7 @@ class Status(Struct, frozen=True, kw_only=True):
     cluster: ClusterInfo
     endpoints: dict[str, EndpointInfo]
     regions: RegionList
-    caches: list[CacheSummary]
+    caches: list[CacheSummary] = []
 
 
 @click.command()

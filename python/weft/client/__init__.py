@@ -3,6 +3,8 @@
 Descriptions of clusters, regions and objects are the coordinator's own message types.
 """
 
+import sys
+
 from weft.api.caches import CacheSummary
 from weft.api.cluster import ClusterInfo, MemberBody, PeerInfo
 from weft.api.endpoints import EndpointInfo
@@ -14,10 +16,13 @@ from weft.api.receipts import CommitteeInfo
 from weft.api.regions import AttachmentInfo, ExtentInfo, LayoutInfo, RegionInfo, RegionList
 from weft.client.cache import Cache
 from weft.client.cluster import Cluster, connect
+from weft.client.regions import attachment, region
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
 from weft.client.start_pager import PagerHandle, start_pager
+from weft.client.transfers import endpoint, member
 from weft.client.transfers.member import Member
+from weft.coordinator_client import client
 from weft.coordinator_client.client import AsyncClient, Client
 
 __all__ = [
@@ -54,3 +59,7 @@ __all__ = [
     "encode_event",
     "start_pager",
 ]
+
+# Released versions had the public classes in modules directly below this one, and programs may import them from there.
+for _module in (attachment, client, endpoint, member, region):
+    sys.modules[f"{__name__}.{_module.__name__.rpartition('.')[2]}"] = _module
