@@ -9,6 +9,9 @@
 use std::fs;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+/// How many descriptors are looked at. A server may have a million, and makes its rings early.
+const DESCRIPTORS_MAX: usize = 256;
+
 static HELD: AtomicUsize = AtomicUsize::new(0);
 
 /// Marks that peers may write to memory of this process, as long as this exists.
@@ -34,11 +37,20 @@ impl Drop for Exposed {
 /// an unknown one.
 ///
 /// The kernel's count over all processes may lag by some pages for a second, so a small direct read in progress can be
-/// missed. Long-lived pins of this process are counted exactly.
+/// missed. Long-lived pins of this process are counted exactly, except on kernels that leave out buffers of io_uring.
 pub fn any() -> bool {
     HELD.load(Ordering::Acquire) > 0
         || field("/proc/self/status", "VmPin:").is_some_and(|kilobytes| kilobytes > 0)
         || field("/proc/vmstat", "nr_foll_pin_acquired") != field("/proc/vmstat", "nr_foll_pin_released")
+}
+
+/// As [`any`], and also for a buffer that was given to io_uring just now. That takes a system call for each descriptor.
+pub fn any_or_in_ring() -> bool {
+    let has_buffers = |descriptor: fs::DirEntry| {
+        fs::read_link(descriptor.path()).is_ok_and(|target| target.as_os_str() == "anon_inode:[io_uring]")
+            && field(&format!("/proc/self/fdinfo/{}", descriptor.file_name().display()), "UserBufs:") != Some(0)
+    };
+    any() || fs::read_dir("/proc/self/fd").is_ok_and(|all| all.take(DESCRIPTORS_MAX).flatten().any(has_buffers))
 }
 
 /// A number in a file of `/proc`, if the kernel has it.

@@ -27,7 +27,7 @@ impl PinnedWrites {
 
     /// Notes pins made since the flush began. Call it after taking the written pages, which may have cost them their marks.
     pub fn note_new_pins(&mut self) {
-        self.pinned |= pins::any();
+        self.pinned |= pins::any_or_in_ring();
     }
 
     /// The pages to compare, in order, with their checksums when sent. A page that is still present and differs must be
