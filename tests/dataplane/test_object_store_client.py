@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from weft.client.objects.object_content import BufferSink, BytesSource
 
+from weft.client.objects.object_content import BufferSink, BytesSource
 from weft.dataplane.object_messages import (
     Answer,
     Fetch,
