@@ -39,5 +39,6 @@ class CacheCounts(msgspec.Struct, frozen=True):
     @classmethod
     def total(cls, parts: Iterable["CacheCounts"]) -> Self:
         """The counts of several lenders together."""
-        *summed, ages_ms = zip(*(msgspec.structs.astuple(part) for part in (cls(), *parts)), strict=True)
+        rows: list[CacheCounts] = [CacheCounts(), *parts]
+        *summed, ages_ms = zip(*map(msgspec.structs.astuple, rows), strict=True)
         return cls(*map(sum, summed), max(ages_ms))  # type: ignore[call-arg]
