@@ -286,7 +286,7 @@ def test_program_uses_transport_its_nodes_registered(
     log_lines = [line for line in child.lines if line.startswith("log weft.") and "is reached by" in line]
     assert [line.split(" ")[1] for line in log_lines] == [
         "weft.dataplane.connector",
-        *["weft.client.regions.region_transports"] * 3,
+        *["weft.client.region_transports"] * 3,
     ]
     assert [line for line in log_lines if sentence not in line] == []
     # Without an RDMA record there is not even an attempt to upgrade.

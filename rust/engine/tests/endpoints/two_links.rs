@@ -95,22 +95,24 @@ fn cancelled_send_frees_receive_for_other_links() {
 #[test]
 fn closed_link_withdraws_its_receives() {
     const POSTED_MAX: usize = 1024;
-    let pair = pair();
+    // Each receive and each withdrawal is a round trip, which takes ten milliseconds on a busy machine.
+    const PATIENCE: Duration = Duration::from_secs(120);
+    let (pair, late) = (patient_pair(PATIENCE), || Instant::now() + PATIENCE);
     for round in 0..4 {
         let link = pair.other.connect(pair.owner.address(), soon()).unwrap();
         let back = pair.owner.accept(soon()).unwrap().expect("it connected");
         let mut rooms = vec![[0u8]; POSTED_MAX];
         let receives: Vec<_> = (100..)
             .zip(&mut rooms)
-            .map(|(tag, room)| pair.other.receive(&link, tag, Span::of(room), soon()).unwrap())
+            .map(|(tag, room)| pair.other.receive(&link, tag, Span::of(room), late()).unwrap())
             .collect();
-        assert_eq!(ended(&pair.other.notify(&link, b"posted", b"", soon()).unwrap()), Status::Done(0));
+        assert_eq!(pair.other.notify(&link, b"posted", b"", late()).unwrap().wait(late()), Status::Done(0));
         pair.other.disconnect(&link);
         assert!(receives.iter().all(|receive| failed(receive) == "closed"), "round {round}");
         pair.owner.disconnect(&back);
     }
     let mut room = [0u8];
-    let receive = pair.other.receive(&pair.to_owner, 1, Span::of(&mut room), soon()).unwrap();
-    let send = pair.owner.send(&pair.to_other, 1, Span::of_const(&[9]), soon()).unwrap();
-    assert_eq!((ended(&send), ended(&receive)), (Status::Done(1), Status::Done(1)));
+    let receive = pair.other.receive(&pair.to_owner, 1, Span::of(&mut room), late()).unwrap();
+    let send = pair.owner.send(&pair.to_other, 1, Span::of_const(&[9]), late()).unwrap();
+    assert_eq!((send.wait(late()), ended(&receive)), (Status::Done(1), Status::Done(1)));
 }

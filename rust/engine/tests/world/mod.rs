@@ -80,10 +80,24 @@ pub fn endpoint_keeping_messages(name: &str) -> Endpoint {
     endpoint_of(name, 0, true, true, None)
 }
 
+/// Two endpoints whose closed links have this long to say what they withdraw.
+pub fn patient_pair(timeout: Duration) -> Pair {
+    let [owner, other] = ["owner", "other"].map(|name| {
+        let config = config_of(name, 0, false, false, None);
+        let connect = ConnectOptions { timeout, ..ConnectOptions::default() };
+        Endpoint::start(EndpointConfig { connect, ..config }).expect("a port is free")
+    });
+    pair_of(owner, other)
+}
+
 fn endpoint_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tls>>) -> Endpoint {
+    Endpoint::start(config_of(name, port, ipc, inbox, tls)).expect("a port is free")
+}
+
+fn config_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tls>>) -> EndpointConfig {
     let mut random = [0; 8];
     weft_sys::random::fill(&mut random).expect("randomness");
-    Endpoint::start(EndpointConfig {
+    EndpointConfig {
         cluster_id: *b"a test's cluster",
         secret: SECRET.to_vec(),
         name: name.to_owned(),
@@ -106,8 +120,7 @@ fn endpoint_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tl
         // Tests that damage frames have to recognize them, and those run without TLS.
         compression: if tls.is_some() { Compression::Always } else { Compression::default() },
         tls,
-    })
-    .expect("a port is free")
+    }
 }
 
 /// A client-only endpoint.
