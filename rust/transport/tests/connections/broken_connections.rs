@@ -56,8 +56,9 @@ fn write_and_compare(reuses_pages: bool) {
             RegionSpec { layout: layout.clone(), extents, addresses: vec![("a".into(), address)], grant: grant() };
         Arc::new(RegionSource::new(spec, Arc::new(borrower()), options()))
     };
-    let options =
-        Options { threads: 2, local: LocalBudget::Bytes(LOCAL_BYTES_MIN), reuses_pages, ..Options::default() };
+    // Compressed, these pages would all stay here, and meet no connection.
+    let local = LocalBudget::Bytes(LOCAL_BYTES_MIN);
+    let options = Options { threads: 2, local, reuses_pages, compresses: false, ..Options::default() };
     let sink = Some(Box::new(source(server.address()).sink()) as Box<_>);
     let breaking = source(breaking_connections(server.address()));
     let bytes = PAGES * PAGE as u64;
