@@ -135,6 +135,23 @@ def test_tls_encrypts_pages_and_objects(
         assert not any(cluster.was_recorded(part) for part in (b"secure", b"WEFT\x01", b"weft:a"))
 
 
+CACHE_PROGRAM = """
+import weft
+with weft.connect() as cluster, cluster.cache("prompts", patience_ms=20_000) as cache:
+    block = bytes(range(256)) * 4096
+    print("found:", cache.write("a secret key", block) and cache.read("a secret key") == block)
+"""
+
+
+def test_tls_encrypts_keys_and_blocks_of_caches(tmp_path: Path) -> None:
+    with proxied_cluster(issue_certificate(tmp_path / "certificates", "a", "b")) as cluster:
+        environment = {COORDINATOR: cluster.url, **issue_certificate(tmp_path / "certificates", "c")}
+        child = cluster.crew.start("cache", "-c", CACHE_PROGRAM, environment=environment)
+        assert child.line_with("found:", DEADLINE_S) == "found: True"
+        assert sum(len(proxy.traffic) for proxy in cluster.proxies) > 2 * MIB
+        assert not any(cluster.was_recorded(part) for part in (b"a secret key", bytes(range(100, 132))))
+
+
 def test_status_and_bench_show_tls(tmp_path: Path) -> None:
     machine = {
         "WEFT_SECRET": secrets.token_hex(32),
