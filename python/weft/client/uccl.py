@@ -1,6 +1,6 @@
 """The transfer engine with uccl's interface: integers as handles, addresses for memory, tuples that begin with ok.
 
-    from weft.client import uccl as p2p        # in place of: from uccl import p2p
+    from weft import uccl as p2p        # in place of: from uccl import p2p
 
 A program for uccl only needs this import changed. This module adds what uccl's interface lacks: a failed transfer is
 always polled as `(False, True)` and `failure(id)` gives the reason; every wait has a timeout; an item names the exact
