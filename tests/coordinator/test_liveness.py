@@ -220,6 +220,7 @@ def test_hundred_concurrent_heartbeats_are_received() -> None:
 def test_requests_during_pause_see_node_online() -> None:
     async def scenario(client: ApiClient) -> None:
         await register(client, "a", pools=("pool-0",))
+        await client.ok("POST", "/register", {"id": "a", "zone": "z", "addr": "10.0.0.1:1"})
         pool = {"pool_id": "pool-0", "ready": True, "slots_free": 1, "slots_total": 1}
         await client.ok("POST", "/v2/nodes/a/heartbeat", {"pools": [pool]})
         placement = (await client.ok("POST", "/v2/placements", {}))["placement_id"]
@@ -244,6 +245,7 @@ def test_all_status_reads_discount_pause() -> None:
 
     async def scenario(client: ApiClient) -> None:
         await register(client, "a")
+        await client.ok("POST", "/register", {"id": "a", "zone": "z", "addr": "10.0.0.1:1"})
         for path, is_right in readers.items():
             await heartbeat(client, "a")
             client.clock.suspend(5 * LATE_MS)
@@ -316,6 +318,7 @@ def test_node_gets_no_work_before_expected_heartbeat() -> None:
         assert (await client.ok("POST", "/schedule", {}))["node_id"] == "stores", "this node needs no heartbeats"
         assert await client.ok("GET", "/placement/k") == ["stores"]
         await heartbeat(client, "promised")
+        await client.ok("POST", "/register", {"id": "promised", "zone": "z", "addr": "10.0.0.2:1"})
         assert sorted(await client.ok("GET", "/placement/k")) == ["promised", "stores"]
 
     cloud(scenario)

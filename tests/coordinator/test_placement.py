@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient, FakeLender, run_with_coordinator
+from tests.api_client import ApiClient, FakeLender, node_body, run_with_coordinator, tcp_endpoint
 from weft.api.placement import WEIGHT_MAX
 from weft.coordinator.app import Limits
 from weft.core.silent_nodes import NODE_LOST_MS
@@ -276,5 +276,21 @@ def test_blank_zone_is_refused(zone: str) -> None:
     async def scenario(client: ApiClient) -> None:
         answer = await client("POST", "/register", {"id": "a", "zone": zone, "addr": "10.0.0.1:1"})
         assert (answer.status_code, answer.json()["fields"]["field"]) == (422, "zone")
+
+    run_with_coordinator(scenario)
+
+
+def test_keys_are_placed_only_on_nodes_that_can_store() -> None:
+    async def scenario(client: ApiClient) -> None:
+        await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body("described")]})
+        await client.ok("POST", "/nodes/described/endpoint", tcp_endpoint())
+        await FakeLender(client, "7", lend_stripes=0).join()
+        assert await client.ok("GET", "/placement/k?rf=9") == [], "one was only described, the other is a pager"
+        await register(client, "store")
+        await FakeLender(client, "lender").join()
+        for key in KEYS:
+            assert sorted(await client.ok("GET", f"/placement/{key}?rf=9")) == ["lender", "store"]
+        await register(client, "described")
+        assert sorted(await client.ok("GET", "/placement/k?rf=9")) == ["described", "lender", "store"]
 
     run_with_coordinator(scenario)

@@ -12,6 +12,7 @@ import msgspec
 
 from weft.api.placement import JobPlaced
 from weft.coordinator.app import Coordinator
+from weft.coordinator.scheduling.placement_nodes import can_store
 from weft.coordinator.scheduling.session_slots import Job, Jobs
 from weft.core.engine_choice import Candidate, JobNeeds
 from weft.core.state import Draft
@@ -92,7 +93,7 @@ class Dispatches:
         coordinator = self._coordinator
         assert coordinator is not None, "a coordinator that answers has started"
         aside = coordinator._roster.aside()
-        there = sum(node_id not in aside for node_id in coordinator.writer.state.nodes.keys())  # noqa: SIM118
+        there = sum(node.node_id not in aside and can_store(node) for node in coordinator.writer.state.nodes.values())
         if len(set(placed)) != len(placed) or len(placed) != min(replicas, there):
             self._breaches.append(f"the ring named {placed} for {replicas} replicas on {there} nodes")
         for node_id in placed:

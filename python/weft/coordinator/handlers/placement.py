@@ -49,7 +49,7 @@ class PlacementHandlers:
 
     async def place_key(self, call: Call) -> list[str]:
         """GET /placement/{hash}."""
-        return list(self._roster.ring.place(call.path["hash"], call.query.rf, self._roster.aside()))
+        return list(self._roster.place(call.path["hash"], call.query.rf))
 
     async def schedule(self, call: Call) -> Scheduled:
         """POST /schedule."""

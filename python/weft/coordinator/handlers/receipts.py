@@ -54,7 +54,7 @@ class ReceiptHandlers:
     async def request_receipt(self, call: Call) -> ReceiptRequestedBody:
         """POST /receipts."""
         receipts, body = self._configured(), call.body
-        nodes = self._roster.ring.place(body.workload, body.rf, self._roster.aside())
+        nodes = self._roster.place(body.workload, body.rf)
         if not nodes:
             raise NoSuitableNode("there is no node to place this on", nodes=0)
         workload = workload_id(body.workload)

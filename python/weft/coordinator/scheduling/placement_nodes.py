@@ -11,7 +11,7 @@ has marked it offline.
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from weft.core.hash_ring import Ring, RingNode, describe_member
+from weft.core.hash_ring import FilteredRing, Ring, RingNode, describe_member
 from weft.core.silent_nodes import SilenceVerdict
 from weft.core.state import Draft, State
 from weft.model.constants import RING_UNIT_GB
@@ -41,12 +41,16 @@ class Roster:
         self._ring = Ring()
         self._resting: dict[NodeId, str] = {}
         self._changed: set[NodeId] = set()
+        self._storeless: set[NodeId] = set()
+        self._storers: FilteredRing | None = None
 
     def initialize(self, state: State) -> None:
         """Start from the replayed state."""
         self._state = state
         self._resting = {node.node_id: why for node in state.nodes.values() if (why := _rest(node)) is not None}
         self._changed = set(state.nodes.keys())
+        self._storeless = {node.node_id for node in state.nodes.values() if not can_store(node)}
+        self._storers = None
 
     def on_merged(self, draft: Draft, _: list[Event]) -> None:
         """Note the nodes that a batch changed."""
@@ -57,7 +61,12 @@ class Roster:
                 self._resting[node_id] = why
             else:
                 self._resting.pop(node_id, None)
+            if node is None or can_store(node):
+                self._storeless.discard(node_id)
+            else:
+                self._storeless.add(node_id)
             self._changed.add(node_id)
+            self._storers = None
 
     @property
     def ring(self) -> Ring:
@@ -74,6 +83,12 @@ class Roster:
             return self._resting
         return {**dict.fromkeys(lost, SILENT), **dict.fromkeys(doubted, DOUBTED), **self._resting}
 
+    def place(self, key: str, replica_count: int) -> list[NodeId]:
+        """The nodes that should store a key now, in order of preference."""
+        if self._storers is None:
+            self._storers = self.ring.without_all(self._storeless)
+        return self._storers.place(key, replica_count, self.aside())
+
     def _follow(self, changed: set[NodeId]) -> Ring:
         ledger = self._state.ledger
         unit_gb = ledger.policy.ring_unit_gb if ledger is not None else RING_UNIT_GB
@@ -89,6 +104,15 @@ class Roster:
         for node_id, member in now.items():
             ring = ring.without(node_id) if member is None else ring.with_member(member)
         return ring
+
+
+def can_store(node: Node) -> bool:
+    """Whether a node has an address and room for keys: it said so at the storage API, or it is a `weft node`.
+
+    Others are only described to the cluster or node API, are pagers, or are programs that joined to send buffers.
+    """
+    is_pager = node.node_id.isdecimal() and not node.lend_bytes and node.engines is None
+    return node.storage is not None or (node.incarnation is not None and node.memory_mb > 0 and not is_pager)
 
 
 def _rest(node: Node) -> str | None:
