@@ -1,7 +1,9 @@
 """`Client` and `AsyncClient`, with scripted answers and with a coordinator."""
 
 import asyncio
+import inspect
 import json
+import pydoc
 import random
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -105,8 +107,21 @@ def test_invalid_argument_is_rejected_before_sending(operation: str, values: dic
 
 
 def test_unknown_operation_is_no_attribute() -> None:
-    with pytest.raises(AttributeError, match="no operation 'nothing'"):
+    with pytest.raises(AttributeError, match="no attribute 'nothing'"):
         client(ScriptedHttp()).nothing()
+
+
+def test_operations_describe_themselves() -> None:
+    made = Client("http://10.0.0.1:8080", token="secret")
+    assert repr(made) == "<Client of the coordinator at http://10.0.0.1:8080>"
+    assert {"get_endpoint", "show_endpoint"} <= set(dir(made))
+    assert list(inspect.signature(made.get_placement).parameters) == ["hash", "rf", "at_least", "patience_s"]
+    assert "POST /nodes/{node_id}/endpoint" in pydoc.render_doc(made.register_endpoint)
+    with pytest.raises(BadArgument, match=r"no parameter transport_typ; did you mean transport_type\?"):
+        made.register_endpoint(0, transport_typ="tcp")
+    with pytest.raises(BadArgument, match=r"takes \(node_id\) by position"):
+        made.register_endpoint(0, "tcp")
+    made.close()
 
 
 def test_body_can_be_passed_whole() -> None:
@@ -261,7 +276,7 @@ def test_async_client_with_coordinator() -> None:
                     await made.register_storage_node(id=name, zone=zone, addr="10.0.0.1:50051", capacity_gb=1)
                 await made.take_node_stats(node_id="n2", cpu_free=0.5, ram_free_mb=100.0)
                 assert (await made.schedule(cpu_req=0.2)).node_id == "n2"
-                assert sorted(await made.place_key(hash="k", rf=3)) == ["n1", "n2", "n3"]
+                assert sorted(await made.get_placement("k", rf=3)) == ["n1", "n2", "n3"]
                 with pytest.raises(NoSuitableNode):
                     await made.schedule(cpu_req=0.9)
                 kinds = [one.kind async for one in made.events(follow=False)]

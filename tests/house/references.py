@@ -21,12 +21,17 @@ from typing import Any
 import click
 
 import weft
+from tests.house.client_stub import client_stub
 from weft import config
 from weft.api.errors import status_of_class
+from weft.api.routes import ROUTES
 from weft.cli.__main__ import weft as weft_command
+from weft.coordinator_client.operations import Operations
+from weft.coordinator_client.route_methods import ALIASES
 
 ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "reference"
+CLIENT_STUB = ROOT / "python" / "weft" / "coordinator_client" / "operations.pyi"
 RECIPES = sorted((ROOT / "docs" / "recipes").glob("*.md"))
 COMMAND = "python -m tests.house.references"
 REMEDIES: Mapping[str, str] = tomllib.loads(Path(__file__).with_name("remedies.toml").read_text())
@@ -78,6 +83,8 @@ def members_of(kind: type) -> Iterator[tuple[str, str]]:
     """
     yield from attributes_of(kind)
     for name, member in inspect.getmembers_static(kind):
+        if name in vars(Operations):
+            continue
         if name.startswith("_") or not (name in vars(kind) or name == "close"):
             continue
         used = getattr(kind, name)
@@ -132,12 +139,12 @@ def python_page() -> str:
             sections.append("Fields: " + ", ".join(f"`{field}`" for field in fields) + ".")
         if members := [(f"`{call}`", what) for call, what in members_of(kind)]:
             sections.append(table(("", ""), members))
-    with weft.Client("http://127.0.0.1:8080", token="none") as client:
-        operations = sorted({name for name in dir(client) if not name.startswith("_")} - {*dir(type(client))})
+    names = {operation: f"`{alias}`, " for alias, operation in ALIASES.items()}
+    routes = [(f"{names.get(one.operation, '')}`{one.operation}`", f"`{one.method} {one.path}`") for one in ROUTES]
     sections += [
         "## Operations of Client and AsyncClient",
-        "Each is a method. Its arguments are the fields of the route, which `GET /docs` on a coordinator describes.",
-        ", ".join(f"`{name}`" for name in operations),
+        "Each is a method with types. Its arguments are the fields of the route, as `help()` shows them.",
+        table(("method", "route"), routes),
     ]
     return "\n\n".join(sections) + "\n"
 
@@ -248,6 +255,7 @@ MAKERS: Mapping[str, Callable[[], str]] = {
 }
 
 if __name__ == "__main__":
+    CLIENT_STUB.write_text(client_stub())
     for page, make in MAKERS.items():
         (PAGES / page).write_text(make())
     for path in RECIPES:

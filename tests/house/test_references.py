@@ -6,7 +6,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import asdict, replace
 
+from tests.house.client_stub import client_stub
 from tests.house.references import (
+    CLIENT_STUB,
     COMMAND,
     MAKERS,
     PAGES,
@@ -35,6 +37,10 @@ LAYERS = {
 @pytest.mark.parametrize("page", MAKERS)
 def test_page_is_current(page: str) -> None:
     assert (PAGES / page).read_text() == MAKERS[page](), f"docs/reference/{page} is stale; renew it: {COMMAND}"
+
+
+def test_types_of_the_client_are_current() -> None:
+    assert CLIENT_STUB.read_text() == client_stub(), f"{CLIENT_STUB.name} is stale; renew it: {COMMAND}"
 
 
 def test_recipes_show_programs_as_they_are() -> None:

@@ -7,6 +7,7 @@ The route table defines the valid names, so a wrong name is an error here and no
 path and the body have a field of the same name, the value goes to the path; pass such a body as a whole, as `body`.
 """
 
+import difflib
 import re
 from collections.abc import Mapping
 from types import NoneType
@@ -144,8 +145,7 @@ def build_call(operation: str, values: Mapping[str, Any], body: Any = None, toke
     query = _take_query(route, left)
     if body is None and route.body is not None:
         body = _take_body(route.body, left, operation)
-    if left:
-        raise BadArgument(f"{operation} has no parameter {', '.join(sorted(left))}", operation=operation)
+    _refuse_others(left, [], operation)
     return ApiCall(
         operation=operation,
         reply=route.reply if route.reply is not None else NoneType,
@@ -180,10 +180,19 @@ def _take_query(route: Route, left: dict[str, Any]) -> dict[str, str | int]:
 def _take_body(kind: type, left: dict[str, Any], operation: str) -> Any:
     names = {field.name: field.encode_name for field in msgspec.structs.fields(kind)}
     given = {names[name]: left.pop(name) for name in list(left) if name in names}
+    # First, because a misspelt field is missing too.
+    _refuse_others(left, list(names), operation)
     try:
         return msgspec.convert(msgspec.to_builtins(given), kind)
     except msgspec.ValidationError as error:
         raise BadArgument(f"{operation}: {error}", operation=operation) from error
+
+
+def _refuse_others(left: Mapping[str, Any], known: list[str], operation: str) -> None:
+    if left:
+        similar = difflib.get_close_matches(min(left), known, 1)
+        advice = f"; did you mean {similar[0]}?" if similar else ""
+        raise BadArgument(f"{operation} has no parameter {', '.join(sorted(left))}{advice}", operation=operation)
 
 
 def _wait_ms(query: Mapping[str, Any], body: Any) -> int:

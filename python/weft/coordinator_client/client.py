@@ -2,7 +2,7 @@
 
     client = weft.Client()                                     # 127.0.0.1:8080, or WEFT_COORDINATOR
     client.register_storage_node(id="n1", zone="a", addr="10.0.0.1:50051", capacity_gb=100)
-    client.place_key(hash="abc123", rf=2)                      # ["n1"]
+    client.get_placement("abc123", rf=2)                       # ["n1"]
     for event in client.events(since=17): ...
 
 The arguments of a method are the fields of the route's path, query and body; it returns the reply. Refusals are raised
@@ -11,28 +11,26 @@ request id if the first attempt may have arrived.
 """
 
 import os
-from collections.abc import AsyncIterator, Callable, Iterator
-from functools import partial
+from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Any, Self
 
 from weft import config
 from weft.api.events import EventInfo
 from weft.coordinator_client import coordinator_api
-from weft.coordinator_client.call import build_call, operations
+from weft.coordinator_client.call import build_call
 from weft.coordinator_client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream
 from weft.coordinator_client.flow import Flow, now, run, run_async
 from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
 from weft.coordinator_client.interfaces import AsyncClock, AsyncStreamingHttp, Chance, StreamingHttp, SyncClock
+from weft.coordinator_client.operations import AsyncOperations, Operations
 from weft.coordinator_client.retry import perform
 from weft.coordinator_client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
 from weft.model.errors import WeftError
 from weft.runtime.closing import Closeable
 
-"""Pause before a new stream after one has ended; a coordinator restarts in about this time."""
 
-
-class Client(Closeable):
+class Client(Operations, Closeable):
     """The coordinator's operations as methods. Threads may share it. As a context manager it closes its connections.
 
     Without a URL and a token it uses WEFT_COORDINATOR, WEFT_TOKENS and the secret, like every Weft program.
@@ -50,20 +48,18 @@ class Client(Closeable):
     ) -> None:
         self._token = token if token is not None else config.client_token(os.environ)
         self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
+        self._url = url if http else _base_url(url)
         self._http = http or SyncHttpxHttp(_base_url(url))
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of the coordinator at {self._url}>"
 
     def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
         flow = _call_flow(operation, values, body, self._token, self._patience_s if patience_s is None else patience_s)
         return run(flow, self._http, self._clock, self._chance)
-
-    def __getattr__(self, operation: str) -> Callable[..., Any]:
-        return partial(self.call, _operation_of(operation, self))
-
-    def __dir__(self) -> list[str]:
-        return sorted({*super().__dir__(), *operations()})
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
         """Yield every event after a position in the log; with `follow`, also new events for as long as it is iterated.
@@ -93,7 +89,7 @@ class Client(Closeable):
         self._http.close()
 
 
-class AsyncClient:
+class AsyncClient(AsyncOperations):
     """The coordinator's operations as coroutines; otherwise like `Client`."""
 
     def __init__(
@@ -108,20 +104,18 @@ class AsyncClient:
     ) -> None:
         self._token = token if token is not None else config.client_token(os.environ)
         self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
+        self._url = url if http else _base_url(url)
         self._http = http or AsyncHttpxHttp(_base_url(url))
         self._clock = clock or AsyncSystemClock()
         self._chance = chance or system_chance()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of the coordinator at {self._url}>"
 
     async def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
         flow = _call_flow(operation, values, body, self._token, self._patience_s if patience_s is None else patience_s)
         return await run_async(flow, self._http, self._clock, self._chance)
-
-    def __getattr__(self, operation: str) -> Callable[..., Any]:
-        return partial(self.call, _operation_of(operation, self))
-
-    def __dir__(self) -> list[str]:
-        return sorted({*super().__dir__(), *operations()})
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
         """Yield every event after a position in the log; see `Client.events`."""
@@ -163,13 +157,6 @@ def _call_flow(operation: str, values: dict[str, Any], body: Any, token: str | N
     call = build_call(operation, values, body, token)
     started_s = yield from now()
     return (yield from perform(call, started_s + patience_s + call.wait_ms / 1_000))
-
-
-def _operation_of(operation: str, holder: object) -> str:
-    """The operation that an attribute names. Raises AttributeError for other names."""
-    if operation not in operations():
-        raise AttributeError(f"{type(holder).__name__} has no operation {operation!r}")
-    return operation
 
 
 def _base_url(url: str | None) -> str:

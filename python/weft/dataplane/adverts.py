@@ -7,6 +7,7 @@ from typing import Any, Final, Self
 from weft import _native
 from weft._native import Advert
 from weft.model.errors import BadArgument
+from weft.model.sizes import format_size
 
 ADVERT_MS: Final = 3_600_000
 """How long the right to access a buffer lasts if its owner does not say."""
@@ -20,6 +21,9 @@ class Registration:
         self._released = False
         self.number = number
         self.size_bytes = size_bytes
+
+    def __repr__(self) -> str:
+        return f"<Registration {self.number}, {'released' if self._released else format_size(self.size_bytes)}>"
 
     def advertise(
         self, offset: int = 0, size_bytes: int | None = None, *, writable: bool = True, lasts_ms: int = ADVERT_MS

@@ -113,6 +113,10 @@ class Endpoint(Closeable):
         self.incarnation = incarnation
         self.cluster_id = cluster_id
 
+    def __repr__(self) -> str:
+        host, port = self.address
+        return f"<Endpoint {self.name!r} at {host}, port {port}>"
+
     @classmethod
     def listen(
         cls,

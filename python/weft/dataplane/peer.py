@@ -34,6 +34,9 @@ class Peer(Closeable):
         self.writev_now: Final = native.writev_now
         """Many writes in one. Nothing is written unless the owner accepts the adverts of all parts."""
 
+    def __repr__(self) -> str:
+        return f"<Peer {self.name!r}, {'closed' if self.is_closed else f'by {self.transport}'}>"
+
     @property
     def name(self) -> str:
         """The peer's authenticated name."""

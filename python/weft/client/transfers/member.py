@@ -97,6 +97,9 @@ class Member(Closeable):
             for work in (self._heartbeat_loop, self._maintenance_loop)
         ]
 
+    def __repr__(self) -> str:
+        return f"<Member {self.name!r}, {'closed' if self._stopped.is_set() else f'at {self._host}'}>"
+
     @property
     def name(self) -> str:
         """The name of this process in the cluster."""

@@ -1,0 +1,321 @@
+# Made from the route table by `python -m tests.house.references`.
+# fmt: off
+# ruff: noqa
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
+
+import weft.api.caches
+import weft.api.cluster
+import weft.api.endpoints
+import weft.api.engine_nodes
+import weft.api.heartbeat
+import weft.api.ledger
+import weft.api.names
+import weft.api.nodes
+import weft.api.objects
+import weft.api.overview
+import weft.api.placement
+import weft.api.receipts
+import weft.api.regions
+import weft.api.state
+import weft.model.object_name
+import weft.model.receipt_file
+
+class Operations:
+    def found_cluster(self, *, name: str, nodes: Sequence[weft.api.nodes.NodeBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.cluster.ClusterCreated:
+        """Found the cluster with its first nodes. (POST /cluster)"""
+    def show_cluster(self, *, members: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.ClusterInfo:
+        """The cluster, its totals and its members. (GET /cluster)"""
+    def destroy_cluster(self, *, patience_s: float | None = ...) -> weft.api.cluster.ClusterDestroyedBody:
+        """Remove the cluster and everything in it. (DELETE /cluster)"""
+    def show_metrics(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.MetricsBody:
+        """The cluster's metrics as JSON; the coordinator's, as Prometheus text, if Accept names text/plain. (GET /metrics)"""
+    def show_page(self, gpa: str | int, *, region: str | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.PageBody:
+        """The node that holds a page of a region. (GET /pages/{gpa})"""
+    def show_health(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.HealthBody:
+        """The health of the coordinator. (GET /health)"""
+    def register_node(self, *, node_id: int | str, hostname: str, ip_address: str, cpu_count: int, memory_mb: int, status: Literal['joining', 'active', 'leaving', 'failed'] = ..., endpoint: weft.api.endpoints.EndpointBody | Mapping[str, Any] | None = ..., lend_bytes: int = ..., patience_s: float | None = ...) -> weft.api.nodes.NodeJoined:
+        """Join the cluster. (POST /nodes)"""
+    def remove_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeRemovedBody:
+        """Remove a node and its endpoint. What it held is lost. (DELETE /nodes/{node_id})"""
+    def register_storage_node(self, *, id: str, zone: str, addr: str, capacity_gb: int = ..., patience_s: float | None = ...) -> weft.api.nodes.Done:
+        """Register a storage node, or update it. (POST /register)"""
+    def list_storage_nodes(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> list[weft.api.nodes.StorageNodeInfo]:
+        """All nodes, in order of id. (GET /nodes)"""
+    def show_storage_node(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.StorageNodeInfo:
+        """One node. (GET /node/{node_id})"""
+    def show_node_stats(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.StatsInfo:
+        """The last reported load of a node; found is false if there is none. (GET /node/{node_id}/stats)"""
+    def take_node_stats(self, node_id: str | int, *, cpu_free: float, ram_free_mb: float, gpu_free: float = ..., latency_ms: float = ..., io_pressure: float = ..., patience_s: float | None = ...) -> weft.api.nodes.StatsTaken:
+        """Report the load of a node. (POST /node/{node_id}/stats)"""
+    def drain_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeStanding:
+        """Give a node no new work, and move the regions' memory that it holds to others. It stays drained even after it was offline. (POST /nodes/{node_id}/drain)"""
+    def show_node_memory(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.NodeMemoryInfo:
+        """The region memory of a node, how much of it can move elsewhere, and what is lost if the node ends. (GET /nodes/{node_id}/memory)"""
+    def resume_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeStanding:
+        """End the drain of a node, so that it gets work again. (POST /nodes/{node_id}/resume)"""
+    def register_endpoint(self, node_id: str | int, *, transport_type: Literal['tcp', 'rdma'], tcp_addr: str | None = ..., tcp_port: int | None = ..., rdma_qpn: int | None = ..., rdma_lid: int | None = ..., rdma_gid: str | None = ..., rdma_psn: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointRegisteredBody:
+        """Register one half of a node's endpoint, which replaces that half and becomes the preferred one. (POST /nodes/{node_id}/endpoint)"""
+    def show_endpoint(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointInfo:
+        """A node's endpoint. (GET /nodes/{node_id}/endpoint)"""
+    def list_endpoints(self, *, since: int | None = ..., source: str = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointList:
+        """The endpoints of all nodes; with since, only those that changed after an earlier answer. (GET /endpoints)"""
+    def beat(self, node_id: str | int, *, incarnation: str, generation: int, wait_ms: int = ..., observations: weft.api.heartbeat.Observations | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.heartbeat.BeatReply:
+        """A node's heartbeat. Answered at once if the node's target has changed, otherwise after wait_ms. (POST /nodes/{node_id}/beat)"""
+    def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """Plan a region over the lent memory. (POST /regions)"""
+    def list_regions(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionList:
+        """All regions, and how much memory is lent and free. (GET /regions)"""
+    def show_region(self, name: str | int, *, wait_ms: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """A region. With wait_ms, waits while it is only planned. (GET /regions/{name})"""
+    def delete_region(self, name: str | int, *, force: bool = ..., patience_s: float | None = ...) -> weft.api.regions.RegionDeleting:
+        """Delete a region. It is removed once every live lender has released it. (DELETE /regions/{name})"""
+    def seal_region(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """End writing to a region, so that any number of programs may read it. (POST /regions/{name}/seal)"""
+    def unseal_region(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """Allow writing to a sealed region again. No program may have it attached. (POST /regions/{name}/unseal)"""
+    def open_attachment(self, name: str | int, *, mode: Literal['read', 'exclusive', 'private', 'shared'], holder: str, takeover: bool = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentOpenedBody:
+        """Attach a region. The answer has a grant, and comes once every lender knows the new generation. (POST /regions/{name}/attachments)"""
+    def renew_attachment(self, name: str | int, attachment_id: str | int, *, patience_s: float | None = ...) -> weft.api.regions.GrantRenewed:
+        """Renew an attachment's lease. (POST /regions/{name}/attachments/{attachment_id}/renew)"""
+    def tell_faults(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., budget_bytes: int = ..., resident_bytes: int = ..., evicted_pages: int = ..., layout_generation: int = ..., extents: Sequence[weft.api.regions.ExtentReads | Mapping[str, Any]] = ..., compressed: weft.api.regions.CompressedUse | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.regions.FaultsTaken:
+        """Report the page faults of an attachment. (POST /regions/{name}/attachments/{attachment_id}/faults)"""
+    def tell_refusals(self, name: str | int, attachment_id: str | int, *, node_ids: Sequence[str], patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """Report lenders that do not take an attachment's pages; returns the region without their replicas. (POST /regions/{name}/attachments/{attachment_id}/refusals)"""
+    def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentDetached:
+        """Close an attachment, and report its total page faults. (DELETE /regions/{name}/attachments/{attachment_id})"""
+    def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.RegistrationReply:
+        """Register a node that runs engines, or update it. It must send heartbeats from then on. (POST /v2/nodes/register)"""
+    def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply:
+        """A node's heartbeat, with the current state of its pools. (POST /v2/nodes/{node_id}/heartbeat)"""
+    def deregister_pool_node(self, node_id: str | int, *, patience_s: float | None = ...) -> None:
+        """Remove a node and everything that belongs to it. (DELETE /v2/nodes/{node_id})"""
+    def list_pool_nodes(self, *, status: Literal['Registering', 'Online', 'Draining', 'Offline', 'Failed'] | Literal['registering', 'online', 'draining', 'offline', 'failed'] | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.PoolNodeList:
+        """All nodes, with status, age of the last heartbeat, pools and bound engines. (GET /v2/nodes)"""
+    def list_engines(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.EngineList:
+        """All ready engines that an adapter is bound to. (GET /engines)"""
+    def place_key(self, hash: str | int, *, rf: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> list[str]:
+        """The nodes that should store a key, in order of preference. No zone comes twice before all came once. (GET /placement/{hash})"""
+    def schedule(self, *, cpu_req: float | None = ..., ram_req_mb: float | None = ..., gpu_req: float | None = ..., max_latency_ms: float | None = ..., io_tolerance: float | None = ..., explain: bool = ..., patience_s: float | None = ...) -> weft.api.placement.Scheduled:
+        """The best node for a workload; with explain=1, also the result for every node. (POST /schedule)"""
+    def configure_scheduler(self, *, w_cpu: float = ..., w_ram: float = ..., w_gpu: float = ..., w_latency: float = ..., w_io: float = ..., normalised: bool = ..., patience_s: float | None = ...) -> weft.api.placement.SchedulerConfiguredBody:
+        """Set the scheduler's weights. An omitted weight is set to the storage API's default. (POST /scheduler/config)"""
+    def show_scheduler_config(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.SchedulerConfigInfo:
+        """The scheduler's current weights. (GET /scheduler/config)"""
+    def place_job(self, *, model: str | None = ..., vram_bytes: int | None = ..., devices: Sequence[int | str] | None = ..., session: str | None = ..., placement: weft.api.placement.PinBody | Mapping[str, Any] | None = ..., strategy: Literal['round-robin', 'least-loaded', 'random'] | None = ..., priority: Literal['interactive', 'batch'] = ..., wait_ms: int = ..., patience_s: float | None = ...) -> weft.api.placement.JobPlaced:
+        """Reserve a slot of an engine pool for a job, until the node's next report; with wait_ms, wait for one. (POST /v2/placements)"""
+    def show_job(self, placement_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.JobPlaced:
+        """The slot of a job; WORKER_RESET if its node was lost, and the job with it. (GET /v2/placements/{placement_id})"""
+    def end_job(self, placement_id: str | int, *, patience_s: float | None = ...) -> None:
+        """End a job and free its slot. Safe to repeat. (DELETE /v2/placements/{placement_id})"""
+    def show_availability(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.Availability:
+        """The available models, and the nodes that have them. (GET /v2/catalog/availability)"""
+    def register_object(self, *, hash: str, size: int, rf: int = ..., patience_s: float | None = ...) -> weft.api.nodes.Done:
+        """Register an object. Only the first registration of a hash has an effect. (POST /object/register)"""
+    def delete_object(self, hash: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.Done:
+        """Delete an object. Its holders delete their copies after their next heartbeats. (DELETE /object/{hash})"""
+    def show_object(self, hash: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectInfo:
+        """An object, and the nodes that have a copy. (GET /object/{hash})"""
+    def mark_replica_missing(self, *, hash: str, node_id: int | str, patience_s: float | None = ...) -> weft.api.nodes.Done:
+        """Report that a node does not have a copy. Has no effect if none is recorded. (POST /replica/mark_missing)"""
+    def mark_replica_healed(self, *, hash: str, node_id: int | str, patience_s: float | None = ...) -> weft.api.nodes.Done:
+        """Report that a node has a copy. (POST /replica/mark_healed)"""
+    def list_objects(self, *, under_replicated: bool = ..., absent: bool = ..., after: str = ..., limit: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectList:
+        """Objects in order of hash: all, those with too few copies, or those with none. (GET /objects)"""
+    def show_object_targets(self, hash: str | int, *, without: str = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectTargets:
+        """The nodes that should store an object. (GET /objects/{hash}/targets)"""
+    def name_object(self, *, name: str, hash: str, attributes: weft.model.object_name.FileAttributes | Mapping[str, Any] | None = ..., with_replaced: bool = ..., only_attributes: bool = ..., patience_s: float | None = ...) -> weft.api.names.NameInfo:
+        """Name an object, in place of the object that had the name. (POST /names)"""
+    def list_names(self, *, under: str = ..., after: str = ..., limit: int = ..., itself: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.names.NameList:
+        """Names in order: all, or those in a folder and below it. (GET /names)"""
+    def show_name(self, object_name: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.names.NameInfo:
+        """The object that a name leads to. (GET /names/{object_name})"""
+    def unname_object(self, object_name: str | int, *, with_object: bool = ..., patience_s: float | None = ...) -> weft.api.names.NameRemoved:
+        """Remove a name. (DELETE /names/{object_name})"""
+    def define_cache(self, *, name: str, size_bytes: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheInfo:
+        """Create a cache, or change its size. (POST /caches)"""
+    def list_caches(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheList:
+        """The caches, with their blocks, hits, misses and evictions. (GET /caches)"""
+    def show_cache(self, name: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheInfo:
+        """A cache and its lenders. (GET /caches/{name})"""
+    def delete_cache(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.caches.CacheDeletedBody:
+        """Delete a cache with its blocks. (DELETE /caches/{name})"""
+    def post_blob(self, *, data_hex: str, receipt: bool = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobPosted:
+        """Store bytes in an availability layer. (POST /da/post)"""
+    def show_blob(self, commitment: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobInfo:
+        """Read a blob by its commitment, from any layer that has it, and verify it. (GET /da/blob/{commitment})"""
+    def show_da_metrics(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.DaMetrics:
+        """Request counts of the layer that takes writes. (GET /da/metrics)"""
+    def show_da_routing(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.DaRouting:
+        """The layer that takes writes, and which layers are healthy. (GET /da/routing)"""
+    def show_fallback_status(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.FallbackStatus:
+        """Whether a fallback is in use, and why. (GET /fallback/status)"""
+    def list_fallback_pending(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> list[weft.api.ledger.PendingInfo]:
+        """Blobs that the primary is not known to have, the oldest first, up to a thousand. (GET /fallback/pending)"""
+    def reconcile(self, *, patience_s: float | None = ...) -> weft.api.ledger.ReconcileReport:
+        """Copy all pending blobs to the primary now, including stuck ones. (POST /fallback/reconcile)"""
+    def compare_layers(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.ConsistencyReport:
+        """Compare the blobs in the primary with those in the fallbacks and with the log. (GET /fallback/consistency)"""
+    def show_ready(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.ReadyBody:
+        """200 if a healthy layer would take a write now, otherwise 503. (GET /ready)"""
+    def show_system_info(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.SystemInfo:
+        """A summary of the coordinator. (GET /system/info)"""
+    def show_ledger(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.LedgerInfo:
+        """How far the log is committed and available, and every layer. (GET /ledger)"""
+    def list_pending(self, *, after: int = ..., limit: int = ..., stuck: bool | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.PendingLines:
+        """Part of the list of pending blobs, or only of the stuck ones. (GET /ledger/pending)"""
+    def watch_events(self, *, since: str = ..., follow: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> None:
+        """All events after a position, as server-sent events (text/event-stream). Each is an EventInfo. (GET /events)"""
+    def show_overview(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.overview.OverviewPart:
+        """A summary of the cluster; once a second, as server-sent events, if Accept names text/event-stream. (GET /overview)"""
+    def show_ui(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> None:
+        """The page that shows the overview in a browser. It has no data itself. (GET /ui)"""
+    def show_state(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.state.StateInfo:
+        """The coordinator's state: position, log digest, state digest and counts. (GET /state)"""
+    def take_snapshot(self, *, patience_s: float | None = ...) -> weft.api.state.SnapshotTaken:
+        """Take a snapshot now, and store it in the layers. (POST /state/snapshot)"""
+    def rebuild_state(self, *, source: str = ..., patience_s: float | None = ...) -> weft.api.state.RebuildReport:
+        """Rebuild a second state from the journal or from layers, and compare it with the live one. (POST /state/rebuild)"""
+    def request_receipt(self, *, workload: str, rf: int = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptRequestedBody:
+        """Place a workload, and have the committee certify the placement. Asking again changes nothing. (POST /receipts)"""
+    def list_receipts(self, *, after: int = ..., limit: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptLines:
+        """Part of the receipts, signed or not. (GET /receipts)"""
+    def show_receipt(self, workload: str | int, *, wait_ms: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.model.receipt_file.SignedReceipt:
+        """A workload's latest receipt, which verifies offline. With wait_ms, waits while it is not signed. (GET /receipts/{workload})"""
+    def show_committee(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.receipts.CommitteeInfo:
+        """The coordinators that sign receipts together, and their public key. (GET /committee)"""
+    def form_committee(self, *, replace: bool = ..., patience_s: float | None = ...) -> weft.api.receipts.CommitteeInfo:
+        """Begin a new epoch: all configured coordinators make a new key, and the old committee hands over. (POST /committee)"""
+    def take_peer_message(self, *, envelope: str, patience_s: float | None = ...) -> weft.api.receipts.PeerMessage:
+        """A message from another coordinator of the committee. Messages are authenticated, and need no token. (POST /peer/message)"""
+    create_cluster = found_cluster
+    get_cluster = show_cluster
+    get_endpoint = show_endpoint
+    list_all_endpoints = list_endpoints
+    heartbeat_node = heartbeat
+    deregister_node = deregister_pool_node
+    list_nodes = list_storage_nodes
+    get_node = show_storage_node
+    get_node_stats = show_node_stats
+    update_node_stats = take_node_stats
+    get_placement = place_key
+    schedule_workload = schedule
+    set_scheduler_config = configure_scheduler
+    get_object = show_object
+    get_da_metrics = show_da_metrics
+    get_da_routing = show_da_routing
+    get_fallback_status = show_fallback_status
+    get_pending_blobs = list_fallback_pending
+    trigger_reconciliation = reconcile
+    get_consistency_report = compare_layers
+    health_check = show_health
+    readiness_check = show_ready
+    system_info = show_system_info
+
+class AsyncOperations:
+    async def found_cluster(self, *, name: str, nodes: Sequence[weft.api.nodes.NodeBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.cluster.ClusterCreated: ...
+    async def show_cluster(self, *, members: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.ClusterInfo: ...
+    async def destroy_cluster(self, *, patience_s: float | None = ...) -> weft.api.cluster.ClusterDestroyedBody: ...
+    async def show_metrics(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.MetricsBody: ...
+    async def show_page(self, gpa: str | int, *, region: str | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.PageBody: ...
+    async def show_health(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.cluster.HealthBody: ...
+    async def register_node(self, *, node_id: int | str, hostname: str, ip_address: str, cpu_count: int, memory_mb: int, status: Literal['joining', 'active', 'leaving', 'failed'] = ..., endpoint: weft.api.endpoints.EndpointBody | Mapping[str, Any] | None = ..., lend_bytes: int = ..., patience_s: float | None = ...) -> weft.api.nodes.NodeJoined: ...
+    async def remove_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeRemovedBody: ...
+    async def register_storage_node(self, *, id: str, zone: str, addr: str, capacity_gb: int = ..., patience_s: float | None = ...) -> weft.api.nodes.Done: ...
+    async def list_storage_nodes(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> list[weft.api.nodes.StorageNodeInfo]: ...
+    async def show_storage_node(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.StorageNodeInfo: ...
+    async def show_node_stats(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.StatsInfo: ...
+    async def take_node_stats(self, node_id: str | int, *, cpu_free: float, ram_free_mb: float, gpu_free: float = ..., latency_ms: float = ..., io_pressure: float = ..., patience_s: float | None = ...) -> weft.api.nodes.StatsTaken: ...
+    async def drain_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeStanding: ...
+    async def show_node_memory(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.nodes.NodeMemoryInfo: ...
+    async def resume_node(self, node_id: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.NodeStanding: ...
+    async def register_endpoint(self, node_id: str | int, *, transport_type: Literal['tcp', 'rdma'], tcp_addr: str | None = ..., tcp_port: int | None = ..., rdma_qpn: int | None = ..., rdma_lid: int | None = ..., rdma_gid: str | None = ..., rdma_psn: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointRegisteredBody: ...
+    async def show_endpoint(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointInfo: ...
+    async def list_endpoints(self, *, since: int | None = ..., source: str = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointList: ...
+    async def beat(self, node_id: str | int, *, incarnation: str, generation: int, wait_ms: int = ..., observations: weft.api.heartbeat.Observations | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.heartbeat.BeatReply: ...
+    async def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def list_regions(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionList: ...
+    async def show_region(self, name: str | int, *, wait_ms: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def delete_region(self, name: str | int, *, force: bool = ..., patience_s: float | None = ...) -> weft.api.regions.RegionDeleting: ...
+    async def seal_region(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def unseal_region(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def open_attachment(self, name: str | int, *, mode: Literal['read', 'exclusive', 'private', 'shared'], holder: str, takeover: bool = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentOpenedBody: ...
+    async def renew_attachment(self, name: str | int, attachment_id: str | int, *, patience_s: float | None = ...) -> weft.api.regions.GrantRenewed: ...
+    async def tell_faults(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., budget_bytes: int = ..., resident_bytes: int = ..., evicted_pages: int = ..., layout_generation: int = ..., extents: Sequence[weft.api.regions.ExtentReads | Mapping[str, Any]] = ..., compressed: weft.api.regions.CompressedUse | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.regions.FaultsTaken: ...
+    async def tell_refusals(self, name: str | int, attachment_id: str | int, *, node_ids: Sequence[str], patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentDetached: ...
+    async def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.RegistrationReply: ...
+    async def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply: ...
+    async def deregister_pool_node(self, node_id: str | int, *, patience_s: float | None = ...) -> None: ...
+    async def list_pool_nodes(self, *, status: Literal['Registering', 'Online', 'Draining', 'Offline', 'Failed'] | Literal['registering', 'online', 'draining', 'offline', 'failed'] | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.PoolNodeList: ...
+    async def list_engines(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.EngineList: ...
+    async def place_key(self, hash: str | int, *, rf: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> list[str]: ...
+    async def schedule(self, *, cpu_req: float | None = ..., ram_req_mb: float | None = ..., gpu_req: float | None = ..., max_latency_ms: float | None = ..., io_tolerance: float | None = ..., explain: bool = ..., patience_s: float | None = ...) -> weft.api.placement.Scheduled: ...
+    async def configure_scheduler(self, *, w_cpu: float = ..., w_ram: float = ..., w_gpu: float = ..., w_latency: float = ..., w_io: float = ..., normalised: bool = ..., patience_s: float | None = ...) -> weft.api.placement.SchedulerConfiguredBody: ...
+    async def show_scheduler_config(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.SchedulerConfigInfo: ...
+    async def place_job(self, *, model: str | None = ..., vram_bytes: int | None = ..., devices: Sequence[int | str] | None = ..., session: str | None = ..., placement: weft.api.placement.PinBody | Mapping[str, Any] | None = ..., strategy: Literal['round-robin', 'least-loaded', 'random'] | None = ..., priority: Literal['interactive', 'batch'] = ..., wait_ms: int = ..., patience_s: float | None = ...) -> weft.api.placement.JobPlaced: ...
+    async def show_job(self, placement_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.JobPlaced: ...
+    async def end_job(self, placement_id: str | int, *, patience_s: float | None = ...) -> None: ...
+    async def show_availability(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.placement.Availability: ...
+    async def register_object(self, *, hash: str, size: int, rf: int = ..., patience_s: float | None = ...) -> weft.api.nodes.Done: ...
+    async def delete_object(self, hash: str | int, *, patience_s: float | None = ...) -> weft.api.nodes.Done: ...
+    async def show_object(self, hash: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectInfo: ...
+    async def mark_replica_missing(self, *, hash: str, node_id: int | str, patience_s: float | None = ...) -> weft.api.nodes.Done: ...
+    async def mark_replica_healed(self, *, hash: str, node_id: int | str, patience_s: float | None = ...) -> weft.api.nodes.Done: ...
+    async def list_objects(self, *, under_replicated: bool = ..., absent: bool = ..., after: str = ..., limit: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectList: ...
+    async def show_object_targets(self, hash: str | int, *, without: str = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.objects.ObjectTargets: ...
+    async def name_object(self, *, name: str, hash: str, attributes: weft.model.object_name.FileAttributes | Mapping[str, Any] | None = ..., with_replaced: bool = ..., only_attributes: bool = ..., patience_s: float | None = ...) -> weft.api.names.NameInfo: ...
+    async def list_names(self, *, under: str = ..., after: str = ..., limit: int = ..., itself: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.names.NameList: ...
+    async def show_name(self, object_name: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.names.NameInfo: ...
+    async def unname_object(self, object_name: str | int, *, with_object: bool = ..., patience_s: float | None = ...) -> weft.api.names.NameRemoved: ...
+    async def define_cache(self, *, name: str, size_bytes: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheInfo: ...
+    async def list_caches(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheList: ...
+    async def show_cache(self, name: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheInfo: ...
+    async def delete_cache(self, name: str | int, *, patience_s: float | None = ...) -> weft.api.caches.CacheDeletedBody: ...
+    async def post_blob(self, *, data_hex: str, receipt: bool = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobPosted: ...
+    async def show_blob(self, commitment: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobInfo: ...
+    async def show_da_metrics(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.DaMetrics: ...
+    async def show_da_routing(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.DaRouting: ...
+    async def show_fallback_status(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.FallbackStatus: ...
+    async def list_fallback_pending(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> list[weft.api.ledger.PendingInfo]: ...
+    async def reconcile(self, *, patience_s: float | None = ...) -> weft.api.ledger.ReconcileReport: ...
+    async def compare_layers(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.ConsistencyReport: ...
+    async def show_ready(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.ReadyBody: ...
+    async def show_system_info(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.SystemInfo: ...
+    async def show_ledger(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.LedgerInfo: ...
+    async def list_pending(self, *, after: int = ..., limit: int = ..., stuck: bool | None = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.ledger.PendingLines: ...
+    async def watch_events(self, *, since: str = ..., follow: bool = ..., at_least: int | None = ..., patience_s: float | None = ...) -> None: ...
+    async def show_overview(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.overview.OverviewPart: ...
+    async def show_ui(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> None: ...
+    async def show_state(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.state.StateInfo: ...
+    async def take_snapshot(self, *, patience_s: float | None = ...) -> weft.api.state.SnapshotTaken: ...
+    async def rebuild_state(self, *, source: str = ..., patience_s: float | None = ...) -> weft.api.state.RebuildReport: ...
+    async def request_receipt(self, *, workload: str, rf: int = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptRequestedBody: ...
+    async def list_receipts(self, *, after: int = ..., limit: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptLines: ...
+    async def show_receipt(self, workload: str | int, *, wait_ms: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.model.receipt_file.SignedReceipt: ...
+    async def show_committee(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.receipts.CommitteeInfo: ...
+    async def form_committee(self, *, replace: bool = ..., patience_s: float | None = ...) -> weft.api.receipts.CommitteeInfo: ...
+    async def take_peer_message(self, *, envelope: str, patience_s: float | None = ...) -> weft.api.receipts.PeerMessage: ...
+    create_cluster = found_cluster
+    get_cluster = show_cluster
+    get_endpoint = show_endpoint
+    list_all_endpoints = list_endpoints
+    heartbeat_node = heartbeat
+    deregister_node = deregister_pool_node
+    list_nodes = list_storage_nodes
+    get_node = show_storage_node
+    get_node_stats = show_node_stats
+    update_node_stats = take_node_stats
+    get_placement = place_key
+    schedule_workload = schedule
+    set_scheduler_config = configure_scheduler
+    get_object = show_object
+    get_da_metrics = show_da_metrics
+    get_da_routing = show_da_routing
+    get_fallback_status = show_fallback_status
+    get_pending_blobs = list_fallback_pending
+    trigger_reconciliation = reconcile
+    get_consistency_report = compare_layers
+    health_check = show_health
+    readiness_check = show_ready
+    system_info = show_system_info
