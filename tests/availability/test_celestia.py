@@ -16,11 +16,13 @@ from tests.availability.stages import (
     run_on_stage,
     scan_all,
 )
+from weft.availability.consistency import compare
 from weft.availability.layer import UNREAD, Commitment, Cursor, Layer, LayerHealth, commit_to
 from weft.availability.layers import RetryingLayer
 from weft.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
 from weft.availability.layers.celestia.layer import network_of
 from weft.journal.envelope import Kind, Publisher, unwrap, wrap
+from weft.model.availability import Role
 from weft.model.errors import (
     BlobDamaged,
     BlobMissing,
@@ -381,16 +383,19 @@ def test_node_health_reflects_sync_and_latency(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_node_of_another_network_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_node_of_another_network_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         for network in ("local", "mocha"):
             layer = stage.new_layer("other", network=network)
             await layer.probe()
             await layer.probe()
+            reported.extend((await compare({Role.PRIMARY: layer}, [])).details)
             await layer.close()
 
+    reported: list[str] = []
     run(tmp_path, scenario)
-    assert caplog.messages == ["DA_NETWORK is mocha, but the node at DA_RPC_URL belongs to chain double (local)"]
+    assert caplog.messages == reported
+    assert reported == ["DA_NETWORK is mocha, but the node at DA_RPC_URL belongs to chain double (local)"]
 
 
 @pytest.mark.parametrize(("chain_id", "network"), [("celestia", "mainnet"), ("mocha-4", "mocha"), ("private", "local")])

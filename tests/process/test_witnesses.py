@@ -12,11 +12,14 @@ import pytest
 
 from tests.availability.stages import CLUSTER, NAMESPACE, PUBLISHER, SystemClock
 from weft.availability.archive import Archive
+from weft.availability.circuit_breaker import CircuitBreaker
+from weft.availability.consistency import Expected, compare
 from weft.availability.layer import Cursor, Layer
 from weft.availability.layers import CelestiaLayer, EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.journal.envelope import Publisher
+from weft.model.availability import Role
 from weft.model.errors import LayerFailed, LayerUnknown
 from weft.receipts import parse_public_key
 
@@ -138,6 +141,28 @@ def test_validators_keep_keys_and_blobs(crew: Crew, tmp_path: Path) -> None:
         assert again[1] == url, "the validator has another key or address"
         started[number] = again
     run_with_http(put_and_read)
+
+
+def test_consistency_report_finds_and_mends_a_validator(crew: Crew, tmp_path: Path) -> None:
+    urls = [start_witness(crew, "validator", tmp_path / f"v{number}")[1] for number in range(3)]
+    blob = b"a blob on a disk that rots"
+
+    async def scenario(http: HttpxHttp) -> None:
+        addresses = [ValidatorAddress(url.partition("#")[0], None) for url in urls]
+        token = TOKEN.replace(" ", "-")
+        layer = QuorumLayer(http, SystemClock(), addresses, CLUSTER, token, threshold_percent=67, timeout_ms=5_000)
+        expected = [Expected([Role.SECONDARY], [[(await layer.put(blob)).commitment]])]
+        layers = {Role.SECONDARY: CircuitBreaker(layer)}
+        assert await compare(layers, expected) == (1, ())
+        with (tmp_path / "v2" / "blobs.log").open("r+b") as file:
+            file.seek(-3, os.SEEK_END)
+            file.write(b"!!!")
+        (detail,) = (await compare(layers, expected)).details
+        assert detail.endswith(f"validator {addresses[2].url} had a damaged copy; it has a good one now")
+        assert (tmp_path / "v2" / "blobs.log").read_bytes().endswith(blob)
+        assert await compare(layers, expected) == (1, ())
+
+    run_with_http(scenario)
 
 
 def test_public_witness_requires_token(tmp_path: Path) -> None:

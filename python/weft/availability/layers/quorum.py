@@ -40,6 +40,7 @@ from weft.availability.layer import (
 from weft.availability.layers.concurrent_fetches import Listed, end_all, fetch_listed
 from weft.availability.layers.merged_listing import merge, parse_places, spell_places
 from weft.availability.layers.validator import Validator, ValidatorVote
+from weft.availability.layers.validator_copies import CopyCheck
 from weft.availability.layers.validator_reads import QuorumReader
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.errors import LayerFailed, LayerRefused, LayerUnknown, Misconfigured
@@ -190,6 +191,10 @@ class QuorumLayer:
             )
         took_ms = self._clock.monotonic_ms() - began_ms
         return LayerHealth.DEGRADED if took_ms > LAYER_SLOW_MS else LayerHealth.HEALTHY
+
+    def copy_check(self) -> CopyCheck:
+        """Begin to compare the copies of blobs on all validators."""
+        return CopyCheck(self._validators, self.threshold, self._timeout_ms)
 
     async def check_members(self, within_ms: int) -> None:
         """Check that all listed validators are different. Those that do not answer in time are skipped.

@@ -81,7 +81,7 @@ class CelestiaLayer:
         poll_ms: int = CELESTIA_POLL_MS,
         network: str | None = None,
     ) -> None:
-        """`network` is the one that DA_NETWORK names. A node of another one is used, and logged once."""
+        """`network` is the one that DA_NETWORK names. A node of another one is used, and reported."""
         self.identity = celestia_identity(namespace)
         self.blob_bytes_max = LAYER_BLOB_BYTES_MAX
         """The known limit of this node. It is lowered when the node refuses a larger blob."""
@@ -90,6 +90,8 @@ class CelestiaLayer:
         self._publisher = publisher
         self._timeout_ms = timeout_ms
         self._network = network
+        self.doubt: str | None = None
+        """Why the chain that answered last is not the one that was meant; None if it is."""
         self._node = CelestiaNode(Rpc(http, rpc_url, token, auth_header), namespace)
         self._chain = Chain(self._node, archive, publisher, poll_ms)
         self._submitter = Submitter(self._node, self._chain, archive, self._deadline, poll_ms, gas_price)
@@ -236,14 +238,14 @@ class CelestiaLayer:
         raise LayerFailed(f"the node answers but accepts no blobs: {failed.reason}", layer=self.name)
 
     def _check_network(self) -> None:
-        chain_id = self._node.chain_id
-        if self._network is None or chain_id is None:
+        if self._network is None or (chain_id := self._node.chain_id) is None:
             return
+        doubt = None
         if (found := network_of(chain_id)) != self._network:
-            _log.warning(
-                "DA_NETWORK is %s, but the node at DA_RPC_URL belongs to chain %s (%s)", self._network, chain_id, found
-            )
-        self._network = None
+            doubt = f"DA_NETWORK is {self._network}, but the node at DA_RPC_URL belongs to chain {chain_id} ({found})"
+        if doubt not in (None, self.doubt):
+            _log.warning("%s", doubt)
+        self.doubt = doubt
 
     async def close(self) -> None:
         """Cancel running work and close the archive."""
@@ -365,6 +367,11 @@ class ChainOnly(WrappedLayer):
     def __init__(self, layer: CelestiaLayer) -> None:
         super().__init__(layer)
         self._chain = layer
+
+    @property
+    def doubt(self) -> str | None:
+        """Why the chain is not the one that was meant; None if it is."""
+        return self._chain.doubt
 
     async def get(self, commitment: Commitment) -> bytes:
         """Return a blob from the chain."""
