@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from tests.rust_libraries import built_library
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.ports import PortBlock
@@ -157,6 +158,14 @@ def pool(pools: SharedPool) -> Iterator[Pool]:
     """
     with pools.borrow() as borrow:
         yield borrow
+
+
+@pytest.fixture
+def slot(tmp_path: Path) -> dict[str, str]:
+    """Return the environment of a process that may find a fake RDMA device. A file `device` in tmp_path plugs it in."""
+    library = built_library("libfake_verbs.so", "weft-verbs", ("verbs/tests/fake",), folder="examples")
+    (tmp_path / "libibverbs.so.1").symlink_to(library)
+    return {"LD_LIBRARY_PATH": str(tmp_path), "WEFT_FAKE_VERBS": str(tmp_path), "WEFT_TRANSPORT": "rdma"}
 
 
 def content_of(size_bytes: int, seed: str = "weft") -> bytes:

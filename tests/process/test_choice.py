@@ -1,7 +1,6 @@
 """The choice of transport between nodes, from what they registered: logged, shown, and changed during transfers.
 
 These tests run real processes with a fake verbs library in place of libibverbs; devices and coordinator get the same
-
 requests as with a real one. `make test-rdma` tests with real verbs.
 """
 
@@ -16,7 +15,6 @@ from typing import Any
 import pytest
 
 import weft
-from tests.rust_libraries import built_library
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
@@ -98,19 +96,6 @@ def cluster() -> Iterator[Cluster]:
         made = Cluster(crew, secret)
         with made.api:
             yield made
-
-
-@pytest.fixture(scope="session")
-def fake_verbs() -> Path:
-    """The fake library, built with the Rust tests."""
-    return built_library("libfake_verbs.so", "weft-verbs", ("verbs/tests/fake",), folder="examples")
-
-
-@pytest.fixture
-def slot(fake_verbs: Path, tmp_path: Path) -> dict[str, str]:
-    """Return the environment of a process that may find a device. A file `device` beside the library plugs it in."""
-    (tmp_path / "libibverbs.so.1").symlink_to(fake_verbs)
-    return {"LD_LIBRARY_PATH": str(tmp_path), "WEFT_FAKE_VERBS": str(tmp_path), "WEFT_TRANSPORT": "rdma"}
 
 
 def test_local_peers_use_ipc_and_status_shows_it(cluster: Cluster) -> None:

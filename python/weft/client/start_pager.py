@@ -2,21 +2,34 @@
 
 It handles the faults of a range of memory, registers the address at which this node serves its pages, and learns the
 addresses of its peers. A thread keeps asking for peers that join later, so no fault waits for the coordinator. It also
-sends the node's heartbeats, which report the faults.
+sends the node's heartbeats, which report the faults. Pages come by RDMA where both nodes have registered a device.
 """
 
+import contextlib
+import ctypes
 import logging
+import math
+import os
 import secrets
+import time
+import warnings
 from types import TracebackType
 from typing import Self
+from urllib.parse import urlsplit
 
+from typing_extensions import Buffer
+
+from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations
 from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
-from weft.coordinator_client.coordinator_api import addresses
-from weft.dataplane import FaultStats, Lender, PageOwner, Pager
-from weft.model.constants import PORT_FIRST, PORT_LAST
-from weft.model.errors import BadArgument, IncarnationRetired, WeftError
+from weft.client.regions.region_transports import LenderTransports
+from weft.client.transfers.endpoint import transport_settings
+from weft.coordinator_client.coordinator_api import endpoint_records
+from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, prepare_rdma
+from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
+from weft.model.errors import BadArgument, IncarnationRetired, NotSupported, WeftError
 from weft.model.ids import Incarnation, spell_incarnation
 
 _log = logging.getLogger(__name__)
@@ -31,15 +44,46 @@ _BEAT_S = 1.0
 class PagerHandle:
     """A running pager. `stop` ends it, and so does leaving its `with` block."""
 
-    def __init__(self, pager: Pager, cluster: Cluster, total_nodes: int, incarnation: int) -> None:
+    def __init__(
+        self,
+        pager: Pager,
+        lender: Lender,
+        cluster: Cluster,
+        memory: "_Memory",
+        *,
+        host: str,
+        total_nodes: int,
+        incarnation: int,
+    ) -> None:
         self._pager = pager
+        self._lender = lender
         self._cluster = cluster
+        self._memory = memory
+        self._host = host
         self._incarnation = spell_incarnation(Incarnation(incarnation))
         self._is_retired = False
-        self._known: dict[str, tuple[str, int]] = {}
+        self._is_stopped = False
+        _, only = transport_settings()
+        self._transports = LenderTransports("", str(pager.node_id), only=only)
+        self._rdma_choice = config.rdma_choice(os.environ) if only in (None, "rdma") else OFF
+        self._rdma: RdmaRecord | None = None
+        self._searched_s = -math.inf
+        self._registered: tuple[RdmaRecord | None] | None = None
+        self._known: dict[str, tuple[str, int, RdmaRecord | None]] = {}
         self._peers_expected = max(0, total_nodes - 1)
         self._refresh_s = _REFRESH_FIRST_S
         self._refresher = PeriodicTasks(f"weft pager of node {pager.node_id}", [self._refresh, self._beat])
+
+    def __repr__(self) -> str:
+        state = (
+            "stopped" if self._is_stopped else f"at {config.join_address(self._host, self.port)}, peers {self.peers}"
+        )
+        return f"<PagerHandle of node {self.node_id}: {self._memory.size_bytes // PAGE_BYTES} pages, {state}>"
+
+    @property
+    def offset_bytes(self) -> int:
+        """Where page 0 begins in the memory that was given. It is 0 unless that begins inside a page."""
+        return self._memory.offset_bytes
 
     @property
     def node_id(self) -> int:
@@ -78,21 +122,30 @@ class PagerHandle:
 
     def learn_peers(self) -> None:
         """Fetch the peers' addresses from the coordinator. Raises request errors."""
-        for node_id, host, port in addresses(self._cluster.endpoints(), without=str(self._pager.node_id)):
+        records = endpoint_records(self._cluster.endpoints().endpoints)
+        for node_id, host, port, offered in self._transports.lenders(records):
+            route = (host, port, None if self._rdma is None else offered)
             # Pager nodes have numbers. A node with a name is an agent, which lends extents and has no pager.
-            if node_id.isdigit() and self._known.get(node_id) != (host, port):
-                self._pager.set_peer(int(node_id), host, port)
-                self._known[node_id] = (host, port)
+            if node_id.isdecimal() and int(node_id) != self.node_id and self._known.get(node_id) != route:
+                self._pager.set_peer(int(node_id), *route)
+                self._known[node_id] = route
 
     def start(self) -> None:
-        """Start looking for nodes that join later."""
+        """Register this node, learn its peers, and start looking for those that join later."""
+        self._check_rdma()
+        self._register()
+        self.learn_peers()
         self._refresher.start()
 
     def stop(self) -> None:
         """Stop the pager and stop serving peers. Stopping twice is harmless."""
+        if self._is_stopped:
+            return
+        self._is_stopped = True
         self._refresher.stop()
         self._beat()
         self._pager.stop()
+        self._memory.release()
         self._cluster.close()
 
     def __enter__(self) -> Self:
@@ -103,8 +156,33 @@ class PagerHandle:
     ) -> None:
         self.stop()
 
+    def _check_rdma(self) -> None:
+        """Stop using a device that has failed, and now and then look for a new one."""
+        if (trouble := self._lender.rdma_trouble) is not None:
+            _log.warning("node %d goes on over TCP: %s", self.node_id, trouble)
+            self._lender.drop_rdma()
+            self._rdma = None
+        elif self._rdma is None and time.monotonic() - self._searched_s >= RDMA_CHECK_MS / 1_000:
+            self._searched_s = time.monotonic()
+            if prepare_rdma(self._rdma_choice).device is not None:
+                with contextlib.suppress(NotSupported):  # The device gives this process no queue pair.
+                    self._rdma = self._lender.lend_rdma()
+
+    def _register(self) -> None:
+        """Register the address and the device, if the coordinator does not have them yet."""
+        node_id, coordinator, rdma = str(self.node_id), self._cluster.coordinator, self._rdma
+        if self._registered != (rdma,):
+            self._cluster.ask(coordinator.register_endpoint(node_id, self._host, self.port))
+            if rdma is not None:
+                self._cluster.ask(
+                    coordinator.register_rdma(node_id, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
+                )
+            self._registered = (rdma,)
+
     def _refresh(self) -> float | None:
         try:
+            self._check_rdma()
+            self._register()
             self.learn_peers()
         except WeftError as failure:
             _log.info("peers could not be looked up: %s", failure)
@@ -138,29 +216,72 @@ class PagerHandle:
         return max(BEAT_WAIT_MS, reply.next_wait_ms) / 1_000
 
 
+class _Memory:
+    """The whole pages of what a program gave. Until `release`, its owner can neither free nor move them."""
+
+    def __init__(self, given: int | Buffer, size_bytes: int) -> None:
+        self._view: memoryview | None = None
+        self.offset_bytes = 0
+        if isinstance(given, int):
+            self.base, self.size_bytes = given, size_bytes
+            return
+        try:
+            self._view = memoryview(given).cast("B")
+            address = ctypes.addressof(ctypes.c_char.from_buffer(self._view))
+        except (TypeError, ValueError) as error:
+            raise BadArgument(
+                f"base must be an address, or writable memory in one piece such as an mmap: {error}"
+            ) from error
+        if not 0 < size_bytes <= len(self._view):
+            raise BadArgument(f"size_bytes is {size_bytes}, and the memory has {len(self._view)} bytes")
+        self.offset_bytes = -address % PAGE_BYTES
+        self.base, self.size_bytes = (
+            address + self.offset_bytes,
+            (size_bytes - self.offset_bytes) // PAGE_BYTES * PAGE_BYTES,
+        )
+        if self.size_bytes <= 0:
+            raise BadArgument(
+                f"these {size_bytes} bytes contain no whole page; make the memory with mmap.mmap(-1, size)"
+            )
+        if self.size_bytes < size_bytes:
+            warnings.warn(
+                f"only whole pages are shared: bytes {self.offset_bytes} to {self.offset_bytes + self.size_bytes} "
+                "of this memory. An array over mmap.mmap(-1, size) begins at a page on every machine",
+                stacklevel=3,
+            )
+
+    def release(self) -> None:
+        if self._view is not None:
+            self._view.release()
+
+
 def start_pager(
-    base: int,
+    base: int | Buffer,
     size_bytes: int,
     node_id: int,
     total_nodes: int,
     coordinator_url: str | None = None,
     *,
-    host: str = "127.0.0.1",
+    host: str | None = None,
     port_first: int = PORT_FIRST,
     port_last: int = PORT_LAST,
     secret: str | bytes | None = None,
 ) -> PagerHandle:
-    """Start a pager over `size_bytes` bytes of memory at the address `base`, as node `node_id` of `total_nodes`.
+    """Start a pager over the first `size_bytes` bytes of `base`, as node `node_id` of `total_nodes`.
 
-    The node must be in the cluster already (POST /cluster or POST /nodes). This call registers its endpoint, at `host`
-    and the first free port of the range. Raises NodeNotFound or ClusterNotFound when the node is missing, Unreachable
-    without a coordinator, and NoPrivilege without the right to userfaultfd. After an error nothing is left running.
+    `base` is an mmap, an array or an address. The node must be in the cluster already (POST /cluster or POST /nodes).
+    This call registers its endpoint: the first free port of the range, at `host` or the address that reaches the
+    coordinator. Raises NodeNotFound or ClusterNotFound when the node is missing, Unreachable without a coordinator, and
+    NoPrivilege without the right to userfaultfd. After an error nothing is left running.
     """
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")
-    cluster = connect(coordinator_url, secret=secret)
-    try:
+    memory = _Memory(base, size_bytes)
+    with contextlib.ExitStack() as undo:
+        undo.callback(memory.release)
+        cluster = undo.enter_context(connect(coordinator_url, secret=secret))
         cluster_id = bytes.fromhex(cluster.ask(cluster.coordinator.cluster(members=False)).cluster_id)
+        host = host or _address_towards(cluster.url)
         incarnation = secrets.randbits(63) + 1
         lender = Lender.listen(
             host=host,
@@ -172,23 +293,23 @@ def start_pager(
             incarnation=incarnation,
         )
         pager = Pager.claim(
-            base=base,
-            size_bytes=size_bytes,
+            base=memory.base,
+            size_bytes=memory.size_bytes,
             node_id=node_id,
             lender=lender,
             cluster_id=cluster_id,
             secret=cluster.secret,
             incarnation=incarnation,
         )
-    except BaseException:
-        cluster.close()
-        raise
-    handle = PagerHandle(pager, cluster, total_nodes, incarnation)
-    try:
-        cluster.ask(cluster.coordinator.register_endpoint(str(node_id), host, pager.port))
-        handle.learn_peers()
-    except BaseException:
-        handle.stop()
-        raise
-    handle.start()
+        undo.callback(pager.stop)
+        handle = PagerHandle(
+            pager, lender, cluster, memory, host=host, total_nodes=total_nodes, incarnation=incarnation
+        )
+        handle.start()
+        undo.pop_all()
     return handle
+
+
+def _address_towards(url: str) -> str:
+    coordinator = urlsplit(url).hostname or "localhost"
+    return "127.0.0.1" if config.is_loopback(coordinator) else config.route_from(coordinator)

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from weft._native import Window
 from weft.dataplane.lender import Lender
+from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.stats import FaultStats
 from weft.model.errors import Closed
 
@@ -94,9 +95,13 @@ class Pager:
         """The port at which peers read this memory."""
         return self._lender.port
 
-    def set_peer(self, node_id: int, host: str, port: int) -> None:
-        """Set another node's address. The first fault that needs the node connects to it."""
-        self._running().set_peer(str(node_id), host, port)
+    def set_peer(self, node_id: int, host: str, port: int, rdma: RdmaRecord | None = None) -> None:
+        """Set another node's address, and its device if pages should come by RDMA.
+
+        The first fault that needs the node connects to it.
+        """
+        record = None if rdma is None else (rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
+        self._running().set_peer(str(node_id), host, port, record)
 
     def get_owner(self, page: int) -> PageOwner:
         """The owner of the page, as far as this node knows."""

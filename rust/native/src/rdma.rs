@@ -36,6 +36,12 @@ pub fn upgrade(record: Option<EndpointRecord>, spin: Duration) -> Option<Arc<dyn
     Some(Arc::new(RdmaUpgrade::new(&rail, Some(record), spin)))
 }
 
+/// The same for connections to another node's pager.
+pub fn upgrade_to_pager(record: Option<EndpointRecord>, spin: Duration) -> Option<Arc<dyn Upgrade>> {
+    let (rail, record) = rail().zip(record)?;
+    Some(Arc::new(RdmaUpgrade::to_pager(&rail, record, spin)))
+}
+
 /// The LID and GID of the device in use; `None` without one.
 #[pyfunction]
 pub fn rdma_address() -> Option<(u16, String)> {

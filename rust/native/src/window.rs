@@ -256,7 +256,7 @@ impl Window {
                 &pager_options,
             )
             .map_err(|error| errors::pager(&error))?;
-            ClaimedPages::serve(server.server().store(), node_id, span, Arc::clone(&directory))
+            ClaimedPages::serve(server.server().store(), node_id, span, &source)
                 .map_err(|refusal| errors::refusal(&refusal))?;
             Ok(Self::over(pager, Homes::Claimed { source, directory, node: node_id, server }, len, true))
         })
@@ -573,7 +573,9 @@ impl Window {
                 source.set_address(node_id, address);
                 source.set_upgrade(node_id, upgrade(self.near.as_ref(), record, self.spin));
             }
-            Homes::Claimed { source, .. } => source.set_address(node_number(node_id)?, address),
+            Homes::Claimed { source, .. } => {
+                source.set_peer(node_number(node_id)?, address, rdma::upgrade_to_pager(record, self.spin))
+            }
         }
         Ok(())
     }

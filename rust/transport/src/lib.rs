@@ -46,5 +46,6 @@ pub use region::layout_records::{BandRecord, LenderRecord, read_layout};
 pub use region::lender_connections::GREET_DEADLINE;
 pub use region::own_pages_for_others::ClaimedPages;
 pub use region::pages_of_other_programs::{ClaimedSource, NODES_MAX};
+pub use region::pinned_parts::PART_BYTES;
 pub use region::replicas::ExtentLenders;
 pub use transport_error::TransportError;

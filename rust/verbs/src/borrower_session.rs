@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_transport::{Lane, PathError, TransportError, ask};
+use weft_transport::{Lane, PART_BYTES, PathError, TransportError, ask};
 use weft_wire::{Code, Header, Kind, Range, Refusal};
 
 use crate::VerbsError;
@@ -208,54 +208,81 @@ struct Opening {
     index: u64,
     incarnation: u64,
     bytes: Vec<u8>,
-    key: KeyState,
-    /// Reads and writes requested so far.
-    uses: u64,
+}
+
+/// What a key is for: the handle of an extent, and a part of it or all.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct KeyTarget(u64, Option<u64>);
+
+/// How the lender's memory is pinned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pinning {
+    /// One key covers an extent.
+    Whole,
+    /// One key covers pages of one part.
+    InParts,
 }
 
 /// The keys to the extents that are open on one connection.
 pub struct Keys {
     rail: Arc<Rail>,
     peer: String,
-    /// How many uses of an extent it takes until its key is requested.
+    pinning: Pinning,
+    /// How many uses it takes until a key is requested.
     uses_min: u64,
     openings: HashMap<u64, Opening>,
+    /// Each key, with the reads and writes that wanted it so far.
+    keys: HashMap<KeyTarget, (KeyState, u64)>,
     /// The version of the lender's key table, as last stated; zero before the first answer of a session.
     version: u64,
 }
 
 impl Keys {
     /// No keys yet.
-    pub fn new(rail: &Arc<Rail>, peer: &str, uses_min: u64) -> Self {
-        Self { rail: Arc::clone(rail), peer: peer.to_owned(), uses_min, openings: HashMap::new(), version: 0 }
+    pub fn new(rail: &Arc<Rail>, peer: &str, pinning: Pinning, uses_min: u64) -> Self {
+        let (openings, keys) = (HashMap::new(), HashMap::new());
+        Self { rail: Arc::clone(rail), peer: peer.to_owned(), pinning, uses_min, openings, keys, version: 0 }
     }
 
     /// An extent was opened over TCP with this request.
     pub fn opened(&mut self, handle: u64, header: &Header, bytes: Vec<u8>) {
-        let key = KeyState::Wanted { after: clock::now(), pause: KEY_PAUSE_FIRST };
-        let (index, incarnation) = (header.offset, header.tag);
-        self.openings.insert(handle, Opening { index, incarnation, bytes, key, uses: 0 });
+        if self.openings.insert(handle, Opening { index: header.offset, incarnation: header.tag, bytes }).is_some() {
+            self.keys.retain(|target, _| target.0 != handle);
+        }
     }
 
-    /// Counts a use of an extent. Returns the request to send if its key is due.
-    pub fn request(&mut self, session: &Session, handle: u64) -> Option<Vec<u8>> {
-        let opening = self.openings.get_mut(&handle)?;
-        opening.uses += 1;
-        match opening.key {
-            KeyState::Wanted { after, pause } if opening.uses >= self.uses_min && after <= clock::now() => {
-                opening.key = KeyState::Asked { pause };
+    /// Counts a read or write. If its key is due, returns what that is for, and the topic and body of the request.
+    pub fn request(&mut self, session: &Session, header: &Header) -> Option<(KeyTarget, u64, Vec<u8>)> {
+        let (target, now) = (self.target_of(header), clock::now());
+        let Opening { index, incarnation, bytes } = self.openings.get(&header.handle)?;
+        let (key, uses) =
+            self.keys.entry(target).or_insert((KeyState::Wanted { after: now, pause: KEY_PAUSE_FIRST }, 0));
+        *uses += 1;
+        match *key {
+            KeyState::Wanted { after, pause } if *uses >= self.uses_min && after <= now => {
+                *key = KeyState::Asked { pause }
             }
             _ => return None,
         }
-        let (index, incarnation) = (opening.index, opening.incarnation);
-        Some(KeyRequest { session: session.id, index, incarnation, opening: &opening.bytes }.encode())
+        let request = KeyRequest {
+            session: session.id,
+            index: *index,
+            incarnation: *incarnation,
+            part: target.1,
+            opening: bytes,
+        };
+        Some((target, request.topic(), request.encode()))
+    }
+
+    fn target_of(&self, header: &Header) -> KeyTarget {
+        KeyTarget(header.handle, (self.pinning == Pinning::InParts).then_some(header.offset / PART_BYTES))
     }
 
     /// Handles the answer to a request for a key.
     ///
     /// # Errors
     /// The session is over.
-    pub fn answered(&mut self, session: &mut Session, handle: u64, answer: Answer) -> Result<(), VerbsError> {
+    pub fn answered(&mut self, session: &mut Session, target: KeyTarget, answer: Answer) -> Result<(), VerbsError> {
         let now = clock::now();
         let key = match answer.map(|body| Key::decode(&body)) {
             Ok(Ok(key)) => {
@@ -264,8 +291,8 @@ impl Keys {
                 KeyState::Held { key, until }
             }
             Err(refusal) if refusal.code == Code::UnknownHandle => return Err(refused(refusal)),
-            Err(refusal) if refusal.code == Code::Busy => match self.openings.get(&handle) {
-                Some(Opening { key: KeyState::Asked { pause }, .. }) => {
+            Err(refusal) if refusal.code == Code::Busy => match self.keys.get(&target) {
+                Some((KeyState::Asked { pause }, _)) => {
                     KeyState::Wanted { after: now + *pause, pause: (*pause * 2).min(KEY_PAUSE_MAX) }
                 }
                 _ => return Ok(()),
@@ -280,8 +307,8 @@ impl Keys {
                 self.never(&refusal)
             }
         };
-        if let Some(opening) = self.openings.get_mut(&handle) {
-            opening.key = key;
+        if let Some((known, _)) = self.keys.get_mut(&target) {
+            *known = key;
         }
         Ok(())
     }
@@ -289,8 +316,10 @@ impl Keys {
     /// The key for a read or write, if it is inside the key's range and permitted by it. Others go over TCP, where the
     /// server explains the refusal.
     pub fn find(&self, header: &Header, ranges: &[Range]) -> Option<Key> {
-        let KeyState::Held { key, until } = &self.openings.get(&header.handle)?.key else { return None };
-        let inside = |range: &Range| range.length > 0 && range.end().is_some_and(|end| end <= key.length);
+        let KeyState::Held { key, until } = &self.keys.get(&self.target_of(header))?.0 else { return None };
+        let inside = |range: &Range| {
+            range.length > 0 && range.offset >= key.first && range.end().is_some_and(|end| end <= key.length)
+        };
         let whole = [Range { offset: header.offset, length: header.length }];
         let fits = (if ranges.is_empty() { &whole } else { ranges }).iter().all(inside);
         (fits && clock::now() < *until && (header.kind == Kind::Read || key.writable)).then_some(*key)
@@ -312,9 +341,9 @@ impl Keys {
     }
 
     fn request_again(&mut self) {
-        for opening in self.openings.values_mut() {
-            if !matches!(opening.key, KeyState::Never) {
-                opening.key = KeyState::Wanted { after: clock::now(), pause: KEY_PAUSE_FIRST };
+        for (key, _) in self.keys.values_mut() {
+            if !matches!(key, KeyState::Never) {
+                *key = KeyState::Wanted { after: clock::now(), pause: KEY_PAUSE_FIRST };
             }
         }
     }

@@ -4,6 +4,7 @@
 //! side      "WRD1" qpn u32 psn u32 lid u16 mtu u8 reads_in u8 reads_out u8 zero[3] gid[16]
 //! connect   side                                   → side session u64 lease_ms u64 beacon address u64, key u32, zero u32
 //! key       session u64 index u64 incarnation u64 opening   → address u64 length u64 key u32 writable u32 valid_ms u64 version u64
+//! part key  session u64 index u64 incarnation u64 part u64 opening   → the same, and first u64 unless that is zero
 //! renew     session u64                            → lease_ms u64 version u64
 //! cut       session u64                            → nothing, once nothing of the session can land any more
 //! ```
@@ -24,8 +25,10 @@ pub const TOPIC_KEY: u64 = 0x5752_4402;
 pub const TOPIC_RENEW: u64 = 0x5752_4403;
 /// Ends a session.
 pub const TOPIC_CUT: u64 = 0x5752_4404;
+/// As [`TOPIC_KEY`], for one part of a window that cannot be pinned as a whole.
+pub const TOPIC_PART_KEY: u64 = 0x5752_4405;
 /// All of these topics.
-pub const TOPICS: RangeInclusive<u64> = TOPIC_CONNECT..=TOPIC_CUT;
+pub const TOPICS: RangeInclusive<u64> = TOPIC_CONNECT..=TOPIC_PART_KEY;
 /// Longest answer in bytes.
 pub const ANSWER_BYTES_MAX: usize = 128;
 
@@ -50,9 +53,11 @@ pub struct Connected {
 /// The answer to a key request: the address of an extent, and the key for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
-    /// The first address.
+    /// The address of the extent's first byte.
     pub address: u64,
-    /// The length in bytes.
+    /// The offset of the first byte that the key covers.
+    pub first: u64,
+    /// The offset after the last one.
     pub length: u64,
     /// The key.
     pub key: u32,
@@ -73,6 +78,8 @@ pub struct KeyRequest<'a> {
     pub index: u64,
     /// The incarnation of the lender that holds it.
     pub incarnation: u64,
+    /// The part of the extent; `None` for all of it.
+    pub part: Option<u64>,
     /// Writer, epoch and grant.
     pub opening: &'a [u8],
 }
@@ -173,10 +180,15 @@ impl Connected {
 }
 
 impl<'a> KeyRequest<'a> {
+    /// The topic under which it is sent.
+    pub fn topic(&self) -> u64 {
+        if self.part.is_some() { TOPIC_PART_KEY } else { TOPIC_KEY }
+    }
+
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(24 + self.opening.len());
-        for number in [self.session, self.index, self.incarnation] {
+        let mut bytes = Vec::with_capacity(32 + self.opening.len());
+        for number in [self.session, self.index, self.incarnation].into_iter().chain(self.part) {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes.extend_from_slice(self.opening);
@@ -187,24 +199,25 @@ impl<'a> KeyRequest<'a> {
     ///
     /// # Errors
     /// `InvalidMessage`.
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, VerbsError> {
+    pub fn decode(topic: u64, bytes: &'a [u8]) -> Result<Self, VerbsError> {
         let mut reader = Reader(bytes);
         let (session, index, incarnation) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        Ok(Self { session, index, incarnation, opening: reader.0 })
+        let part = (topic == TOPIC_PART_KEY).then(|| reader.u64()).transpose()?;
+        Ok(Self { session, index, incarnation, part, opening: reader.0 })
     }
 }
 
 impl Key {
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(40);
+        let mut bytes = Vec::with_capacity(48);
         for number in [self.address, self.length] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         for number in [self.key, self.writable.into()] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        for number in [self.valid_ms, self.version] {
+        for number in [self.valid_ms, self.version].into_iter().chain((self.first != 0).then_some(self.first)) {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
         bytes
@@ -218,11 +231,12 @@ impl Key {
         let mut reader = Reader(bytes);
         let (address, length, key, writable) = (reader.u64()?, reader.u64()?, reader.u32()?, reader.u32()?);
         let (valid_ms, version) = (reader.u64()?, reader.u64()?);
+        let first = if reader.0.is_empty() { 0 } else { reader.u64()? };
         reader.end()?;
         if writable > 1 || address.checked_add(length).is_none() {
             return Err(VerbsError::InvalidMessage("a key's range wraps around, or its right is unknown"));
         }
-        Ok(Self { address, length, key, writable: writable == 1, valid_ms, version })
+        Ok(Self { address, first, length, key, writable: writable == 1, valid_ms, version })
     }
 }
 
@@ -265,12 +279,14 @@ mod tests {
     fn messages_round_trip_exactly() {
         let connected =
             Connected { side: side(), session: 1 << 40, lease_ms: 30_000, beacon_address: 99, beacon_key: 5 };
-        let key = Key { address: 4096, length: 8192, key: 77, writable: true, valid_ms: 5, version: 3 };
-        let ask = KeyRequest { session: 3, index: 1, incarnation: 9, opening: b"writer, epoch, grant" };
+        let key = Key { address: 4096, first: 0, length: 8192, key: 77, writable: true, valid_ms: 5, version: 3 };
+        let ask = KeyRequest { session: 3, index: 1, incarnation: 9, part: None, opening: b"writer, epoch, grant" };
         assert_eq!(decode_connect(&encode_connect(&side())).unwrap(), side());
         assert_eq!(Connected::decode(&connected.encode()).unwrap(), connected);
-        assert_eq!(Key::decode(&key.encode()).unwrap(), key);
-        assert_eq!(KeyRequest::decode(&ask.encode()).unwrap(), ask);
+        for (key, ask) in [(key, ask), (Key { first: 4096, ..key }, KeyRequest { part: Some(0), ..ask })] {
+            assert_eq!(Key::decode(&key.encode()).unwrap(), key);
+            assert_eq!(KeyRequest::decode(ask.topic(), &ask.encode()).unwrap(), ask);
+        }
         assert_eq!(decode_pair(&encode_pair(1, 2)).unwrap(), (1, 2));
         for bytes in [encode_connect(&side()), connected.encode(), key.encode()] {
             assert!(bytes.len() <= ANSWER_BYTES_MAX);

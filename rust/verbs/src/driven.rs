@@ -24,7 +24,7 @@ use weft_transport::{
 use weft_wire::{Header, Kind, Range};
 
 use crate::VerbsError;
-use crate::borrower_session::{Connector, Keys, Session};
+use crate::borrower_session::{Connector, KeyTarget, Keys, Pinning, Session};
 use crate::connection_messages::{self, Key};
 use crate::device_in_use::Rail;
 use crate::endpoint_record::EndpointRecord;
@@ -92,7 +92,7 @@ impl RdmaDialer {
             peer: self.peer.clone(),
             poller,
             progress: VecDeque::new(),
-            keys: Keys::new(&self.connector.rail, name, USES_MIN),
+            keys: Keys::new(&self.connector.rail, name, Pinning::Whole, USES_MIN),
             opening: HashMap::new(),
             own: HashMap::new(),
             own_next: OWN,
@@ -127,7 +127,7 @@ struct RdmaRequest {
 
 /// A message that this lane sent for itself.
 enum OwnRequest {
-    Key(u64),
+    Key(KeyTarget),
     Renew,
     Cut,
 }
@@ -179,7 +179,7 @@ impl RdmaDriven {
                 Outcome::Refused(refusal) => Err(refusal),
             };
             match own {
-                OwnRequest::Key(handle) => self.keys.answered(session, handle, outcome)?,
+                OwnRequest::Key(target) => self.keys.answered(session, target, outcome)?,
                 OwnRequest::Renew => session.renewed(outcome, &mut self.keys)?,
                 OwnRequest::Cut => {}
             }
@@ -261,8 +261,10 @@ impl RdmaDriven {
     /// The key for a read or write whose memory has the size that its header says.
     fn use_key(&mut self, submission: &Submission) -> Option<Key> {
         let header = &submission.header;
-        if let Some(body) = self.session.as_ref().and_then(|session| self.keys.request(session, header.handle)) {
-            self.ask(connection_messages::TOPIC_KEY, body, OwnRequest::Key(header.handle));
+        if let Some((target, topic, body)) =
+            self.session.as_ref().and_then(|session| self.keys.request(session, header))
+        {
+            self.ask(topic, body, OwnRequest::Key(target));
         }
         let room: usize = submission.into.iter().map(|span| span.len()).sum();
         let whole = if header.kind == Kind::Read { room } else { submission.payload.len() };

@@ -22,7 +22,7 @@ use weft_transport::{FastLane, FastPath, Lane, PathError, Posted, Reply, Request
 use weft_wire::{Code, Header, Kind, WireError};
 
 use crate::VerbsError;
-use crate::borrower_session::{Connector, Keys, Session, ask_lender};
+use crate::borrower_session::{Connector, Keys, Pinning, Session, ask_lender};
 use crate::connection_messages;
 use crate::device_in_use::Rail;
 use crate::endpoint_record::EndpointRecord;
@@ -44,12 +44,17 @@ pub enum ActiveTransport {
 pub type RdmaLane = FastLane<RdmaPath>;
 
 /// Upgrades TCP lanes to RDMA lanes.
-pub struct RdmaUpgrade(Arc<Connector>);
+pub struct RdmaUpgrade(Arc<Connector>, Pinning);
 
 impl RdmaUpgrade {
     /// For peers whose endpoint record includes RDMA. With `expected`, only the device in that record is accepted.
     pub fn new(rail: &Arc<Rail>, expected: Option<EndpointRecord>, spin: Duration) -> Self {
-        Self(Arc::new(Connector::new(rail, expected, spin)))
+        Self(Arc::new(Connector::new(rail, expected, spin)), Pinning::Whole)
+    }
+
+    /// The same for a peer that serves the memory of its own pager, which it pins in parts.
+    pub fn to_pager(rail: &Arc<Rail>, expected: EndpointRecord, spin: Duration) -> Self {
+        Self(Arc::new(Connector::new(rail, Some(expected), spin)), Pinning::InParts)
     }
 
     /// Connects a queue pair beside `tcp`, on which nothing may be outstanding. If that fails, the reason is logged,
@@ -59,7 +64,7 @@ impl RdmaUpgrade {
     /// Only errors that broke the connection itself.
     pub fn lane(&self, mut tcp: Box<dyn Lane>, deadline: Instant) -> Result<RdmaLane, TransportError> {
         let peer = tcp.peer().name.clone();
-        let keys = Keys::new(&self.0.rail, &peer, 1);
+        let keys = Keys::new(&self.0.rail, &peer, self.1, 1);
         let mut path = RdmaPath { connector: Arc::clone(&self.0), peer, session: None, keys };
         path.connect(tcp.as_mut(), deadline)?;
         Ok(FastLane::new(tcp, path))
@@ -146,9 +151,9 @@ impl FastPath for RdmaPath {
             session.renewed(answer, &mut self.keys)?;
         }
         let header = &request.header;
-        if let Some(body) = self.keys.request(session, header.handle) {
-            let answer = ask_lender(tcp, connection_messages::TOPIC_KEY, &body, deadline)?;
-            self.keys.answered(session, header.handle, answer)?;
+        if let Some((target, topic, body)) = self.keys.request(session, header) {
+            let answer = ask_lender(tcp, topic, &body, deadline)?;
+            self.keys.answered(session, target, answer)?;
         }
         Ok(self.keys.find(header, request.ranges).map(|key| Progress::new(key, header)))
     }

@@ -172,8 +172,8 @@ impl Responder {
                 let side = connection_messages::decode_connect(&message.payload).map_err(malformed)?;
                 Ok(self.table.connect(sender, &side, now)?.encode())
             }
-            connection_messages::TOPIC_KEY => {
-                let request = KeyRequest::decode(&message.payload).map_err(malformed)?;
+            connection_messages::TOPIC_KEY | connection_messages::TOPIC_PART_KEY => {
+                let request = KeyRequest::decode(message.topic, &message.payload).map_err(malformed)?;
                 self.key(sender, &request)
             }
             connection_messages::TOPIC_RENEW => {
@@ -192,7 +192,11 @@ impl Responder {
     fn key(&self, sender: &str, request: &KeyRequest<'_>) -> Result<Vec<u8>, Refusal> {
         // Check it like an `open`: forged, expired, stale and lost grants get no key.
         let granted = self.server.examine(request.index, request.incarnation, request.opening)?;
-        match self.table.give(request.session, sender, &granted, (self.now_ms)())? {
+        if request.part.is_some() {
+            // A part is small. A peer that had to ask again would have read most of it over TCP by then.
+            self.table.pin(&granted, request.part)?;
+        }
+        match self.table.give(request.session, sender, &granted, request.part, (self.now_ms)())? {
             KeyAnswer::Key(key) => Ok(key.encode()),
             KeyAnswer::Later => {
                 let _ = self.pins.try_send(granted);
@@ -206,7 +210,7 @@ fn pin(waiting: &Receiver<Granted>, table: &Table, rail: &Rail, closing: &Atomic
     while !closing.load(Ordering::Acquire) {
         match waiting.recv_timeout(IDLE_WAIT) {
             Ok(granted) => {
-                if let Err(refusal) = table.pin(&granted) {
+                if let Err(refusal) = table.pin(&granted, None) {
                     rail.log(format!(
                         "extent {} of region {} stays on TCP: {refusal}",
                         granted.extent.index, granted.extent.region_id

@@ -5,12 +5,13 @@
 //! when the device no longer accepts the key. Memory windows, the other way to make revocable keys, are not used:
 //! binding one takes a work request on the very queue pair that may have failed, several devices do not support them,
 //! and they would only save pinning again when the generation changes, which happens once per attachment and never
-//! during a page fetch. A reader's key permits only reading, and a key covers exactly one extent.
+//! during a page fetch. A reader's key permits only reading, and a key covers exactly one extent,
+//! or one part of a window whose pages a pager supplies.
 //!
 //! A key cannot tell two holders of one generation apart. So a session also ends as a whole: when its lease or one of
 //! its grants expires, when its writer has a newer connection, or when its holder ends it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,7 @@ pub const BEACON: [u8; 8] = *b"WEFTRDMA";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct KeyName {
+    part: Option<u64>,
     region_id: Arc<str>,
     index: u32,
     generation: u64,
@@ -48,6 +50,8 @@ struct KeyName {
 
 struct Registered {
     memory: MemoryRegion,
+    /// The offset of the memory in its extent.
+    first: u64,
     unheld_since: Option<Instant>,
 }
 
@@ -156,13 +160,20 @@ impl Table {
         }
     }
 
-    /// Gives `session` the key to the granted extent, if there is one.
+    /// Gives `session` the key to the granted extent, or to a part of it, if there is one.
     ///
     /// # Errors
     /// `NotSupported` for memory that cannot be pinned, `UnknownHandle` if the session is over, and any refusal of the
     /// gate meanwhile.
-    pub fn give(&self, session: u64, sender: &str, granted: &Granted, now_ms: u64) -> Result<KeyAnswer, Refusal> {
-        let name = key_name(granted)?;
+    pub fn give(
+        &self,
+        session: u64,
+        sender: &str,
+        granted: &Granted,
+        part: Option<u64>,
+        now_ms: u64,
+    ) -> Result<KeyAnswer, Refusal> {
+        let name = key_name(granted, part)?;
         let mut state = self.state();
         let held = session_of(&mut state, session, sender)?.holds.len();
         still_allowed(granted)?;
@@ -173,8 +184,9 @@ impl Table {
         let Some(known) = state.keys.get_mut(&name) else { return Ok(KeyAnswer::Later) };
         known.unheld_since = None;
         let key = Key {
-            address: known.memory.address(),
-            length: known.memory.span().len() as u64,
+            address: known.memory.address() - known.first,
+            first: known.first,
+            length: known.first + known.memory.span().len() as u64,
             key: known.memory.remote_key(),
             writable: name.writable,
             valid_ms: granted.expires_at_ms.saturating_sub(now_ms),
@@ -195,28 +207,33 @@ impl Table {
         Ok(KeyAnswer::Key(key))
     }
 
-    /// Pins the granted extent and adds its key. Takes time in proportion to its size.
+    /// Pins the granted extent, or a part of it, and adds its key. Takes time in proportion to its size.
     ///
     /// # Errors
     /// The device's, `TooLarge` if the table is full, and any refusal of the gate meanwhile.
-    pub fn pin(&self, granted: &Granted) -> Result<(), Refusal> {
-        let name = key_name(granted)?;
+    pub fn pin(&self, granted: &Granted, part: Option<u64>) -> Result<(), Refusal> {
+        let name = key_name(granted, part)?;
         if self.state().keys.contains_key(&name) {
             return Ok(());
         }
-        let span = granted.extent.pinnable().ok_or_else(not_pinnable)?;
-        let access = if name.writable { Access::RemoteReadWrite } else { Access::RemoteRead };
-        let keep: Arc<Extent> = Arc::clone(&granted.extent);
-        let memory = MemoryRegion::register(self.rail.domain(), span, access, keep)
-            .map_err(|error| Refusal::new(Code::NoMemory, error.to_string()))?;
+        let (domain, keep): (_, Arc<Extent>) = (self.rail.domain(), Arc::clone(&granted.extent));
+        let (first, registered) = if let Some(part) = part {
+            let range = granted.extent.pinnable_part(part).ok_or_else(not_pinnable)?;
+            (range.offset, MemoryRegion::register_owned_pages(domain, granted.extent.part(range)?, keep))
+        } else {
+            let access = if name.writable { Access::RemoteReadWrite } else { Access::RemoteRead };
+            (0, MemoryRegion::register(domain, granted.extent.pinnable().ok_or_else(not_pinnable)?, access, keep))
+        };
+        let memory = registered.map_err(|error| Refusal::new(Code::NoMemory, error.to_string()))?;
         let mut state = self.state();
-        // The gate may have been raised, or the extent released, while it was being pinned and the key was not yet in
-        // the table.
+        // The gate may have been raised, the extent released or a page discarded, while it was being pinned and the key
+        // was not yet in the table.
         still_allowed(granted)?;
+        key_name(granted, part)?;
         if state.keys.len() >= KEYS_MAX {
             return Err(Refusal::new(Code::TooLarge, format!("{KEYS_MAX} keys are given out already")));
         }
-        state.keys.entry(name).or_insert(Registered { memory, unheld_since: Some(clock::now()) });
+        state.keys.entry(name).or_insert(Registered { memory, first, unheld_since: Some(clock::now()) });
         Ok(())
     }
 
@@ -309,15 +326,17 @@ impl Bypass for Table {
     }
 }
 
-fn key_name(granted: &Granted) -> Result<KeyName, Refusal> {
-    if granted.extent.pinnable().is_none() {
+fn key_name(granted: &Granted, part: Option<u64>) -> Result<KeyName, Refusal> {
+    let extent = &granted.extent;
+    if part.map_or_else(|| extent.pinnable().is_none(), |part| extent.pinnable_part(part).is_none()) {
         return Err(not_pinnable());
     }
     Ok(KeyName {
+        part,
         region_id: Arc::clone(&granted.extent.region_id),
         index: granted.extent.index,
         generation: granted.generation,
-        writable: granted.rights.can_write(),
+        writable: granted.rights.can_write() && part.is_none(),
     })
 }
 
@@ -345,9 +364,12 @@ fn end(state: &mut Entries, session: u64, now: Instant) {
     let Some(mut ended) = state.sessions.remove(&session) else { return };
     ended.queue_pair.fail();
     drop(ended.queue_pair);
+    let still_held: HashSet<_> =
+        state.sessions.values().flat_map(|other| &other.holds).map(|held| &held.name).collect();
     for hold in ended.holds {
-        let still_held = state.sessions.values().any(|other| other.holds.iter().any(|held| held.name == hold.name));
-        if !still_held && let Some(key) = state.keys.get_mut(&hold.name) {
+        if !still_held.contains(&hold.name)
+            && let Some(key) = state.keys.get_mut(&hold.name)
+        {
             key.unheld_since = Some(now);
         }
     }

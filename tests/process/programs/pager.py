@@ -1,24 +1,24 @@
-"""One node of a pager: registers 64 pages, fills its own, and reads those of its peer, as lines of input say.
+"""One node of a pager: registers 1024 pages, fills its own, and reads those of its peer, as lines of input say.
 
 own FIRST COUNT           fill pages from FIRST on with this node's mark
 remote PAGE NODE          set the owner of a page to a node
 read PAGE                 print the page's first and last byte
+sum FIRST COUNT NODE      read pages of a node, and print the sum of their first bytes and how many came by RDMA
 stats                     print local and remote faults
 peers N                   print `peers` once N peers are registered
 """
 
-import ctypes
 import mmap
 import sys
 import time
 
 import weft
+from weft.dataplane.rdma import report_rdma
 
-PAGE, PAGES = 4096, 64
+PAGE, PAGES = 4096, 1024
 node_id, total_nodes, url = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
 memory = mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-base = ctypes.addressof(ctypes.c_char.from_buffer(memory))
-with weft.start_pager(base, PAGE * PAGES, node_id, total_nodes, url) as pager:
+with weft.start_pager(memory, PAGE * PAGES, node_id, total_nodes, url) as pager:
     print(f"pager {node_id} up", flush=True)
     for line in sys.stdin:
         verb, *rest = line.split()
@@ -34,6 +34,12 @@ with weft.start_pager(base, PAGE * PAGES, node_id, total_nodes, url) as pager:
         elif verb == "read":
             start = numbers[0] * PAGE
             print("bytes", memory[start], memory[start + PAGE - 1], flush=True)
+        elif verb == "sum":
+            first, count, owner = numbers
+            for page in range(first, first + count):
+                pager.set_owner(page, weft.Remote(owner))
+            total = sum(memory[page * PAGE] for page in range(first, first + count))
+            print("sum", total, (report_rdma() or {"read_bytes": 0})["read_bytes"] // PAGE, flush=True)
         elif verb == "stats":
             stats = pager.stats()
             print("stats", stats.local_faults, stats.remote_faults, stats.remote_miss_ratio, flush=True)

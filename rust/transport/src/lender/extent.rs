@@ -48,6 +48,10 @@ pub trait Pages: Send + Sync {
     fn is_on_gpu(&self) -> bool {
         false
     }
+    /// Of memory that is not plain: the bytes of one part of [`PART_BYTES`](crate::PART_BYTES) that a device may pin.
+    fn pinnable_part(&self, _part: u64) -> Option<Range> {
+        None
+    }
 }
 
 pub(crate) enum Memory {
@@ -342,6 +346,12 @@ impl Extent {
             Memory::Lent(memory) => (!self.is_incomplete() && memory.pin()).then(|| memory.span()),
             Memory::Owned(pages) => (pages.is_plain() && !pages.is_on_gpu()).then(|| pages.span()),
         }
+    }
+
+    /// The bytes of one part of a window that may be pinned; see [`Pages::pinnable_part`].
+    pub fn pinnable_part(&self, part: u64) -> Option<Range> {
+        let Memory::Owned(pages) = &self.memory else { return None };
+        pages.pinnable_part(part)
     }
 
     /// Whether it is a GPU's memory, which must be copied to and from pinned buffers.

@@ -14,5 +14,6 @@ pub(crate) mod lender_connections;
 pub(crate) mod new_lenders;
 pub(crate) mod own_pages_for_others;
 pub(crate) mod pages_of_other_programs;
+pub(crate) mod pinned_parts;
 pub(crate) mod replicas;
 pub(crate) mod thread_channel;

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::directory::Owner;
 use weft_sys::memory::Span;
+use weft_wire::{Range, Refusal};
 
-use crate::{PageState, Pages, Store};
+use crate::region::pinned_parts::PinnedParts;
+use crate::{ClaimedSource, PageState, Pages, Store};
 
 /// How long stopping waits for peers that are still reading.
 const READERS_MAX: Duration = Duration::from_secs(2);
 
 /// A node's own window as its server sees it: only pages that this node owns are served.
 pub struct ClaimedPages {
-    directory: Arc<PageDirectory>,
+    parts: Arc<PinnedParts>,
     memory: Span,
 }
 
@@ -23,13 +25,12 @@ impl ClaimedPages {
     ///
     /// # Errors
     /// A window of this node is already served.
-    pub fn serve(
-        store: &Store,
-        node: u32,
-        memory: Span,
-        directory: Arc<PageDirectory>,
-    ) -> Result<(), weft_wire::Refusal> {
-        store.serve(&region_id(node), 0, Arc::new(Self { directory, memory }))
+    pub fn serve(store: &Store, node: u32, memory: Span, source: &ClaimedSource) -> Result<(), Refusal> {
+        store.serve(&region_id(node), 0, Arc::new(Self { parts: Arc::clone(&source.parts), memory }))?;
+        if let Some(extent) = store.find(&region_id(node), 0) {
+            let _ = source.parts.extent.set(Arc::downgrade(&extent));
+        }
+        Ok(())
     }
 
     /// Stops serving the window, and returns when no request touches it any more.
@@ -43,7 +44,7 @@ impl ClaimedPages {
 
 impl Pages for ClaimedPages {
     fn state(&self, page: u64) -> PageState {
-        match self.directory.get_owner(page) {
+        match self.parts.directory.get_owner(page) {
             Owner::Local => PageState::Present,
             Owner::Unknown => PageState::Zero,
             Owner::Remote(_) => PageState::Elsewhere,
@@ -52,6 +53,10 @@ impl Pages for ClaimedPages {
 
     fn span(&self) -> Span {
         self.memory
+    }
+
+    fn pinnable_part(&self, part: u64) -> Option<Range> {
+        self.parts.offer(part)
     }
 }
 

@@ -13,11 +13,12 @@ use weft_pager::page_source::{PageChannel, PageSource};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 
-use crate::Identity;
 use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::lender_connections::{ExtentHome, Homes, Links};
 use crate::region::own_pages_for_others::region_id;
+use crate::region::pinned_parts::PinnedParts;
 use crate::region::thread_channel::{Channel, Place, Router};
+use crate::{Identity, Upgrade};
 
 /// Most nodes a directory can name. Clusters of the uccl API have sixteen; a lender costs only a name and an empty
 /// slot.
@@ -27,16 +28,26 @@ pub const NODES_MAX: u32 = 1024;
 pub struct ClaimedSource {
     homes: Arc<Homes>,
     router: Arc<DirectoryRouter>,
+    pub(crate) parts: Arc<PinnedParts>,
 }
 
 struct DirectoryRouter {
     directory: Arc<PageDirectory>,
 }
 
+/// Finds every page at the same node.
+struct OneNode(u32);
+
+impl Router for OneNode {
+    fn locate(&self, page: u64) -> Result<Place, FetchError> {
+        Ok(Place { extent: self.0 as usize, offset: page * PAGE_BYTES, pages: 1 })
+    }
+}
+
 impl Router for DirectoryRouter {
     fn locate(&self, page: u64) -> Result<Place, FetchError> {
         match self.directory.get_owner(page) {
-            Owner::Remote(node) => Ok(Place { extent: node as usize, offset: page * PAGE_BYTES, pages: 1 }),
+            Owner::Remote(node) => OneNode(node).locate(page),
             Owner::Local | Owner::Unknown => Err(FetchError {
                 node: String::new(),
                 code: "extent_lost",
@@ -57,12 +68,19 @@ impl ClaimedSource {
         let grants = (0..NODES_MAX).map(|node| grant(&identity, node)).collect();
         let addresses = vec![None; NODES_MAX as usize];
         let homes = Arc::new(Homes::new(identity, options, extents, lenders, addresses, grants));
-        Self { homes, router: Arc::new(DirectoryRouter { directory }) }
+        let parts = Arc::new(PinnedParts::new(Arc::clone(&directory)));
+        Self { homes, router: Arc::new(DirectoryRouter { directory }), parts }
     }
 
-    /// Sets the address of a node.
-    pub fn set_address(&self, node: u32, address: SocketAddr) {
+    /// Sets the address of a node, and the upgrade from TCP to a faster transport for connections to it.
+    pub fn set_peer(&self, node: u32, address: SocketAddr, upgrade: Option<Arc<dyn Upgrade>>) {
         self.homes.set_address(&node.to_string(), address);
+        self.homes.set_upgrade(&node.to_string(), upgrade);
+    }
+
+    /// Opens a channel that reads the pages of a node below [`NODES_MAX`], whatever the directory says.
+    pub fn channel_to(&self, node: u32) -> Box<dyn PageChannel> {
+        Box::new(Channel::new(Links::new(Arc::clone(&self.homes)), Arc::new(OneNode(node))))
     }
 }
 
@@ -76,6 +94,10 @@ impl PageSource for ClaimedSource {
             Owner::Remote(node) => Arc::clone(&self.homes.lenders[node as usize]),
             Owner::Local | Owner::Unknown => self.homes.identity.name.as_str().into(),
         }
+    }
+
+    fn dropped(&self, first: u64, end: u64) {
+        self.parts.discard(first, end);
     }
 
     fn run_at(&self, _page: u64) -> u32 {

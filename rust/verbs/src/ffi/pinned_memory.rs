@@ -2,7 +2,7 @@
 //!
 //! Pinning asks the kernel for every page of a range. If a pager provides missing pages, that would fetch the whole
 //! range, or wait for ever on the very transport that requested it. Such memory is refused here, the only place that
-//! registers memory, by asking the kernel about the range.
+//! registers memory, by asking the kernel about the range. Only pages that the pager need not fetch are exempt.
 
 use std::any::Any;
 use std::ffi::c_int;
@@ -74,6 +74,28 @@ impl MemoryRegion {
             }
             Err(cause) => return Err(VerbsError::Call { doing: "asking what a range of memory is", cause }),
         }
+        Self::pin(domain, span, access, keep)
+    }
+
+    /// Registers pages of a pager's window for reading. They must be this process's own, so that none is fetched, and
+    /// the caller must drop the registration before one of them is replaced.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn register_owned_pages(
+        domain: &Arc<Domain>,
+        span: Span,
+        keep: Arc<dyn Any + Send + Sync>,
+    ) -> Result<Self, VerbsError> {
+        Self::pin(domain, span, Access::RemoteRead, keep)
+    }
+
+    fn pin(
+        domain: &Arc<Domain>,
+        span: Span,
+        access: Access,
+        keep: Arc<dyn Any + Send + Sync>,
+    ) -> Result<Self, VerbsError> {
         let flags = c_int::try_from(access.flags()).expect("a few low bits");
         // SAFETY: `keep` owns the span's memory and outlives the registration (see `drop`); the domain is live.
         let mr = unsafe { (domain.device.library.table.reg_mr)(domain.pd, span.base().cast(), span.len(), flags) };
