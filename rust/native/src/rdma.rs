@@ -63,6 +63,8 @@ pub fn use_rdma(py: Python<'_>, device: Option<String>, library: Option<PathBuf>
     let opened = py.detach(|| {
         let mut rail = RAIL.lock_unpoisoned();
         if rail.as_ref().is_none_or(|rail| rail.check().is_err()) {
+            // Close a failed device even if there is no other: the kernel cannot remove it while it is open.
+            *rail = None;
             *rail = Some(Rail::open(&RailOptions { library, device })?);
         }
         Ok::<_, VerbsError>(rail.as_ref().expect("opened above").device().name().to_owned())

@@ -79,7 +79,7 @@ impl Connector {
     /// # Errors
     /// `Path` if only RDMA is not available.
     pub fn connect(&self, tcp: &mut dyn Lane, deadline: Instant) -> Result<Session, PathError<VerbsError>> {
-        let deadline = deadline.min(clock::now() + CONNECT_MAX);
+        let deadline = clock::halfway(deadline).min(clock::now() + CONNECT_MAX);
         let result = Session::connect(tcp, &self.rail, self.expected, self.spin, deadline);
         let peer = &tcp.peer().name;
         match &result {
@@ -89,9 +89,25 @@ impl Connector {
                 self.rail.log(format!("{peer} is reached over RDMA ({})", self.rail.device().name()));
             }
             Err(PathError::Path(error)) => self.failed(peer, error),
-            Err(PathError::Lane(_)) => {}
+            // The lender's RDMA thread may hang in its device, while its TCP works.
+            Err(PathError::Lane(error)) => self.failed(peer, error),
         }
         result
+    }
+
+    /// As [`ask_lender`], but leaves time to repeat the request over a new connection, which then stays on TCP.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub fn ask(
+        &self,
+        tcp: &mut dyn Lane,
+        topic: u64,
+        body: &[u8],
+        deadline: Instant,
+    ) -> Result<Answer, TransportError> {
+        let until = clock::halfway(deadline).min(clock::now() + CONNECT_MAX);
+        ask_lender(tcp, topic, body, until).inspect_err(|error| self.failed(&tcp.peer().name, error))
     }
 }
 

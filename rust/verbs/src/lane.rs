@@ -9,7 +9,8 @@
 //!
 //! What if a request fails over RDMA? Its bytes, and those of later requests, may still be in flight. So the peer is
 //! first told to cut the session. Its answer confirms that nothing more can land. What if the peer does not answer?
-//! Then the lane is broken like any other, and its writer's next epoch fences what is left.
+//! Then the lane is broken like any other, and its writer's next epoch fences what is left. Each wait for
+//! RDMA takes at most half of the time that is left, so that TCP can still meet the deadline.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -120,7 +121,7 @@ impl RdmaPath {
             let piece = match path.finished()? {
                 _ if transfer.taken == transfer.length => return Ok(transfer.taken),
                 None if transfer.taken >= at_least => return Ok(transfer.taken),
-                None => path.wait(deadline)?,
+                None => path.wait(clock::halfway(deadline))?,
                 Some(piece) => piece,
             };
             transfer.take(path, piece, header.kind, Some(into), &self.connector.rail.counters);
@@ -147,12 +148,12 @@ impl FastPath for RdmaPath {
         }
         let Some(session) = &mut self.session else { return Ok(None) };
         if session.starts_renewal(now) {
-            let answer = ask_lender(tcp, connection_messages::TOPIC_RENEW, &session.name(), deadline)?;
+            let answer = self.connector.ask(tcp, connection_messages::TOPIC_RENEW, &session.name(), deadline)?;
             session.renewed(answer, &mut self.keys)?;
         }
         let header = &request.header;
         if let Some((target, topic, body)) = self.keys.request(session, header) {
-            let answer = ask_lender(tcp, topic, &body, deadline)?;
+            let answer = self.connector.ask(tcp, topic, &body, deadline)?;
             self.keys.answered(session, target, answer)?;
         }
         Ok(self.keys.find(header, request.ranges).map(|key| Progress::new(key, header)))
@@ -186,9 +187,6 @@ impl FastPath for RdmaPath {
                 Ok(Reply { header: Header { length: length as u64, ..Header::new(Kind::Reply, 0) }, filled: taken })
             }
             Ok(_) => Ok(Reply { header: Header::new(Kind::Reply, 0), filled: 0 }),
-            Err(VerbsError::TimedOut(_)) => {
-                Err(TransportError::TimedOut { peer: self.peer.clone(), doing: "waiting for an answer" }.into())
-            }
             Err(error) => Err(PathError::Path(error)),
         }
     }
@@ -202,7 +200,7 @@ impl FastPath for RdmaPath {
         let Some(name) = self.session.take().map(|session| session.name()) else { return Ok(()) };
         self.connector.rail.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
         self.connector.failed(&self.peer, &fault);
-        match ask_lender(tcp, connection_messages::TOPIC_CUT, &name, deadline)? {
+        match ask_lender(tcp, connection_messages::TOPIC_CUT, &name, clock::halfway(deadline))? {
             Ok(_) => Ok(()),
             // A peer that no longer uses RDMA has ended all sessions.
             Err(refusal) if refusal.code == Code::NotSupported => Ok(()),

@@ -228,16 +228,25 @@ fn refused_work_request_uses_tcp() {
 }
 
 #[test]
-fn missing_completion_times_out() {
+fn missing_completion_falls_back_to_tcp_in_time() {
     let mut pair = pair();
     let handle = pair.open(9, &grant());
+    write(&mut pair.lane, handle, 0, b"in time").unwrap();
     pair.near.inject(0, Fault::Silent);
-    let started = Instant::now();
-    let ended = read_until(&mut pair.lane, handle, 0, 4096, started + Duration::from_millis(300)).unwrap_err();
-    assert_eq!(ended.code(), "timed_out");
-    assert!(ended.breaks_lane() && started.elapsed() < Duration::from_secs(1));
-    assert_eq!(code(read(&mut pair.lane, handle, 0, 8)), "closed");
+    assert_eq!(read_until(&mut pair.lane, handle, 0, 7, Instant::now() + Duration::from_secs(4)).unwrap(), b"in time");
+    assert!(pair.why().contains("deadline"));
     pair.end();
+}
+
+#[test]
+fn lender_whose_rdma_thread_hangs_is_reached_over_tcp() {
+    let near = Fake::plug_in();
+    let (server, rail) = (lender(), rail(&near));
+    let _never_answered = server.open_topic_queue(0x5752_4401..=0x5752_4405);
+    let address = PeerAddress { node: "lender".to_owned(), address: server.address() };
+    let mut peer = Peer::new(address, Arc::new(borrower()), options());
+    peer.set_upgrade(Some(Arc::new(RdmaUpgrade::new(&rail, None, Duration::from_micros(50)))));
+    until(|| peer.open(&grant(), 0, LENDER_LIFE, soon()).is_ok());
 }
 
 #[test]
@@ -323,15 +332,15 @@ fn newer_connection_ends_older_session() {
         pair_.near.posted() > before + 1
     });
     let sessions = pair_.lender.counts().0;
-    // Its device goes silent and the lane times out. What it sent must not land after writes of the next connection.
+    // Its device goes silent, and nobody confirms the cut. What it sent must not land after writes of the next connection.
     pair_.near.inject(0, Fault::Silent);
-    let deadline = Instant::now() + Duration::from_millis(200);
-    assert_eq!(code(peer.write(opened, &whole, &[Span::of_const(&[2; 4096])], deadline)), "timed_out");
+    let _never_answered = pair_.server.open_topic_queue(0x5752_4404..=0x5752_4404);
+    let _ = peer.write(opened, &whole, &[Span::of_const(&[2; 4096])], Instant::now() + Duration::from_millis(200));
     peer.write(opened, &whole, &[Span::of_const(&[3; 4096])], soon()).unwrap();
     let mut back = [0; 4096];
     peer.read(opened, &whole, &[Span::of(&mut back)], soon()).unwrap();
     assert_eq!(back, [3; 4096]);
-    until(|| pair_.lender.counts().0 <= sessions);
+    until(|| pair_.lender.counts().0 < sessions);
     drop(peer);
     pair_.end();
 }
