@@ -11,7 +11,8 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.availability.stages import NAMESPACE
+from tests.availability.celestia_questions import RECORDED, ask_all
+from tests.availability.stages import NAMESPACE, NODE_SECRET, open_stage
 from weft.availability.layers.celestia.commitment import share_commitment
 from weft.testing.celestia import ChainDouble, NodeDouble, mint_token
 
@@ -63,14 +64,6 @@ def test_submission_returns_height_after_block() -> None:
         assert height == 2
         assert await caller.call("blob.Get", 2, TEXT, MARK) == {**BLOB, "index": 0}
         assert (await caller.call("blob.GetAll", 2, [TEXT]))[0]["commitment"] == MARK
-
-    run_with_node(scenario)
-
-
-def test_height_without_blobs_is_null() -> None:
-    async def scenario(caller: Caller) -> None:
-        assert await caller.call("blob.GetAll", 1, [TEXT]) is None
-        assert (await caller.call("blob.Get", 1, TEXT, MARK))["message"] == "blob: not found"
 
     run_with_node(scenario)
 
@@ -132,7 +125,7 @@ def test_node_without_secret_needs_no_token() -> None:
         ({"id": 1, "method": "blob.Subscribe", "params": [TEXT]}, 500, -32601, "no out channel support"),
         ({"id": 1, "method": "blob.GetAll", "params": [1]}, 500, -32602, "wrong param count"),
         ({"id": 1, "method": "blob.GetAll", "params": {"height": 1}}, 500, -32602, "wrong param count"),
-        ({"id": 1, "method": "blob.GetAll", "params": ["1", [TEXT]]}, 500, -32602, "uint64"),
+        ({"id": 1, "method": "blob.GetAll", "params": ["1", [TEXT]]}, 500, -32700, "uint64"),
         (b"x" * (16 * 1024 * 1024 + 1), 500, -32700, "request bigger than maximum"),
     ],
 )
@@ -156,31 +149,9 @@ def test_batch_is_answered_call_by_call() -> None:
     run_with_node(scenario)
 
 
-def test_null_options_panic_and_price_needs_its_flag() -> None:
+def test_price_needs_its_flag() -> None:
     async def scenario(caller: Caller) -> None:
-        error = await caller.call("blob.Submit", [BLOB], None)
-        assert (error["code"], error["message"][:14]) == (0, "fatal error ca")
-        assert await caller.submit(BLOB, options={"gas_price": 100.0}) == 2
-        error = await caller.call("blob.Submit", [BLOB], {"gas_price": 100.0, "is_gas_price_set": True})
-        assert error["message"] == "state: estimated gas price exceeds max gas price in tx config"
-
-    run_with_node(scenario)
-
-
-@pytest.mark.parametrize(
-    ("change", "message"),
-    [
-        ({"namespace": base64.b64encode(bytes(29)).decode()}, "reserved"),
-        ({"namespace": base64.b64encode(b"\xff" * 29).decode()}, "reserved"),
-        ({"namespace": base64.b64encode(bytes(28)).decode()}, "namespace length"),
-        ({"data": ""}, "empty"),
-        ({"commitment": base64.b64encode(bytes(32)).decode()}, "does not match"),
-        ({"data": base64.b64encode(bytes(9 * 1024 * 1024)).decode(), "commitment": ""}, "code: 21"),
-    ],
-)
-def test_invalid_blob_is_refused(change: dict[str, str], message: str) -> None:
-    async def scenario(caller: Caller) -> None:
-        assert message in (await caller.call("blob.Submit", [{**BLOB, **change}], {}))["message"]
+        assert await caller.submit(BLOB, options={"gas_price": 1e9}) == 2
 
     run_with_node(scenario)
 
@@ -211,3 +182,12 @@ def test_chain_file_ignores_torn_line(tmp_path: Path) -> None:
         back.close()
 
     run_with_node(scenario)
+
+
+def test_double_answers_as_a_real_node_did(tmp_path: Path) -> None:
+    async def answers() -> dict[str, Any]:
+        async with open_stage("celestia", tmp_path) as stage:
+            tokens = (mint_token(NODE_SECRET, "public", "read", *more) for more in (["write"], []))
+            return await ask_all(stage.running.url, *tokens)
+
+    assert asyncio.run(answers()) == json.loads(RECORDED.read_text())

@@ -129,10 +129,10 @@ class NodeDouble:
         except NodeError as error:
             return 200, _error(number, 1, str(error))
         except WrongRequest as error:
-            return 500, _error(number, _INVALID_PARAMS, str(error))
+            return 500, _error(number, _PARSE_ERROR, f"unmarshaling params for '{name}' {error}")
         except (AttributeError, TypeError) as error:
             # Corresponds to a nil pointer in a node written in Go.
-            return 200, _error(number, 0, f"fatal error calling '{name}': panic in rpc method '{name}': {error}")
+            return 500, _error(number, 0, f"fatal error calling '{name}': panic in rpc method '{name}': {error}")
 
     def _allowed(self, authorization: bytes | None) -> frozenset[str] | None:
         """The permissions of a request, or None for an invalid token."""

@@ -13,6 +13,11 @@ from weft.testing.celestia.chain import Blob, ChainDouble, Fate
 
 TRANSACTION_BYTES_MAX: Final = 8 * 1024 * 1024
 """The limit of celestia-core's mempool, `max_tx_bytes`. A larger transaction is refused with a code and no text."""
+GAS_PRICE_MIN: Final = 0.004
+GAS_PRICE_PAYABLE: Final = 1e6
+"""The account's money does not pay for a higher price."""
+_NO_FUNDS: Final = "spendable balance 10utia is smaller than 3000utia: insufficient funds: insufficient funds"
+_NO_BLOBS: Final = "(param: *[]*blob.Blob)"
 _TIMED_OUT: Final = "context deadline exceeded"
 _HASH: Final = "AB" * 32
 _NOT_FOUND: Final = "blob: not found"
@@ -55,14 +60,18 @@ async def submit(node: NodeAttributes, params: list[Any]) -> int:
     """blob.Submit: returns the height after inclusion."""
     blobs, options = params
     if options is None:
-        raise AttributeError("invalid memory address or nil pointer dereference")
+        raise AttributeError("runtime error: invalid memory address or nil pointer dereference")
     if not isinstance(options, dict) or not isinstance(blobs, list):
-        raise WrongRequest("unmarshaling params for 'blob.Submit'")
-    if options.get("is_gas_price_set") and options.get("gas_price", 0) > 100 * 0.004:
-        raise NodeError("state: estimated gas price exceeds max gas price in tx config")
+        raise WrongRequest(_NO_BLOBS)
     taken = [_taken(blob) for blob in blobs]
     if not taken:
-        raise NodeError("blob: no blobs provided")
+        raise NodeError("state: no blobs provided")
+    price = options.get("gas_price", 0) if options.get("is_gas_price_set") else GAS_PRICE_MIN
+    if price < GAS_PRICE_MIN:
+        needed = f"got: 1utia, required: 320utia (min gas price: {GAS_PRICE_MIN} utia/gas)"
+        raise _not_taken(f"insufficient minimum gas price for this node; {needed}: insufficient fee", 13)
+    if price > GAS_PRICE_PAYABLE:
+        raise _not_taken(_NO_FUNDS, 5)
     if sum(len(base64.b64decode(blob["data"])) for blob in taken) > TRANSACTION_BYTES_MAX:
         raise _not_taken("", 21)
     match node.chain.fates.popleft() if node.chain.fates else Fate.INCLUDED:
@@ -86,7 +95,7 @@ async def submit(node: NodeAttributes, params: list[Any]) -> int:
         case Fate.NO_ACCOUNT:
             raise NodeError("account for signer celestia1m7ka4q7dnhnk0ku5d9zp80ng6n0pgm9v6hmjcn not found")
         case Fate.NO_FUNDS:
-            raise _not_taken("spendable balance 10utia is smaller than 3000utia: insufficient funds", 5)
+            raise _not_taken(_NO_FUNDS, 5)
         case Fate.MEMPOOL_FULL:
             raise _not_taken("", 20)
         case Fate.IN_MEMPOOL:
@@ -139,7 +148,7 @@ async def tail(node: NodeAttributes, _: list[Any]) -> dict[str, Any]:
 
 
 async def header_at(node: NodeAttributes, params: list[Any]) -> dict[str, Any]:
-    """header.GetByHeight."""
+    """header.GetByHeight and header.WaitForHeight, which does not wait here."""
     _check_height(node, params[0])
     return _header(params[0])
 
@@ -166,7 +175,7 @@ async def ready(_: NodeAttributes, __: list[Any]) -> bool:
 
 async def info(_: NodeAttributes, __: list[Any]) -> dict[str, Any]:
     """node.Info, which needs the administrator's permission."""
-    return {"type": "bridge", "api_version": "v0.31.4"}
+    return {"type": "bridge", "api_version": "v0.32.1"}
 
 
 async def subscribe(_: NodeAttributes, __: list[Any]) -> None:
@@ -183,6 +192,7 @@ METHODS: Final[dict[str, Method]] = {
     "header.LocalHead": Method(Permission.READ, 0, head),
     "header.Tail": Method(Permission.READ, 0, tail),
     "header.GetByHeight": Method(Permission.READ, 1, header_at),
+    "header.WaitForHeight": Method(Permission.READ, 1, header_at),
     "header.SyncState": Method(Permission.READ, 0, sync_state),
     "node.Ready": Method(Permission.READ, 0, ready),
     "node.Info": Method(Permission.ADMIN, 0, info),
@@ -195,28 +205,29 @@ def _not_taken(log: str, code: int) -> NodeError:
 
 
 def _taken(blob: Any) -> Blob:
-    """A blob as it is stored in a block, with its computed commitment."""
+    """A blob as it is stored in a block, with its computed commitment. The one that was given does not count."""
     if not isinstance(blob, dict):
-        raise WrongRequest("unmarshaling params for 'blob.Submit'")
+        raise WrongRequest(_NO_BLOBS)
     try:
         raw = base64.b64decode(blob["namespace"], validate=True)
         data = base64.b64decode(blob["data"], validate=True)
     except (KeyError, ValueError, TypeError, binascii.Error) as error:
-        raise WrongRequest(f"unmarshaling params for 'blob.Submit': {error}") from error
+        raise WrongRequest(f"{_NO_BLOBS}: {error}") from error
     if len(raw) != NAMESPACE_BYTES:
-        raise NodeError(f"invalid namespace length: must be {NAMESPACE_BYTES} bytes, got {len(raw)} bytes")
+        raise WrongRequest(
+            f"{_NO_BLOBS}: invalid namespace length: must be {NAMESPACE_BYTES} bytes, got {len(raw)} bytes"
+        )
     try:
         namespace = parse_namespace(raw.hex())
     except InvalidField as error:
-        raise NodeError(f"invalid data namespace({raw.hex()}): namespace is reserved") from error
+        reason = f"invalid data namespace({raw.hex()}): reserved data is forbidden"
+        raise WrongRequest(f"{_NO_BLOBS}: invalid user namespace: {reason}") from error
     version = blob.get("share_version", 0)
     if version != 0:
         raise NodeError(f"unsupported share version: {version}")
     if not data:
-        raise NodeError("blob: empty data")
+        raise WrongRequest(f"{_NO_BLOBS}: data can not be empty")
     computed = base64.b64encode(share_commitment(Namespace(namespace), data)).decode()
-    if blob.get("commitment") not in (None, "", computed):
-        raise NodeError("blob: commitment does not match its data")
     return {
         "namespace": blob["namespace"],
         "data": blob["data"],
@@ -228,7 +239,7 @@ def _taken(blob: Any) -> Blob:
 
 def _check_height(node: NodeAttributes, height: Any) -> None:
     if isinstance(height, bool) or not isinstance(height, int) or height < 0:
-        raise WrongRequest("unmarshaling params: height is a uint64")
+        raise WrongRequest("(param: *uint64): json: cannot unmarshal string into Go value of type uint64")
     if height == 0:
         raise NodeError("height is equal to 0")
     if node.is_syncing and height > node.chain.head:

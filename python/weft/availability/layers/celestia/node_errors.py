@@ -71,6 +71,7 @@ _TOO_LARGE: Final = ("blob: over size limit", "request bigger than maximum", "wa
 """Texts with which a node refuses a size."""
 _REMEDIES: Final = (
     ("account for signer", "the node's account exists only after some utia were sent to it"),
+    ("insufficient fee", "raise WEFT_DA_GAS_PRICE, or unset it"),
     ("insufficient funds", "send the node's account some utia"),
 )
 _METHOD_CODES: Final = frozenset({-32700, -32600, -32601, -32602})
