@@ -169,13 +169,19 @@ def parties(congestion: str, buffer_kib: int) -> list[Party]:
 
     tcp = {"WEFT_TCP_CONGESTION": congestion, "WEFT_TRANSPORT": "tcp"}
     weft = asking([sys.executable, "-m", "benches.peers.ask_weft"], tcp)
-    backend = extra | tcp | {"NIXL_PLUGIN_DIR": str(NIXL_PLUGINS), "PEERS_NIXL_BACKEND": "WEFT", "WEFT_SECRET": SECRET}
-    no_backend = "" if (NIXL_PLUGINS / "libplugin_WEFT.so").exists() else "run `make nixl` first"
+
+    def backend(name: str) -> Party:
+        chosen = {"NIXL_PLUGIN_DIR": str(NIXL_PLUGINS), "PEERS_NIXL_BACKEND": name, "WEFT_SECRET": SECRET}
+        ask = asking([str(interpreter), str(HERE / "ask_nixl.py")], extra | tcp | chosen)
+        why_not = "" if (NIXL_PLUGINS / f"libplugin_{name}.so").exists() else "run `make nixl WITH_UCCL=1` first"
+        return Party(f"NIXL+{name}", ask, why_not, is_ours=True)
+
     return [
         Party(FLOOR, floor(congestion, buffer_kib)),
         Party("Weft", weft),
         Party("its cache", asking([sys.executable, "-m", "benches.peers.ask_cache"], tcp), is_ours=True),
-        Party("NIXL+WEFT", asking([str(interpreter), str(HERE / "ask_nixl.py")], backend), no_backend, is_ours=True),
+        backend("WEFT"),
+        backend("UCCL"),
         peer("NIXL", "ask_nixl.py", missing.get("nixl-cu12", "")),
         peer("Mooncake", "ask_mooncake.py", missing.get("mooncake-transfer-engine-non-cuda", "") or no_verbs),
         peer("redis", "ask_redis.py", no_redis),

@@ -1,6 +1,8 @@
 """The pages made from the code are current, and the tables that they take their words from are complete and right."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ from tests.house.references import (
     PAGES,
     RECIPES,
     REMEDIES,
+    ROOT,
     VARIABLES,
     error_classes,
     variables_in_code,
@@ -41,6 +44,14 @@ def test_page_is_current(page: str) -> None:
 
 def test_types_of_the_client_are_current() -> None:
     assert CLIENT_STUB.read_text() == client_stub(), f"{CLIENT_STUB.name} is stale; renew it: {COMMAND}"
+
+
+def test_mypy_refuses_a_misspelt_field_of_the_client() -> None:
+    program = "import weft\nport: int | None = weft.Client().get_endpoint(1).tcp_port\n"
+    program += "weft.Client().register_endpoint(0, transport_type='tcp', tcp_adr='x')\n"
+    done = subprocess.run([sys.executable, "-m", "mypy", "-c", program], cwd=ROOT, capture_output=True, text=True)
+    (error,) = (line for line in done.stdout.splitlines() if ": error:" in line)
+    assert error.startswith('<string>:3: error: Unexpected keyword argument "tcp_adr"')
 
 
 def test_recipes_show_programs_as_they_are() -> None:

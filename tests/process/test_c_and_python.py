@@ -88,6 +88,13 @@ def built_libweft() -> Path:
     return built_library("libweft.so", "weft-capi", [f"{crate}/src" for crate in CRATES])
 
 
+def test_library_is_made_under_uccls_name(tmp_path: Path) -> None:
+    (tmp_path / "rust").symlink_to(ROOT / "rust")
+    make = ["make", "-f", str(ROOT / "Makefile"), "USE_TCPX=1", "libuccl_engine.so", f"LIBWEFT={built_libweft()}"]
+    subprocess.run(make, cwd=tmp_path, check=True, capture_output=True, timeout=60)
+    assert ctypes.CDLL(str(tmp_path / "libuccl_engine.so")).uccl_engine_create
+
+
 def test_installed_library_builds_c_example(tmp_path: Path) -> None:
     if not shutil.which("pkg-config") or not shutil.which("cc"):
         pytest.skip("needs pkg-config and a C compiler")

@@ -1,12 +1,21 @@
 """The pager in two processes: local pages, remote pages, and peers that register late."""
 
+import mmap
+import os
+import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 
 import httpx
+import numpy as np
 import pytest
 
+import weft
 from tests.process.conftest import DEADLINE_S, Pool, SharedPool
+from tests.rust_libraries import built_library
+from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
+from weft.model.errors import BadArgument
 
 pytestmark = pytest.mark.process
 
@@ -19,8 +28,8 @@ def register(pool: Pool, *node_ids: int) -> None:
         assert answer.status_code == 200, answer.text
 
 
-def start_pager(pool: Pool, node_id: int) -> Child:
-    child = pool.run("pager", node_id, 2, pool.url)
+def start_pager(pool: Pool, node_id: int, **environment: str) -> Child:
+    child = pool.run("pager", node_id, 2, pool.url, **environment)
     child.line_with(f"pager {node_id} up", DEADLINE_S)
     return child
 
@@ -75,3 +84,75 @@ def test_unregistered_node_cannot_start_pager(pool: Pool) -> None:
 
     assert child.wait(DEADLINE_S) == 1
     assert "NodeNotFound" in child.last_line
+
+
+def rust_example(name: str, package: str) -> Path:
+    sources = [f"{crate}/src" for crate in ("capi", "compat-pager", "rdma-transport", "transport", "verbs", "wire")]
+    return built_library(name, package, sources, folder="examples")
+
+
+def test_pages_come_by_rdma_until_the_device_is_removed(pool: Pool, slot: dict[str, str], tmp_path: Path) -> None:
+    (tmp_path / "device").touch()
+    register(pool, 0, 1)
+    owner = start_pager(pool, 1, **slot)
+    ask(owner, "own 100 800", "owned")
+    reader = start_pager(pool, 0, **slot)
+    assert ask(reader, "sum 100 512 1", "sum") == f"sum {512 * 101} 512"
+    # Pages that the owner never touched are not pinned. They come over TCP, as zeros, and stay without an owner.
+    assert ask(reader, "sum 0 100 1", "sum") == "sum 0 512"
+    assert ask(owner, "stats", "stats").startswith("stats 800 0")
+    (tmp_path / "device").unlink()
+    assert ask(reader, "sum 612 412 1", "sum").startswith(f"sum {288 * 101} ")
+    wait_until(lambda: pool.cluster.endpoints().endpoints["1"].transport_type == "tcp")
+
+
+def test_rust_programs_of_the_pager_api_run(pool: Pool, slot: dict[str, str], tmp_path: Path) -> None:
+    (tmp_path / "device").touch()
+    register(pool, 0, 1)
+    two_nodes, fetch_page = rust_example("two_nodes", "pager"), rust_example("fetch_page", "rdma-transport")
+    # The secret is where a coordinator of this user keeps it.
+    (tmp_path / "secret").touch(0o600)
+    (tmp_path / "secret").write_text(pool.secret + "\n")
+    environment = {"PATH": os.environ["PATH"], "WEFT_DATA_DIR": str(tmp_path), "WEFT_COORDINATOR": pool.url, **slot}
+
+    def run(*command: object) -> str:
+        done = subprocess.run([*map(str, command)], env=environment, capture_output=True, text=True, timeout=DEADLINE_S)
+        return done.stdout + done.stderr
+
+    with subprocess.Popen(
+        [two_nodes, "1", pool.url], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as owner:
+        assert owner.stdout is not None
+        assert owner.stdout.readline() == b"node 1 has 1024 pages\n"
+        assert run(two_nodes, 0, pool.url) == "node 0 read 1024 right pages, 1024 by RDMA\n"
+        assert run(fetch_page, 0, 1, 7 * 4096 + 5) == "4096 bytes: [7, 7, 7, 7]\n"
+        assert "Failed to fetch page 0x400000 of node 1: " in run(fetch_page, 0, 1, 1024 * 4096)
+        assert ask(start_pager(pool, 0, **slot), "sum 0 10 1", "sum") == "sum 45 10"
+    assert owner.returncode == 0
+    assert "Failed to connect to node 1: " in run(fetch_page, 0, 1, 0)
+    assert "Failed to start pager: no coordinator answers" in run(two_nodes, 0, "http://127.0.0.1:1")
+
+
+def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:
+    register(pool, 0, 1)
+    shared, array = mmap.mmap(-1, 8 * 4096), np.frombuffer(mmap.mmap(-1, 10 * 4096, mmap.MAP_PRIVATE), "u1")[16:]
+    shared[4096] = 7
+    with weft.start_pager(shared, len(shared), 1, 2, pool.url, secret=pool.secret) as owner:
+        shared[2 * 4096] = 9
+        with pytest.raises(BufferError):
+            shared.close()
+        with pytest.warns(UserWarning, match="only whole pages are shared: bytes 4080 to 40944"):
+            reader = weft.start_pager(array, array.nbytes, 0, 2, pool.url, secret=pool.secret)
+        with reader:
+            assert repr(reader) == f"<PagerHandle of node 0: 9 pages, at 127.0.0.1:{reader.port}, peers [1]>"
+            for page in range(4):
+                reader.set_owner(page, weft.Remote(owner.node_id))
+            assert list(array[reader.offset_bytes :: 4096][:4]) == [0, 7, 9, 0]
+    shared.close()
+    for wrong, size_bytes, message in (
+        (bytes(8192), 8192, "writable"),
+        (bytearray(9), 10, "has 9 bytes"),
+        (bytearray(9), 9, "no whole page"),
+    ):
+        with pytest.raises(BadArgument, match=message):
+            weft.start_pager(wrong, size_bytes, 0, 2, pool.url, secret=pool.secret)

@@ -14,7 +14,7 @@ import secrets
 import time
 import warnings
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
 from typing_extensions import Buffer
@@ -31,6 +31,9 @@ from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
 from weft.model.errors import BadArgument, IncarnationRetired, NotSupported, WeftError
 from weft.model.ids import Incarnation, spell_incarnation
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
 
 _log = logging.getLogger(__name__)
 
@@ -219,7 +222,7 @@ class PagerHandle:
 class _Memory:
     """The whole pages of what a program gave. Until `release`, its owner can neither free nor move them."""
 
-    def __init__(self, given: int | Buffer, size_bytes: int) -> None:
+    def __init__(self, given: Any, size_bytes: int) -> None:
         self._view: memoryview | None = None
         self.offset_bytes = 0
         if isinstance(given, int):
@@ -256,7 +259,7 @@ class _Memory:
 
 
 def start_pager(
-    base: int | Buffer,
+    base: "int | Buffer | NDArray[Any]",
     size_bytes: int,
     node_id: int,
     total_nodes: int,

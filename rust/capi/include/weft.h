@@ -4,7 +4,8 @@
  * reason, for the calling thread. Every wait has a time limit. weft_xfer_state, which uccl_engine does not have, tells
  * whether a transfer is in progress, done or failed; the last two are final.
  *
- * Both sides need the same secret, in WEFT_SECRET or in the file that WEFT_SECRET_FILE names. They use TLS if
+ * Both sides need the same secret, in WEFT_SECRET or in the file that WEFT_SECRET_FILE names; on a machine
+ * of a cluster they find it by themselves. They use TLS if
  * WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY name files. The other side may also be a weft.Endpoint in Python.
  * WEFT_TRANSPORT=tcp disables all transports but TCP.
  * Link with -lweft.
@@ -46,7 +47,7 @@ int uccl_engine_get_metadata(uccl_engine_t *engine, char **metadata);
 /* Connects. remote_gpu and same_process have no effect. Returns NULL if the peer does not answer in time. */
 uccl_conn_t *uccl_engine_connect(uccl_engine_t *engine, const char *ip, const char *remote_gpu, int port,
                                  bool same_process);
-/* Waits for the next peer that connects here. Returns NULL after five seconds, or if accepting was stopped. */
+/* Waits for the next peer that connects here. Returns NULL once accepting was stopped. */
 uccl_conn_t *uccl_engine_accept(uccl_engine_t *engine, char *ip, size_t ip_size, int *remote_gpu);
 int uccl_engine_start_listener(uccl_conn_t *conn);
 int uccl_engine_stop_accept(uccl_engine_t *engine);
@@ -65,6 +66,11 @@ int uccl_engine_mr_destroy(uccl_engine_t *engine, uccl_mr_t mr);
 /* Makes a 64-byte item for part of a registration, valid as long as that; and narrows an item to part of its range. */
 int uccl_engine_prepare_fifo(uccl_engine_t *engine, uccl_mr_t mr, const void *data, size_t size, char *item);
 int uccl_engine_update_fifo(char *item, uint64_t address, uint32_t size);
+
+/* Lets every peer ask for items of a registration by their addresses, until it ends. */
+int weft_share(uccl_engine_t *engine, uccl_mr_t mr);
+/* Asks the peer for the items of `count` ranges that it shares, each an address and a size. The items are contiguous. */
+int weft_request_items(uccl_conn_t *conn, const uint64_t (*ranges)[2], size_t count, char *items);
 
 /* Additional data that a process on the same host needs to access memory at `address`: none, because the engine selects
  * the transport itself. So has_ipc is false, and the WEFT_IPC_INFO_BYTES of ipc_info are zero. Returns -1 if an
@@ -125,7 +131,8 @@ typedef struct weft_pager weft_pager_t;
 weft_pager_t *weft_start_pager(void *base, size_t size, uint32_t node_id, const char *cluster_id);
 /* As weft_start_pager, for node `node_id` of the `total_nodes` in a coordinator's cluster: registers this node's address
  * there, and looks up the others'. coordinator_url is like "http://10.0.0.1:8080", or NULL for WEFT_COORDINATOR. The node
- * must be in the cluster already, for example by POST /nodes. */
+ * must be in the cluster already, for example by POST /nodes. Without WEFT_HOST it listens at the address that reaches the
+ * coordinator. Pages come by RDMA where both ends have a device (WEFT_RDMA). */
 weft_pager_t *weft_join_pager(void *base, size_t size, uint32_t node_id, uint32_t total_nodes,
                               const char *coordinator_url);
 /* Ends the pager. Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS. */

@@ -1,14 +1,15 @@
 //! Asks the coordinator which cluster it has and where its nodes listen, registers this one, and reports its faults.
 
 use std::collections::HashMap;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use ureq::http::{Response, StatusCode};
+use ureq::http::{Response, StatusCode, Uri};
 use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 use ureq::{Agent, Body};
+use weft_verbs::{EndpointRecord, gid_text, parse_gid};
 
 use crate::variables;
 
@@ -35,18 +36,26 @@ struct Endpoints {
     endpoints: HashMap<String, Endpoint>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize, Serialize)]
 struct Endpoint {
+    transport_type: String,
     tcp_addr: Option<String>,
     tcp_port: Option<u16>,
+    rdma_qpn: Option<u32>,
+    rdma_lid: Option<u16>,
+    rdma_gid: Option<String>,
+    rdma_psn: Option<u32>,
 }
 
-#[derive(Serialize)]
-struct Registration {
-    transport_type: &'static str,
-    tcp_addr: String,
-    tcp_port: u16,
+impl Endpoint {
+    fn rdma(&self) -> Option<EndpointRecord> {
+        let gid = parse_gid(self.rdma_gid.as_deref().filter(|_| self.transport_type == "rdma")?)?;
+        Some(EndpointRecord { qpn: self.rdma_qpn?, lid: self.rdma_lid?, gid, psn: self.rdma_psn? })
+    }
 }
+
+/// How a pager is reached: its address, and its RDMA device if it prefers that.
+pub type Route = (SocketAddr, Option<EndpointRecord>);
 
 #[derive(Serialize)]
 struct Heartbeat {
@@ -75,11 +84,11 @@ struct Refusal {
 }
 
 impl Coordinator {
-    /// The coordinator at a URL, or at that in `WEFT_COORDINATOR`.
+    /// The coordinator at a URL, or that of `WEFT_COORDINATOR` or `weft up`.
     pub fn at(url: Option<&str>, secret: &[u8]) -> Result<Self, String> {
         let url = match url {
             Some(url) => url.to_owned(),
-            None => variables::text_of("WEFT_COORDINATOR")?,
+            None => variables::coordinator_url()?,
         };
         if !url.starts_with("http://") && !url.starts_with("https://") {
             return Err(format!("a coordinator's URL begins with http:// or https://, not {url:?}"));
@@ -111,10 +120,36 @@ impl Coordinator {
         Ok(cluster.cluster_id)
     }
 
-    /// Registers the address at which peers reach a node of the cluster.
-    pub fn register(&self, node: u32, address: SocketAddr) -> Result<(), String> {
-        let body = Registration { transport_type: "tcp", tcp_addr: address.ip().to_string(), tcp_port: address.port() };
-        self.accepted(self.post(&format!("/nodes/{node}/endpoint"), &body, REQUEST)).map(drop)
+    /// The address from which this machine reaches it. Nothing is sent: connecting a UDP socket only chooses a route.
+    pub fn own_address(&self) -> Option<IpAddr> {
+        let url: Uri = self.url.parse().ok()?;
+        let theirs =
+            (url.host()?.trim_matches(['[', ']']), 9).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
+        let socket = UdpSocket::bind(if theirs.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+        socket.connect(theirs).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
+    }
+
+    /// Registers how peers reach a node of the cluster.
+    pub fn register(&self, node: u32, (address, rdma): Route) -> Result<(), String> {
+        let tcp = Endpoint {
+            transport_type: "tcp".to_owned(),
+            tcp_addr: Some(address.ip().to_string()),
+            tcp_port: Some(address.port()),
+            ..Endpoint::default()
+        };
+        let rdma = rdma.map(|record| Endpoint {
+            transport_type: "rdma".to_owned(),
+            rdma_qpn: Some(record.qpn),
+            rdma_lid: Some(record.lid),
+            rdma_gid: Some(gid_text(&record.gid)),
+            rdma_psn: Some(record.psn),
+            ..Endpoint::default()
+        });
+        // The half that is registered last is the preferred one.
+        for half in std::iter::once(tcp).chain(rdma) {
+            self.accepted(self.post(&format!("/nodes/{node}/endpoint"), &half, REQUEST))?;
+        }
+        Ok(())
     }
 
     /// Sends a heartbeat of a node, with the faults of its pager. Returns false if another process runs as this node.
@@ -125,12 +160,12 @@ impl Coordinator {
         answer.map_or(true, |answer| answer.status() != StatusCode::CONFLICT)
     }
 
-    /// The addresses of the nodes that have a number. Those with a name lend memory, and have no pager.
-    pub fn pagers(&self) -> Result<Vec<(u32, SocketAddr)>, String> {
+    /// The routes to the nodes that have a number. Those with a name lend memory, and have no pager.
+    pub fn pagers(&self) -> Result<Vec<(u32, Route)>, String> {
         let listed: Endpoints = self.get("/endpoints")?;
         let numbered = listed.endpoints.into_iter().filter_map(|(node, endpoint)| {
-            let address = (endpoint.tcp_addr?, endpoint.tcp_port?).to_socket_addrs().ok()?.next()?;
-            Some((node.parse().ok()?, address))
+            let address = (endpoint.tcp_addr.as_deref()?, endpoint.tcp_port?).to_socket_addrs().ok()?.next()?;
+            Some((node.parse().ok()?, (address, endpoint.rdma())))
         });
         Ok(numbered.collect())
     }

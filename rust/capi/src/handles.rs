@@ -18,6 +18,7 @@ use weft_sys::socket::Options;
 use weft_transport::{ConnectOptions, ServerConfig};
 use weft_wire::Item;
 
+use crate::shared_memory::SharedMemory;
 use crate::variables::Settings;
 
 /// How long to spin in a wait: the time of a wake-up on a busy host.
@@ -88,6 +89,7 @@ impl Settings {
 /// The endpoint behind an engine handle.
 pub struct Engine {
     pub endpoint: Arc<Endpoint>,
+    pub shared: SharedMemory,
     cluster_id: [u8; 16],
     notices: Mutex<VecDeque<Notice>>,
     accepting: AtomicBool,
@@ -96,11 +98,13 @@ pub struct Engine {
 impl Engine {
     /// Listens on 127.0.0.1, or on WEFT_HOST.
     pub fn start() -> Result<Self, String> {
-        let settings = Settings::read(None)?;
+        let settings = Settings::read(None, None)?;
         let incarnation = random()?;
         let name = format!("c-{}-{:04x}", std::process::id(), incarnation & 0xffff);
+        let endpoint = settings.listen(name, incarnation)?;
         Ok(Self {
-            endpoint: Arc::new(settings.listen(name, incarnation)?),
+            shared: SharedMemory::of(&endpoint),
+            endpoint: Arc::new(endpoint),
             cluster_id: settings.cluster_id,
             notices: Mutex::default(),
             accepting: AtomicBool::new(true),

@@ -21,8 +21,11 @@ macro_rules! with {
 mod coordinator;
 mod handles;
 mod notifications;
+mod page_reader;
 mod pager;
 mod peer_finder;
+mod peers;
+mod shared_memory;
 mod variables;
 
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -33,6 +36,7 @@ use weft_sys::memory::Span;
 use weft_wire::{ITEM_BYTES, Item};
 
 use handles::{Conn, Engine, fail, fail_with};
+pub use page_reader::PageReader;
 pub use pager::{PagerNode, start_pager};
 
 /// The size of IPC info in weft.h.
@@ -198,7 +202,8 @@ pub unsafe extern "C" fn uccl_engine_reg(engine: *mut Engine, data: usize, size:
 
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn uccl_engine_mr_destroy(engine: *mut Engine, mr: u64) -> c_int {
-    status(with!(engine, -1).endpoint.release(mr))
+    let engine = with!(engine, -1);
+    status(engine.endpoint.release(mr).map(|()| engine.shared.remove(mr)))
 }
 
 #[unsafe(no_mangle)]

@@ -8,16 +8,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_engine::Endpoint;
 use weft_pager::{Options, Pager};
 use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::statistics::Snapshot;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_transport::{ClaimedPages, ClaimedSource, ConnectOptions, Identity, NODES_MAX};
+use weft_transport::{ClaimedPages, NODES_MAX};
 
 use crate::coordinator::Coordinator;
-use crate::handles::{self, SPIN, fail_with};
+use crate::handles::fail_with;
 use crate::peer_finder::{Member, PeerFinder};
+use crate::peers::Peers;
 use crate::variables;
 
 /// How long the pager's threads have to end; a fault in progress ends by its own deadline.
@@ -30,11 +31,8 @@ const UNKNOWN: i64 = -1;
 pub struct PagerNode {
     finder: Option<PeerFinder>,
     pager: Arc<Pager>,
-    source: Arc<ClaimedSource>,
     directory: Arc<PageDirectory>,
-    node: u32,
-    incarnation: u64,
-    endpoint: Endpoint,
+    peers: Arc<Peers>,
 }
 
 /// Starts a pager over `len` bytes of memory at `base`, as node `node_id` of `total_nodes`. The node must be in the
@@ -70,17 +68,11 @@ impl PagerNode {
             return Err(format!("there is no node {node}: {total_nodes} nodes are numbered from 0"));
         }
         let coordinator = Coordinator::at(url, &variables::secret()?)?;
-        let mut started = Self::start(span, node, Some(&coordinator.cluster_id()?))?;
-        let found = coordinator.register(node, started.endpoint.address()).and_then(|()| {
-            PeerFinder::start(Member {
-                coordinator,
-                node,
-                total_nodes,
-                incarnation: started.incarnation,
-                source: Arc::clone(&started.source),
-                pager: Arc::clone(&started.pager),
-            })
-        });
+        let mut started = Self::start(span, node, Some(&coordinator.cluster_id()?), coordinator.own_address())?;
+        let (peers, pager) = (Arc::clone(&started.peers), Arc::clone(&started.pager));
+        let found = peers
+            .use_rdma()
+            .and_then(|()| PeerFinder::start(Member { coordinator, total_nodes, peers, pager, registered: None }));
         match found {
             Ok(finder) => started.finder = Some(finder),
             Err(reason) => {
@@ -91,49 +83,54 @@ impl PagerNode {
         Ok(started)
     }
 
-    fn start(span: Span, node: u32, cluster_id: Option<&str>) -> Result<Self, String> {
-        if node >= NODES_MAX {
-            return Err(format!("node_id must be below {NODES_MAX}, not {node}"));
-        }
+    fn start(span: Span, node: u32, cluster_id: Option<&str>, host: Option<IpAddr>) -> Result<Self, String> {
         let (base, len) = (span.base() as usize, span.len());
         if base == 0 || !base.is_multiple_of(PAGE_BYTES) || len == 0 || !len.is_multiple_of(PAGE_BYTES) {
             return Err("the memory must be whole pages of 4096 bytes, and not empty".to_owned());
         }
-        let settings = variables::Settings::read(cluster_id.map(parse_cluster_id).transpose()?)?;
-        let incarnation = handles::random()?;
-        let identity = Identity::new(settings.cluster_id, &settings.secret, node.to_string(), incarnation)
-            .with_tls(settings.tls.clone())
-            .with_compression(settings.compression);
-        let endpoint = settings.listen(node.to_string(), incarnation)?;
         let directory = Arc::new(PageDirectory::new((len / PAGE_BYTES) as u64));
         keep_what_is_there(base as u64, len as u64, &directory)
             .map_err(|error| format!("the memory's pages cannot be examined: {error}"))?;
-        let options = ConnectOptions { spin: SPIN, ..ConnectOptions::default() };
-        let source = Arc::new(ClaimedSource::new(Arc::clone(&directory), Arc::new(identity), options));
+        let peers = Arc::new(Peers::listen(node, cluster_id, host, Arc::clone(&directory))?);
         let pager = Pager::claim(
             &format!("window-{node}"),
             span,
             Arc::clone(&directory),
-            Some(Arc::clone(&source) as Arc<_>),
+            Some(Arc::clone(&peers.source) as Arc<_>),
             &Options::default(),
         )
         .map_err(|error| error.to_string())?;
-        ClaimedPages::serve(endpoint.server().store(), node, span, Arc::clone(&directory))
+        ClaimedPages::serve(peers.endpoint.server().store(), node, span, &peers.source)
             .map_err(|refusal| refusal.to_string())?;
-        Ok(Self { finder: None, pager: Arc::new(pager), source, directory, node, incarnation, endpoint })
+        Ok(Self { finder: None, pager: Arc::new(pager), directory, peers })
     }
 
     /// The port at which peers read this memory.
     pub fn port(&self) -> u16 {
-        self.endpoint.address().port()
+        self.peers.endpoint.address().port()
+    }
+
+    /// Which node owns each page, as far as this node knows.
+    pub fn directory(&self) -> &Arc<PageDirectory> {
+        &self.directory
+    }
+
+    /// The faults so far, and how long they took.
+    pub fn statistics(&self) -> Snapshot {
+        self.pager.statistics()
+    }
+
+    /// The bytes that it has read from peers by RDMA.
+    pub fn rdma_read_bytes(&self) -> u64 {
+        self.peers.rdma_read_bytes()
     }
 
     /// Ends the pager. Pages that are here stay; touching one that was never fetched from its owner is then SIGBUS.
     pub fn stop(self) -> Result<(), String> {
         drop(self.finder);
-        ClaimedPages::withdraw(self.endpoint.server().store(), self.node);
+        ClaimedPages::withdraw(self.peers.endpoint.server().store(), self.peers.node);
         let closed = self.pager.close(Instant::now() + CLOSE_DEADLINE);
-        self.endpoint.close();
+        self.peers.endpoint.close();
         closed.map_err(|error| error.to_string())
     }
 
@@ -152,13 +149,6 @@ fn keep_what_is_there(first: u64, len: u64, directory: &PageDirectory) -> std::i
     })
 }
 
-/// Reads the 32 hex digits of `cluster_id` in the coordinator's GET /cluster.
-fn parse_cluster_id(text: &str) -> Result<[u8; 16], String> {
-    let wrong = || format!("a cluster's id has 32 hex digits, not {text:?}");
-    let number = u128::from_str_radix(text, 16).map_err(|_| wrong())?;
-    if text.len() == 32 { Ok(number.to_be_bytes()) } else { Err(wrong()) }
-}
-
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn weft_start_pager(
     base: *mut c_void,
@@ -170,7 +160,7 @@ pub unsafe extern "C" fn weft_start_pager(
     let span = unsafe { Span::from_raw(base.cast(), size) };
     // SAFETY: a C string if it is not null, as the header requires.
     let cluster_id = unsafe { text(cluster_id) };
-    handle(PagerNode::start(span, node_id, cluster_id.as_deref()))
+    handle(PagerNode::start(span, node_id, cluster_id.as_deref(), None))
 }
 
 #[unsafe(no_mangle)]
@@ -233,7 +223,7 @@ pub unsafe extern "C" fn weft_pager_set_peer(
     let text = unsafe { CStr::from_ptr(ip) }.to_string_lossy();
     match (text.parse::<IpAddr>(), u16::try_from(port)) {
         (Ok(host), Ok(port)) if node_id < NODES_MAX => {
-            pager.source.set_address(node_id, SocketAddr::new(host, port));
+            pager.peers.set_route(node_id, (SocketAddr::new(host, port), None));
             0
         }
         _ => fail_with(
@@ -248,7 +238,7 @@ pub unsafe extern "C" fn weft_pager_owner(pager: *mut PagerNode, page: u64) -> i
     let pager = with!(pager, UNKNOWN - 1);
     match pager.page(page).map(|page| pager.directory.get_owner(page)) {
         Ok(Owner::Unknown) => UNKNOWN,
-        Ok(Owner::Local) => i64::from(pager.node),
+        Ok(Owner::Local) => i64::from(pager.peers.node),
         Ok(Owner::Remote(node)) => i64::from(node),
         Err(reason) => fail_with(&reason, UNKNOWN - 1),
     }
@@ -259,7 +249,7 @@ pub unsafe extern "C" fn weft_pager_set_owner(pager: *mut PagerNode, page: u64, 
     let pager = with!(pager, -1);
     let owner = match u32::try_from(node_id) {
         _ if node_id == UNKNOWN => Owner::Unknown,
-        Ok(node) if node == pager.node => Owner::Local,
+        Ok(node) if node == pager.peers.node => Owner::Local,
         Ok(node) if node < NODES_MAX => Owner::Remote(node),
         _ => return fail_with(&format!("node_id must be below {NODES_MAX}, not {node_id}"), -1),
     };

@@ -1,4 +1,5 @@
-//! Looks up the addresses of a pager's peers, so that no page fault waits for the coordinator, and reports its faults.
+//! Looks up the addresses of a pager's peers, so that no page fault waits for the coordinator. Also keeps this node's
+//! record up to date, and reports its faults.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
@@ -6,9 +7,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use weft_pager::Pager;
-use weft_transport::{ClaimedSource, NODES_MAX};
+use weft_transport::NODES_MAX;
 
-use crate::coordinator::{Coordinator, Faults};
+use crate::coordinator::{Coordinator, Faults, Route};
+use crate::peers::Peers;
 
 /// The pause grows while peers are missing. The longest one applies once all are known, since peers may move, and a node
 /// that is silent for ten seconds counts as suspect.
@@ -18,20 +20,25 @@ const PAUSE_LONGEST: Duration = Duration::from_secs(3);
 /// The node that the coordinator knows.
 pub struct Member {
     pub coordinator: Coordinator,
-    pub node: u32,
     pub total_nodes: u32,
-    pub incarnation: u64,
-    pub source: Arc<ClaimedSource>,
+    pub peers: Arc<Peers>,
     pub pager: Arc<Pager>,
+    /// The route to this node that the coordinator was last told.
+    pub registered: Option<Route>,
 }
 
 impl Member {
-    /// Returns whether all peers are known.
-    fn find(&self) -> Result<bool, String> {
+    /// Registers this node if its route has changed, and asks for the others'. Returns whether all peers are known.
+    fn find(&mut self) -> Result<bool, String> {
+        let own = self.peers.own_route();
+        if self.registered != Some(own) {
+            self.coordinator.register(self.peers.node, own)?;
+            self.registered = Some(own);
+        }
         let mut found = 0;
-        for (peer, address) in self.coordinator.pagers()? {
-            if peer != self.node && peer < NODES_MAX {
-                self.source.set_address(peer, address);
+        for (peer, route) in self.coordinator.pagers()? {
+            if peer != self.peers.node && peer < NODES_MAX {
+                self.peers.set_route(peer, route);
                 found += 1;
             }
         }
@@ -47,7 +54,7 @@ impl Member {
             remote_faults: seen.remote_faults,
             remote_fault_us_sum: seen.remote.counted().iter().map(|(took_us, count)| took_us * count).sum(),
         };
-        self.coordinator.beat(self.node, self.incarnation, faults)
+        self.coordinator.beat(self.peers.node, self.peers.endpoint.identity().incarnation, faults)
     }
 }
 
@@ -58,11 +65,11 @@ pub struct PeerFinder {
 }
 
 impl PeerFinder {
-    /// Asks once, and then in the background. Fails if the coordinator does not answer the first time.
-    pub fn start(member: Member) -> Result<Self, String> {
+    /// Registers and asks once, and then in the background. Fails if the coordinator does not answer the first time.
+    pub fn start(mut member: Member) -> Result<Self, String> {
         member.find()?;
         let (stop, stopped) = mpsc::channel::<()>();
-        let name = format!("weft-peers-{}", member.node);
+        let name = format!("weft-peers-{}", member.peers.node);
         let look = move || {
             let (mut pause, mut reports) = (PAUSE_FIRST, true);
             while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(pause) {

@@ -1,4 +1,4 @@
-//! Reads the variables that configure a C program, as people and container tools write them. The same rules as
+//! Reads the variables that configure a program in C or Rust, as people and container tools write them. The same rules as
 //! `weft/config/reading.py`, so that both ends of a connection get the same secret from the same text.
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -38,13 +38,13 @@ fn raw(variable: &str) -> Result<String, String> {
     }
 }
 
-/// The cluster's secret, from `WEFT_SECRET` or the file in `WEFT_SECRET_FILE`. Quotes belong to it.
+/// The cluster's secret, from `WEFT_SECRET`, the file in `WEFT_SECRET_FILE`, or this user's data directory. Quotes belong to it.
 pub fn secret() -> Result<Vec<u8>, String> {
     let given = raw("WEFT_SECRET")?;
     let text = trim(&given);
     let file = text_of("WEFT_SECRET_FILE")?;
-    let secret = if text.is_empty() && !file.is_empty() {
-        let path = path(&file);
+    let path = if file.is_empty() { data_file("secret")?.filter(|path| path.exists()) } else { Some(path(&file)) };
+    let secret = if let Some(path) = path.filter(|_| text.is_empty()) {
         let content = read_secret("WEFT_SECRET_FILE", &path)?;
         let text = String::from_utf8(content)
             .map_err(|_| format!("WEFT_SECRET_FILE: {} is not text in UTF-8", path.display()))?;
@@ -56,6 +56,30 @@ pub fn secret() -> Result<Vec<u8>, String> {
         return Err("neither WEFT_SECRET nor WEFT_SECRET_FILE gives a secret; give both processes the same".to_owned());
     }
     Ok(secret.into_bytes())
+}
+
+/// A file in this user's data directory; `None` for a user without a home.
+fn data_file(name: &str) -> Result<Option<PathBuf>, String> {
+    for (variable, below) in [("WEFT_DATA_DIR", ""), ("XDG_DATA_HOME", "weft"), ("HOME", ".local/share/weft")] {
+        let text = text_of(variable)?;
+        if !text.is_empty() {
+            return Ok(Some(path(&text).join(below).join(name)));
+        }
+    }
+    Ok(None)
+}
+
+/// The coordinator's URL, from `WEFT_COORDINATOR` or from what `weft up` kept about this machine; empty without both.
+pub fn coordinator_url() -> Result<String, String> {
+    let given = text_of("WEFT_COORDINATOR")?;
+    let Some(path) = data_file("machine.json")?.filter(|path| given.is_empty() && path.exists()) else {
+        return Ok(given);
+    };
+    let machine: serde_json::Value = std::fs::read(&path)
+        .and_then(|content| Ok(serde_json::from_slice(&content)?))
+        .map_err(|error| format!("{} cannot be read: {error}; set WEFT_COORDINATOR", path.display()))?;
+    let here = || format!("http://127.0.0.1:{}", machine["port"].as_u64().unwrap_or(8080));
+    Ok(machine["coordinator"].as_str().map_or_else(here, str::to_owned))
 }
 
 /// A path, with ~ for the home directory.
@@ -81,6 +105,14 @@ fn trim(text: &str) -> &str {
     text.trim_matches(|letter: char| letter.is_whitespace() || INVISIBLE.contains(&letter))
 }
 
+/// Which RDMA device a pager may use.
+#[derive(Clone, PartialEq, Eq)]
+pub enum RdmaChoice {
+    Off,
+    Any,
+    Named(String),
+}
+
 /// What the environment says about listening and about peers.
 pub struct Settings {
     pub cluster_id: [u8; 16],
@@ -89,26 +121,36 @@ pub struct Settings {
     pub compression: Compression,
     pub host: IpAddr,
     pub ipc: bool,
+    pub rdma: RdmaChoice,
 }
 
 impl Settings {
-    /// Reads WEFT_SECRET or WEFT_SECRET_FILE, WEFT_HOST (127.0.0.1 by default), WEFT_TRANSPORT and the certificates'
-    /// variables. Without a cluster's id, processes with the same secret form one of their own.
-    pub fn read(cluster_id: Option<[u8; 16]>) -> Result<Self, String> {
+    /// Reads WEFT_SECRET or WEFT_SECRET_FILE, WEFT_HOST (`host` by default), WEFT_TRANSPORT, WEFT_RDMA and the
+    /// certificates' variables. Without a cluster's id, processes with the same secret form one of their own.
+    pub fn read(cluster_id: Option<[u8; 16]>, host: Option<IpAddr>) -> Result<Self, String> {
         let secret = secret()?;
         let host = match text_of("WEFT_HOST")?.as_str() {
-            "" => IpAddr::V4(Ipv4Addr::LOCALHOST),
+            "" => host.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)),
             text => text.parse().map_err(|_| format!("WEFT_HOST is not an IP address: {text:?}"))?,
         };
-        let ipc = match text_of("WEFT_TRANSPORT")?.as_str() {
-            "" | "ipc" => true,
-            "tcp" => false,
-            other => return Err(format!("WEFT_TRANSPORT is one of ipc, tcp, not {other:?}")),
+        let (ipc, may_use_rdma) = match text_of("WEFT_TRANSPORT")?.as_str() {
+            "" => (true, true),
+            "ipc" => (true, false),
+            "rdma" => (false, true),
+            "tcp" => (false, false),
+            other => return Err(format!("WEFT_TRANSPORT is one of ipc, rdma, tcp, not {other:?}")),
         };
         let tls = tls(text_of)?;
+        let rdma = match text_of("WEFT_RDMA")?.as_str() {
+            // RDMA does not encrypt.
+            _ if tls.is_some() || !may_use_rdma => RdmaChoice::Off,
+            "off" => RdmaChoice::Off,
+            "" | "auto" => RdmaChoice::Any,
+            name => RdmaChoice::Named(name.to_owned()),
+        };
         let compression = Compression::parse(&text_of(Compression::VARIABLE)?)?;
         let cluster_id = cluster_id.unwrap_or_else(|| weft_wire::cluster_of_secret(&secret));
-        Ok(Self { cluster_id, secret, tls, compression, host, ipc })
+        Ok(Self { cluster_id, secret, tls, compression, host, ipc, rdma })
     }
 }
 

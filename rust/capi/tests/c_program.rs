@@ -1,4 +1,4 @@
-//! Compiles a small C program against `weft.h` and runs it over both transports, and over TCP with TLS.
+//! Compiles small programs against `weft.h` and `uccl_engine.h`, and runs each over both transports, and over TCP with TLS.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,15 +8,27 @@ use weft_transport::Authority;
 
 #[test]
 fn c_program_transfers_between_processes() {
+    compile_and_run("cc", "-std=gnu11", "transfers.c");
+}
+
+#[test]
+fn uccl_calls_of_2025_and_of_today_move_bytes() {
+    compile_and_run("c++", "-std=c++17", "uccl_calls.cc");
+}
+
+fn compile_and_run(compiler: &str, standard: &str, source: &str) {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     // The library is in the same folder as the test itself.
     let built = std::env::current_exe().expect("this test").parent().expect("a folder").to_owned();
     assert!(built.join("libweft.so").exists(), "libweft.so was not built in {}", built.display());
-    let program = built.join("weft-c-transfers");
-    let compiled = Command::new("cc")
-        .args(["-O1", "-Wall", "-Wextra", "-Werror", "-std=gnu11", "-I"])
+    let program = built.join(format!("weft-{compiler}-transfers"));
+    if compiler == "c++" && Command::new(compiler).arg("--version").output().is_err() {
+        return eprintln!("skipped: there is no compiler for C++");
+    }
+    let compiled = Command::new(compiler)
+        .args(["-O1", "-Wall", "-Wextra", "-Werror", standard, "-pthread", "-I"])
         .arg(here.join("include"))
-        .arg(here.join("tests/transfers.c"))
+        .arg(here.join("tests").join(source))
         .arg("-o")
         .arg(&program)
         .arg("-L")
@@ -24,12 +36,14 @@ fn c_program_transfers_between_processes() {
         .arg("-lweft")
         .arg(format!("-Wl,-rpath,{}", built.display()))
         .output()
-        .expect("a C compiler");
+        .expect("a compiler");
     assert!(compiled.status.success(), "{}", String::from_utf8_lossy(&compiled.stderr));
-    let certificates = certificates(&built);
+    let certificates = certificates(&program);
     for (transport, tls) in [("", false), ("tcp", false), ("tcp", true)] {
         let mut run = Command::new(&program);
         run.env("WEFT_SECRET", "a test's secret").env_remove("WEFT_TRANSPORT").env_remove("WEFT_HOST");
+        // Cargo's own path may have an older build of the library first.
+        run.env("LD_LIBRARY_PATH", &built);
         for (variable, path) in &certificates {
             if tls {
                 run.env(variable, path)
@@ -47,7 +61,7 @@ fn c_program_transfers_between_processes() {
 }
 
 /// The files of a machine's certificate, by the variables that name them.
-fn certificates(folder: &Path) -> Vec<(&'static str, PathBuf)> {
+fn certificates(program: &Path) -> Vec<(&'static str, PathBuf)> {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
     let now_s = i64::try_from(now_s).expect("before the year 292 billion");
     let root = Authority::make(now_s, 3600).expect("randomness");
@@ -58,7 +72,7 @@ fn certificates(folder: &Path) -> Vec<(&'static str, PathBuf)> {
     parts
         .into_iter()
         .map(|(variable, text)| {
-            let path = folder.join(format!("weft-c-{variable}"));
+            let path = program.with_extension(variable);
             std::fs::write(&path, text).expect("the folder was just built into");
             (variable, path)
         })

@@ -177,6 +177,15 @@ impl Endpoint {
         *self.bounce.lock_unpoisoned() = Some(tcpx);
     }
 
+    /// Answers the messages of one topic on the thread that serves their sender. Only the first call counts.
+    pub fn answer_topic(
+        &self,
+        topic: u64,
+        answer: impl Fn(&[u8]) -> Result<Vec<u8>, weft_wire::Refusal> + Send + Sync + 'static,
+    ) {
+        let _ = self.router.answerer.set((topic, Box::new(answer)));
+    }
+
     /// Names the GPU whose memory this endpoint shares. Peers that expect another one are refused.
     pub fn set_gpu(&self, number: &str) {
         self.router.set_gpu(number);

@@ -2,7 +2,7 @@
 //! block.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use weft_sys::lock::MutexExt;
 use weft_transport::{Message, MessageSink};
@@ -26,6 +26,9 @@ struct LastNumbers {
     order: VecDeque<u64>,
 }
 
+/// Answers a message at once, without blocking.
+pub type Answerer = Box<dyn Fn(&[u8]) -> Result<Vec<u8>, Refusal> + Send + Sync>;
+
 /// Receives control messages.
 pub struct Router {
     own: Mutex<Greeting>,
@@ -39,6 +42,8 @@ pub struct Router {
     shares: bool,
     /// Peers that connected here and were not accepted yet.
     pub incoming: AcceptQueue,
+    /// A topic of the endpoint's user, and what answers it.
+    pub answerer: OnceLock<(u64, Answerer)>,
 }
 
 impl Router {
@@ -52,6 +57,7 @@ impl Router {
             heard: Mutex::default(),
             shares,
             incoming: AcceptQueue::default(),
+            answerer: OnceLock::new(),
         }
     }
 
@@ -140,12 +146,18 @@ impl Router {
 
 impl MessageSink for Router {
     fn takes(&self, topic: u64) -> bool {
-        !self.shares || ControlMessage::is_topic(topic) || topic == TOPIC_GPU
+        !self.shares
+            || ControlMessage::is_topic(topic)
+            || topic == TOPIC_GPU
+            || self.answerer.get().is_some_and(|(own, _)| *own == topic)
     }
 
     fn take(&self, message: Message) -> Result<Vec<u8>, Refusal> {
         if message.topic == TOPIC_GPU {
             return self.check_gpu(&message.payload);
+        }
+        if let Some((_, answer)) = self.answerer.get().filter(|(topic, _)| *topic == message.topic) {
+            return answer(&message.payload);
         }
         let (control, writer, sequence) = ControlMessage::decode(message.topic, &message.payload)
             .map_err(|cause| Refusal::new(Code::BadFrame, cause.to_string()))?;
