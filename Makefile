@@ -237,11 +237,14 @@ $(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pypro
 test-engines: build $(MODELS)/made  ## two vLLM engines on CPUs share a cache through LMCache; SGLang's host pool; NIXL, after `make nixl`
 	@NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins $(MODELS)/bin/python -m tests.engines $(ENGINES)
 
-test-rdma:  ## lanes and links over real verbs, in a small guest whose kernel has RDMA in software; no device needed
-	@mkdir -p $(BUILD)
+$(BUILD)/verbs:
+	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)
+
+test-rdma: build $(BUILD)/guests $(BUILD)/verbs  ## real verbs in guests whose kernel has RDMA in software: lanes in one, then regions, buffers and pagers between two; no device needed
 	@echo "weft: building the tests over real verbs"
-	@cargo test --release --no-run --package weft-verbs --package weft-engine --test soft_roce >$(BUILD)/soft_roce.log 2>&1 || { cat $(BUILD)/soft_roce.log; exit 1; }
-	@python3 -m tests.hardware.guest $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
+	@cargo test --profile dev --no-run --package weft-verbs --package weft-engine --test soft_roce >$(BUILD)/soft_roce.log 2>&1 || { cat $(BUILD)/soft_roce.log; exit 1; }
+	@$(PYTHON) -m compileall -q python/weft $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(PYTHON) -m tests.hardware.rdma_guests $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
 
 # Without a GPU, everything but the kernel's hardware tests runs on a double of CUDA's driver.
 test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU where there is one

@@ -1,0 +1,128 @@
+"""A guest in QEMU with Debian's newest kernel, for what this machine's kernel lacks: zram, or RDMA in software.
+
+The guest reads this machine's programs and this checkout through 9p, and writes only to its own memory. It reaches no
+network of this machine. Without /dev/kvm its CPUs are emulated, and its times mean little.
+"""
+
+import lzma
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+ENDED = "guest: the command ended with "
+"""The guest prints this and the status at the end."""
+
+_KERNELS = Path(".build/kernels").absolute()
+_MODULES = ("virtio_pci", "9pnet_virtio", "9p")
+_TOOLS = {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "depmod": "kmod", "apt-get": "apt"}
+_TOOL_S = 600
+
+_INIT = """#!/busybox sh
+for module in /modules/*; do /busybox insmod $module 2>/dev/null; done
+/busybox mkdir /new && /busybox mount -t tmpfs -o mode=755 root /new && cd /new
+/busybox mkdir proc sys dev && /busybox mkdir -m 1777 tmp
+for name in bin sbin lib lib64; do /busybox ln -s usr/$name $name; done
+/busybox mount -t proc proc proc && /busybox mount -t sysfs sys sys && /busybox mount -t devtmpfs dev dev
+/busybox mount -t cgroup2 groups sys/fs/cgroup && echo +memory >sys/fs/cgroup/cgroup.subtree_control
+/busybox ln -s /proc/self/fd dev/fd && /busybox ip link set lo up
+number=0
+for folder in {folders}; do
+    /busybox mkdir -p .$folder
+    /busybox mount -t 9p -o trans=virtio,ro,cache=loose,msize=512000 folder$number .$folder
+    number=$((number + 1))
+done
+/busybox cp /busybox . && exec /busybox switch_root . /busybox sh -c {job}
+"""
+
+
+def start_guest(
+    script: str, folder: Path, *, modules: Sequence[str], cpus: int, memory_mib: int, qemu_flags: Sequence[str] = ()
+) -> "subprocess.Popen[str]":
+    """Boot a guest that runs a shell script in this directory, and then switches itself off. The caller ends it in
+    time.
+
+    `folder` is an empty one, for the guest's first file system. The guest's console is the process's output.
+    """
+    if missing := [package for tool, package in _TOOLS.items() if shutil.which(tool) is None]:
+        raise SystemExit(f"weft: a guest needs Debian's packages {' '.join(missing)}")
+    tree, release = _newest_kernel()
+    wanted = {Path("/usr"), Path("/etc"), Path(sys.base_prefix), Path(sys.prefix), Path.cwd()}
+    wanted |= {Path(built) for built in [os.environ.get("CARGO_TARGET_DIR")] if built}
+    shared = sorted(one for one in wanted if not wanted & set(one.parents))
+    job = f"export PATH=/usr/sbin:/usr/bin HOME=/tmp; cd {shlex.quote(str(Path.cwd()))}; "
+    job += f"/bin/sh -ec {shlex.quote(script)}"
+    job += f"; echo {ENDED}$?; /busybox poweroff -f"
+    init = _INIT.format(folders=shlex.join(map(str, shared)), job=shlex.quote(job))
+    root = _pack_root(folder, init, _load_order(tree, release, [*_MODULES, *modules]))
+    has_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK)
+    command = [
+        "qemu-system-x86_64", "-accel", "kvm" if has_kvm else "tcg,thread=multi", "-cpu", "max", "-smp", str(cpus),
+        "-m", str(memory_mib), "-nographic", "-no-reboot", "-nodefaults", "-serial", "stdio", *qemu_flags,
+        "-kernel", str(tree / "boot" / f"vmlinuz-{release}"), "-initrd", str(root),
+        "-append", "console=ttyS0 quiet panic=-1 mitigations=off net.ifnames=0",
+    ]  # fmt: skip
+    for number, one in enumerate(shared):
+        command += [
+            "-virtfs",
+            f"local,path={one},mount_tag=folder{number},security_model=none,readonly=on,multidevs=remap",
+        ]
+    return subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
+    )
+
+
+def _newest_kernel() -> tuple[Path, str]:
+    """The unpacked package, which is not installed, and its release. The kernel for clouds has no RDMA in software."""
+    if kept := sorted(_KERNELS.glob("*/boot/vmlinuz-*")):
+        return kept[-1].parents[1], kept[-1].parents[1].name
+    listed = _output("apt-cache", "search", "--names-only", r"^linux-image-[0-9.]+(\+deb[0-9]+|-[0-9]+)-amd64$")
+    if not (releases := re.findall(r"^linux-image-(\S+)", listed, re.MULTILINE)):
+        raise SystemExit("weft: apt knows no kernel for a guest; run apt-get update")
+    release = max(releases, key=lambda name: [int(number) for number in re.findall(r"\d+", name)])
+    print(f"weft: unpacking the kernel {release} for guests", flush=True)
+    _KERNELS.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=_KERNELS) as name:
+        tree = Path(name, "tree")
+        subprocess.run(["apt-get", "-qq", "download", f"linux-image-{release}"], cwd=name, check=True, timeout=_TOOL_S)
+        _output("dpkg-deb", "-x", next(Path(name).glob("*.deb")), tree)
+        _output("depmod", "-b", _base(tree), release)
+        tree.rename(_KERNELS / release)
+    return _KERNELS / release, release
+
+
+def _base(tree: Path) -> Path:
+    return tree if (tree / "lib/modules").exists() else tree / "usr"
+
+
+def _load_order(tree: Path, release: str, modules: Sequence[str]) -> list[Path]:
+    """The files of these modules, each after those that it depends on."""
+    shown = _output("modprobe", "-d", _base(tree), "-S", release, "--show-depends", "--all", *modules)
+    return [*map(Path, dict.fromkeys(re.findall(r"^insmod (\S+)", shown, re.MULTILINE)))]
+
+
+def _pack_root(folder: Path, init: str, modules: Sequence[Path]) -> Path:
+    """Make the guest's first file system."""
+    files = folder / "files"
+    (files / "modules").mkdir(parents=True)
+    for number, module in enumerate(modules):
+        content = module.read_bytes()
+        (files / "modules" / f"{number:03}").write_bytes(
+            lzma.decompress(content) if module.suffix == ".xz" else content
+        )
+    shutil.copy(shutil.which("busybox") or "", files / "busybox")
+    (files / "init").write_text(init)
+    (files / "init").chmod(0o755)
+    subprocess.run(
+        "find . | busybox cpio -o -H newc >../root 2>/dev/null", shell=True, cwd=files, check=True, timeout=_TOOL_S
+    )
+    return folder / "root"
+
+
+def _output(*command: str | Path) -> str:
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=_TOOL_S).stdout
