@@ -1,7 +1,9 @@
 """The original node service's routes (/v2/nodes), with its request bodies and its defects corrected."""
 
 import json
+import re
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -521,3 +523,19 @@ def test_reregistered_node_may_repeat_timestamp() -> None:
             assert (await client("DELETE", "/v2/nodes/gpu-node-1")).status_code == 204
 
     cloud(scenario, limits=REPLAY_GUARD)
+
+
+@pytest.mark.parametrize("home", [True, False])
+def test_page_on_the_routes_of_orchestratord_is_right(home: bool) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "originals.md").read_text()
+    rows = [line.split(" | ") for line in page.partition("| route |")[2].splitlines()[2:]]
+
+    async def scenario(client: ApiClient) -> None:
+        for row in rows:
+            for method, path in re.findall(r"`([A-Z]+) (\S+)`", row[0]):
+                answer = await client(method, path.replace("{id}", "x"), None if method != "POST" else {})
+                found = "404" if "ROUTE_NOT_FOUND" in answer.text else "503" if answer.status_code == 503 else "served"
+                assert row[1 if home else 2].startswith(found), (method, path, answer.text)
+
+    assert len(rows) > 10
+    run_with_coordinator(scenario, home=home)
