@@ -79,8 +79,11 @@ def own() -> None:
                 pages[DISCARDED * PAGE :] = content("new")
             elif message.name == b"remove":
                 # The command ends only when all programs have closed the device.
-                subprocess.Popen(["ip", "link", "delete", "adapter"])
+                removal = subprocess.Popen(["ip", "link", "delete", "adapter"])
                 until("the removal", lambda: time.sleep(0.1) or not Path("/sys/class/net/adapter").exists())
+            elif message.name == b"end":
+                assert removal.wait(PATIENCE_S) == 0
+                print("every program has closed the removed device")
             peer.notify(b"done").wait()
             if message.name == b"end":
                 return

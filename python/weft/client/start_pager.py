@@ -5,6 +5,7 @@ addresses of its peers. A thread keeps asking for peers that join later, so no f
 sends the node's heartbeats, which report the faults. Pages come by RDMA where both nodes have registered a device.
 """
 
+import atexit
 import contextlib
 import ctypes
 import logging
@@ -139,12 +140,15 @@ class PagerHandle:
         self._register()
         self.learn_peers()
         self._refresher.start()
+        # A program may end without `stop`. Its connection to the coordinator is closed then.
+        atexit.register(self._refresher.stop)
 
     def stop(self) -> None:
         """Stop the pager and stop serving peers. Stopping twice is harmless."""
         if self._is_stopped:
             return
         self._is_stopped = True
+        atexit.unregister(self._refresher.stop)
         self._refresher.stop()
         self._beat()
         self._pager.stop()

@@ -50,19 +50,24 @@ inline int uccl_engine_write(uccl_conn_t *conn, uccl_mr_t mr, const void *data, 
     return uccl_engine_write(conn, mr, data, size, item.bytes, transfer);
 }
 
+// The items of a vector: a std::vector of them, or their bytes one after the other.
+struct weft_items {
+    const char *bytes;
+    weft_items(const char *contiguous) : bytes(contiguous) {}
+    weft_items(const std::vector<FifoItem> &items) : bytes(reinterpret_cast<const char *>(items.data())) {}
+};
+
 // The last argument has no effect: the engine chooses shared memory by itself.
 inline int uccl_engine_read_vector(uccl_conn_t *conn, const std::vector<uccl_mr_t> &mrs, const std::vector<void *> &data,
-                                   const std::vector<size_t> &sizes, const std::vector<FifoItem> &items, int count,
+                                   const std::vector<size_t> &sizes, weft_items items, int count,
                                    uint64_t *transfer, const std::vector<char *> & = {}) {
-    const char *bytes = reinterpret_cast<const char *>(items.data());
-    return uccl_engine_read_vector(conn, mrs.data(), data.data(), sizes.data(), bytes, count, transfer);
+    return uccl_engine_read_vector(conn, mrs.data(), data.data(), sizes.data(), items.bytes, count, transfer);
 }
 
 inline int uccl_engine_write_vector(uccl_conn_t *conn, const std::vector<uccl_mr_t> &mrs, const std::vector<void *> &data,
-                                    const std::vector<size_t> &sizes, const std::vector<FifoItem> &items, int count,
+                                    const std::vector<size_t> &sizes, weft_items items, int count,
                                     uint64_t *transfer, const std::vector<char *> & = {}) {
-    const char *bytes = reinterpret_cast<const char *>(items.data());
-    return uccl_engine_write_vector(conn, mrs.data(), data.data(), sizes.data(), bytes, count, transfer);
+    return uccl_engine_write_vector(conn, mrs.data(), data.data(), sizes.data(), items.bytes, count, transfer);
 }
 
 // What UCCL keeps for a whole process, and Weft's calls do not know.

@@ -34,6 +34,8 @@ pub struct RailCounters {
 pub struct Rail {
     domain: Arc<Domain>,
     lost: AtomicBool,
+    /// Its entry in sysfs, if that can be seen here.
+    entry: Option<PathBuf>,
     log: DeviceLog,
     /// Its counters.
     pub counters: RailCounters,
@@ -55,6 +57,7 @@ impl Rail {
     pub fn over(library: &Arc<Library>, device: Option<&str>) -> Result<Arc<Self>, VerbsError> {
         let domain = Domain::new(&Device::open(library, device)?)?;
         Ok(Arc::new(Self {
+            entry: sysfs_entry(domain.device().name()),
             domain,
             lost: AtomicBool::new(false),
             log: DeviceLog::default(),
@@ -99,8 +102,12 @@ impl Rail {
             }
             self.log(format!("RDMA device {}: {event:?}", self.device().name()));
         }
-        if self.lost.load(Ordering::Acquire) {
-            return Err(VerbsError::DeviceLost(format!("{} failed or its port is down", self.device().name())));
+        // A device in software reports no event when it is removed, and the kernel waits until it is closed.
+        if self.lost.load(Ordering::Acquire) || self.entry.as_ref().is_some_and(|entry| !entry.exists()) {
+            return Err(VerbsError::DeviceLost(format!(
+                "{} failed, was removed, or its port is down",
+                self.device().name()
+            )));
         }
         Ok(())
     }
@@ -123,6 +130,11 @@ impl Rail {
     pub fn take_log(&self) -> Vec<String> {
         self.log.take()
     }
+}
+
+fn sysfs_entry(device: &str) -> Option<PathBuf> {
+    let mut entries = std::fs::read_dir("/sys/class/infiniband_verbs").ok()?.flatten().map(|entry| entry.path());
+    entries.find(|entry| std::fs::read_to_string(entry.join("ibdev")).is_ok_and(|name| name.trim() == device))
 }
 
 /// Eight random bytes.
