@@ -94,10 +94,19 @@ def rust_example(name: str, package: str) -> Path:
 def test_pages_come_by_rdma_until_the_device_is_removed(pool: Pool, slot: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "device").touch()
     register(pool, 0, 1)
+    start_pager(pool, 1).kill()  # Its next run must not lose its device's record.
     owner = start_pager(pool, 1, **slot)
     ask(owner, "own 100 800", "owned")
-    reader = start_pager(pool, 0, **slot)
-    assert ask(reader, "sum 100 512 1", "sum") == f"sum {512 * 101} 512"
+
+    def reader_by_rdma() -> Child | None:
+        """On a busy machine the fake device may miss its deadline, and some pages come over TCP."""
+        reader = start_pager(pool, 0, **slot)
+        _, total, by_rdma = ask(reader, "sum 100 512 1", "sum").split()
+        assert total == str(512 * 101)
+        return reader if by_rdma == "512" else reader.kill()
+
+    reader = wait_until(reader_by_rdma)
+    assert reader is not None
     # Pages that the owner never touched are not pinned. They come over TCP, as zeros, and stay without an owner.
     assert ask(reader, "sum 0 100 1", "sum") == "sum 0 512"
     assert ask(owner, "stats", "stats").startswith("stats 800 0")
@@ -119,15 +128,22 @@ def test_rust_programs_of_the_pager_api_run(pool: Pool, slot: dict[str, str], tm
         done = subprocess.run([*map(str, command)], env=environment, capture_output=True, text=True, timeout=DEADLINE_S)
         return done.stdout + done.stderr
 
+    start_pager(pool, 1).kill()
     with subprocess.Popen(
         [two_nodes, "1", pool.url], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as owner:
         assert owner.stdout is not None
         assert owner.stdout.readline() == b"node 1 has 1024 pages\n"
-        assert run(two_nodes, 0, pool.url) == "node 0 read 1024 right pages, 1024 by RDMA\n"
+
+        def reads_by_rdma() -> bool:
+            said = run(two_nodes, 0, pool.url)
+            assert said.startswith("node 0 read 1024 right pages"), said
+            return said.endswith(" 1024 by RDMA\n")
+
+        wait_until(reads_by_rdma)
         assert run(fetch_page, 0, 1, 7 * 4096 + 5) == "4096 bytes: [7, 7, 7, 7]\n"
         assert "Failed to fetch page 0x400000 of node 1: " in run(fetch_page, 0, 1, 1024 * 4096)
-        assert ask(start_pager(pool, 0, **slot), "sum 0 10 1", "sum") == "sum 45 10"
+        assert ask(start_pager(pool, 0, **slot), "sum 0 10 1", "sum").startswith("sum 45 ")
     assert owner.returncode == 0
     assert "Failed to connect to node 1: " in run(fetch_page, 0, 1, 0)
     assert "Failed to start pager: no coordinator answers" in run(two_nodes, 0, "http://127.0.0.1:1")

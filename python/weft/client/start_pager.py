@@ -137,6 +137,8 @@ class PagerHandle:
     def start(self) -> None:
         """Register this node, learn its peers, and start looking for those that join later."""
         self._check_rdma()
+        # First, because the heartbeat of a new process removes the RDMA half of its node's record.
+        self._beat()
         self._register()
         self.learn_peers()
         self._refresher.start()

@@ -67,11 +67,13 @@ pub struct PeerFinder {
 impl PeerFinder {
     /// Registers and asks once, and then in the background. Fails if the coordinator does not answer the first time.
     pub fn start(mut member: Member) -> Result<Self, String> {
+        // First, because the heartbeat of a new process removes the RDMA half of its node's record.
+        let mut reports = member.beat();
         member.find()?;
         let (stop, stopped) = mpsc::channel::<()>();
         let name = format!("weft-peers-{}", member.peers.node);
         let look = move || {
-            let (mut pause, mut reports) = (PAUSE_FIRST, true);
+            let mut pause = PAUSE_FIRST;
             while let Err(RecvTimeoutError::Timeout) = stopped.recv_timeout(pause) {
                 // A coordinator that is away is asked again; the known addresses stay.
                 pause = if member.find().unwrap_or(false) { PAUSE_LONGEST } else { (pause * 2).min(PAUSE_LONGEST) };
