@@ -1,7 +1,8 @@
-"""NIXL over TCP with UCX or Weft's back end, one-sided, with prepared descriptors, which is its fastest use."""
+"""NIXL over TCP with UCX, or a back end on Weft, one-sided, with prepared descriptors, which is its fastest use."""
 
 import itertools
 import os
+import select
 import sys
 
 os.environ.setdefault("NIXL_LOG_LEVEL", "ERROR")
@@ -33,7 +34,9 @@ def serve() -> None:
     print(agent.get_agent_metadata().hex(), memory.ctypes.data, flush=True)
     agent.add_remote_agent(bytes.fromhex(sys.stdin.readline()))
     print("ready", flush=True)
-    sys.stdin.read()
+    # NIXL's back end for UCCL sends a notification after every transfer, and only so many of them may wait.
+    while not select.select([sys.stdin], [], [], 0.01 if BACKENDS == ["UCCL"] else None)[0]:
+        agent.get_new_notifs()
     os._exit(0)
 
 
