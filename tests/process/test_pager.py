@@ -169,6 +169,7 @@ def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:
         (bytes(8192), 8192, "writable"),
         (bytearray(9), 10, "has 9 bytes"),
         (bytearray(9), 9, "no whole page"),
+        (1 << 45, 4096, "must be mapped and anonymous"),
     ):
         with pytest.raises(BadArgument, match=message):
             weft.start_pager(wrong, size_bytes, 0, 2, pool.url, secret=pool.secret)

@@ -186,7 +186,13 @@ impl Pager {
         for piece in self.target.addresses().pieces() {
             let registered =
                 self.target.uffd().register(span_at(piece.address, piece.len), self.target.tracks_writes());
-            registered.map_err(PagerError::system("register the window"))?;
+            registered.map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidInput if !self.memory.ours => PagerError::BadArgument {
+                    detail: "the memory must be mapped and anonymous; a pager cannot serve the mapping of a file"
+                        .to_owned(),
+                },
+                _ => PagerError::system("register the window")(error),
+            })?;
         }
         Ok(())
     }
