@@ -14,7 +14,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -103,6 +103,45 @@ def by_rdma(what: str, step: Callable[[], None], bytes_min: int) -> None:
     print(f"{what}: {rdma_bytes() - before} bytes by RDMA in {time.monotonic() - began_s:.0f} s, all right")
 
 
+def remove_under_load(steps: Sequence[Callable[[], None]], remove: Callable[[], None]) -> None:
+    counts, is_running = dict.fromkeys(steps, 0), True
+
+    def load(step: Callable[[], None]) -> None:
+        while is_running:
+            step()
+            counts[step] += 1
+            time.sleep(0.1)
+
+    def go_on(count: int) -> None:
+        goals = {step: done + count for step, done in counts.items()}
+        until(
+            "progress",
+            lambda: (
+                time.sleep(0.2)
+                or any(one.done() for one in loads)
+                or all(counts[step] >= goals[step] for step in steps)
+            ),
+        )
+
+    with ThreadPoolExecutor(len(steps)) as threads:
+        loads = [threads.submit(load, step) for step in steps]
+        try:
+            by_rdma("all three at once", lambda: go_on(3), 4 * BLOCK)
+            remove()
+            go_on(10)
+            by_then = rdma_bytes()
+            go_on(10)
+            assert rdma_bytes() == by_then, "bytes come by a device that was removed"
+        finally:
+            is_running = False
+        for one in loads:
+            one.result()
+    with weft.Client(patience_s=PATIENCE_S) as client:
+        records = partial(map, client.get_endpoint, ("one", "owner", "1"))
+        until("new records", lambda: time.sleep(1) or {record.transport_type for record in records()} == {"tcp"})
+    print(f"machine 1 lost its device under load: {sum(counts.values())} rounds, all right")
+
+
 def use() -> None:
     cluster = weft.connect(patience_s=PATIENCE_S)
     member = until("the cluster's start", lambda: cluster.join("reader"))
@@ -145,43 +184,7 @@ def use() -> None:
     print("a page that its owner discarded and wrote again has its new bytes")
     by_rdma("start_pager again", use_pager, 32 * PAGE)
 
-    steps = (use_buffer, use_region, use_pager)
-    counts, is_running = dict.fromkeys(steps, 0), True
-
-    def load(step: Callable[[], None]) -> None:
-        while is_running:
-            step()
-            counts[step] += 1
-            time.sleep(0.1)
-
-    def go_on(count: int) -> None:
-        goals = {step: done + count for step, done in counts.items()}
-        until(
-            "progress",
-            lambda: (
-                time.sleep(0.2)
-                or any(one.done() for one in loads)
-                or all(counts[step] >= goals[step] for step in steps)
-            ),
-        )
-
-    with ThreadPoolExecutor(len(steps)) as threads:
-        loads = [threads.submit(load, step) for step in steps]
-        try:
-            by_rdma("all three at once", lambda: go_on(3), 4 * BLOCK)
-            ask(b"remove")
-            go_on(10)
-            by_then = rdma_bytes()
-            go_on(10)
-            assert rdma_bytes() == by_then, "bytes come by a device that was removed"
-        finally:
-            is_running = False
-        for one in loads:
-            one.result()
-    with weft.Client(patience_s=PATIENCE_S) as client:
-        records = partial(map, client.get_endpoint, ("one", "owner", "1"))
-        until("new records", lambda: time.sleep(1) or {record.transport_type for record in records()} == {"tcp"})
-    print(f"machine 1 lost its device under load: {sum(counts.values())} rounds, all right")
+    remove_under_load((use_buffer, use_region, use_pager), lambda: ask(b"remove"))
     ask(b"end")
     sys.stdout.flush()
     os._exit(0)  # The other machine is switched off by now.

@@ -46,12 +46,14 @@ def test_types_of_the_client_are_current() -> None:
     assert CLIENT_STUB.read_text() == client_stub(), f"{CLIENT_STUB.name} is stale; renew it: {COMMAND}"
 
 
-def test_mypy_refuses_a_misspelt_field_of_the_client() -> None:
+def test_mypy_refuses_a_misspelt_field_of_the_client(tmp_path: Path) -> None:
     program = "import weft\nport: int | None = weft.Client().get_endpoint(1).tcp_port\n"
     program += "weft.Client().register_endpoint(0, transport_type='tcp', tcp_adr='x')\n"
-    done = subprocess.run([sys.executable, "-m", "mypy", "-c", program], cwd=ROOT, capture_output=True, text=True)
+    (tmp_path / "program.py").write_text(program)
+    command = [sys.executable, "-m", "mypy", str(tmp_path / "program.py")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     (error,) = (line for line in done.stdout.splitlines() if ": error:" in line)
-    assert error.startswith('<string>:3: error: Unexpected keyword argument "tcp_adr"')
+    assert ':3: error: Unexpected keyword argument "tcp_adr"' in error
 
 
 def test_recipes_show_programs_as_they_are() -> None:

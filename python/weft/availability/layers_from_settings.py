@@ -103,7 +103,7 @@ def _celestia(settings: CelestiaSettings, http: HttpxHttp, clock: Clock, key: Si
         auth_header=settings.auth_header,
         timeout_ms=settings.timeout_ms,
         gas_price=settings.gas_price,
-        network=settings.network if settings.is_network_named else None,
+        network=settings.network,
     )
     return RetryingLayer(
         layer,

@@ -60,7 +60,6 @@ class CelestiaSettings(msgspec.Struct, frozen=True, kw_only=True):
     namespace: Namespace | None
     token: str | None
     network: str
-    is_network_named: bool = False
     timeout_ms: int = DA_TIMEOUT_MS
     retry_count: int = DA_RETRY_COUNT
     retry_delay_ms: int = DA_RETRY_DELAY_MS
@@ -146,7 +145,6 @@ def _celestia(env: Mapping[str, str]) -> CelestiaSettings | None:
         namespace=namespace,
         token=token,
         network=network,
-        is_network_named=bool(text_of(env, "DA_NETWORK")),
         timeout_ms=count_of(env, "DA_TIMEOUT_MS", DA_TIMEOUT_MS),
         retry_count=count_of(env, "DA_RETRY_COUNT", DA_RETRY_COUNT, lowest=0),
         retry_delay_ms=count_of(env, "DA_RETRY_DELAY_MS", DA_RETRY_DELAY_MS),

@@ -230,6 +230,33 @@ pub unsafe extern "C" fn uccl_engine_prepare_fifo(
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn weft_share(engine: *mut Engine, mr: u64) -> c_int {
+    let engine = with!(engine, -1);
+    status(engine.endpoint.memory().span(mr).and_then(|span| {
+        let size = span.len() as u64;
+        engine.advertise(mr, span.base() as u64, size).map(|item| engine.shared.add(mr, size, item))
+    }))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn weft_request_items(
+    conn: *mut Conn,
+    ranges: *const [u64; 2],
+    count: usize,
+    items: *mut c_char,
+) -> c_int {
+    let conn = with!(conn, -1);
+    if ranges.is_null() || items.is_null() {
+        return fail_with("the ranges or the room for their items is null", -1);
+    }
+    // SAFETY: neither is null, and each has `count` entries, as the header requires.
+    let (ranges, items) = unsafe {
+        (std::slice::from_raw_parts(ranges, count), std::slice::from_raw_parts_mut(items.cast(), count * ITEM_BYTES))
+    };
+    status(shared_memory::request_items(&conn.link, ranges, items))
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn uccl_engine_update_fifo(item: *mut c_char, address: u64, size: u32) -> c_int {
     if item.is_null() {
         return fail_with("the item is null", -1);

@@ -3,18 +3,13 @@
 //! A request is a list of ranges, each an address and a size as little-endian u64. The answer has an item for each.
 
 use std::collections::HashMap;
-use std::ffi::{c_char, c_int};
 use std::sync::{Arc, Mutex};
 
-use weft_engine::{Endpoint, Failure, default_deadline};
+use weft_engine::{Endpoint, Failure, Link, default_deadline};
 use weft_sys::lock::MutexExt;
 use weft_wire::{Code, ITEM_BYTES, Item, Refusal};
 
-use crate::handles::{Conn, Engine, fail_with};
-use crate::status;
-
 const TOPIC: u64 = 0x5749_5400;
-const RANGE_BYTES: usize = 16;
 /// Most ranges in one request.
 const RANGES_MAX: usize = 1024;
 
@@ -31,6 +26,11 @@ impl SharedMemory {
         let known = Arc::clone(&items);
         endpoint.answer_topic(TOPIC, move |request| answer(&known, request));
         Self(items)
+    }
+
+    /// Shares a registration of `size` bytes, by the item for all of it.
+    pub fn add(&self, mr: u64, size: u64, item: Item) {
+        self.0.lock_unpoisoned().insert(mr, (size, item));
     }
 
     /// Forgets a registration that has ended.
@@ -59,43 +59,15 @@ fn answer(items: &Items, request: &[u8]) -> Result<Vec<u8>, Refusal> {
     Ok(answer)
 }
 
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn weft_share(engine: *mut Engine, mr: u64) -> c_int {
-    let engine = with!(engine, -1);
-    status(engine.endpoint.memory().span(mr).and_then(|span| {
-        let size = span.len() as u64;
-        let item = engine.advertise(mr, span.base() as u64, size)?;
-        engine.shared.0.lock_unpoisoned().insert(mr, (size, item));
-        Ok(())
-    }))
-}
-
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn weft_request_items(
-    conn: *mut Conn,
-    ranges: *const [u64; 2],
-    count: usize,
-    items: *mut c_char,
-) -> c_int {
-    let conn = with!(conn, -1);
-    if ranges.is_null() || items.is_null() {
-        return fail_with("the ranges or the room for their items is null", -1);
-    }
-    // SAFETY: neither is null, and each has `count` entries, as the header requires.
-    let (ranges, items) = unsafe {
-        (
-            std::slice::from_raw_parts(ranges, count),
-            std::slice::from_raw_parts_mut(items.cast::<u8>(), count * ITEM_BYTES),
-        )
-    };
-    status(ranges.chunks(RANGES_MAX).zip(items.chunks_mut(RANGES_MAX * ITEM_BYTES)).try_for_each(|(ranges, items)| {
-        let mut request = Vec::with_capacity(ranges.len() * RANGE_BYTES);
-        request.extend(ranges.as_flattened().iter().flat_map(|number| number.to_le_bytes()));
-        let answer = conn.link.request(TOPIC, &request, default_deadline(0))?;
+/// Asks a peer for the items of ranges, and writes them to `items`.
+pub fn request_items(link: &Arc<Link>, ranges: &[[u64; 2]], items: &mut [u8]) -> Result<(), Failure> {
+    for (ranges, items) in ranges.chunks(RANGES_MAX).zip(items.chunks_mut(RANGES_MAX * ITEM_BYTES)) {
+        let request: Vec<u8> = ranges.as_flattened().iter().flat_map(|number| number.to_le_bytes()).collect();
+        let answer = link.request(TOPIC, &request, default_deadline(0))?;
         if answer.len() != items.len() {
             return Err(Failure::argument("the peer's answer does not have an item for each range"));
         }
         items.copy_from_slice(&answer);
-        Ok(())
-    }))
+    }
+    Ok(())
 }

@@ -90,8 +90,7 @@ class CelestiaLayer:
         self._publisher = publisher
         self._timeout_ms = timeout_ms
         self._network = network
-        self.doubt: str | None = None
-        """Why the chain that answered last is not the one that was meant; None if it is."""
+        self._mismatch: str | None = None
         self._node = CelestiaNode(Rpc(http, rpc_url, token, auth_header), namespace)
         self._chain = Chain(self._node, archive, publisher, poll_ms)
         self._submitter = Submitter(self._node, self._chain, archive, self._deadline, poll_ms, gas_price)
@@ -240,12 +239,17 @@ class CelestiaLayer:
     def _check_network(self) -> None:
         if self._network is None or (chain_id := self._node.chain_id) is None:
             return
-        doubt = None
-        if (found := network_of(chain_id)) != self._network:
-            doubt = f"DA_NETWORK is {self._network}, but the node at DA_RPC_URL belongs to chain {chain_id} ({found})"
-        if doubt not in (None, self.doubt):
-            _log.warning("%s", doubt)
-        self.doubt = doubt
+        found = network_of(chain_id)
+        said = f"DA_NETWORK is {self._network}, but the node at DA_RPC_URL belongs to chain {chain_id} ({found})"
+        mismatch = None if found == self._network else said
+        if mismatch not in (None, self._mismatch):
+            _log.warning("%s", mismatch)
+        self._mismatch = mismatch
+
+    @property
+    def doubt(self) -> str | None:
+        """Why the chain that answered last is not the public one that was named. `local` may be only the default."""
+        return None if self._network == "local" else self._mismatch
 
     async def close(self) -> None:
         """Cancel running work and close the archive."""
