@@ -39,7 +39,8 @@ $(BUILD)/venv: constraints.txt
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin
 	@touch $@
 
-# pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it installs Weft.
+# pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it writes the
+# core's types to _native.pyi, and installs Weft.
 $(BUILD)/installed: $(BUILD)/venv pyproject.toml Cargo.toml Cargo.lock $(shell find rust -name '*.rs' -o -name 'Cargo.toml')
 	@echo "weft: building the Rust core (a few minutes the first time)"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
@@ -48,7 +49,7 @@ $(BUILD)/installed: $(BUILD)/venv pyproject.toml Cargo.toml Cargo.lock $(shell f
 	  wait $$packages
 	@cargo build --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
 	@install -m 755 $(CARGO_TARGET_DIR)/debug/libweft_preload.so $(PRELOAD)
-	@$(MATURIN) develop >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+	@$(MATURIN) develop --generate-stubs >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
 	@touch $@
 
 # What `make check`, `make test` and the benchmarks need besides Weft.
@@ -58,7 +59,7 @@ $(BUILD)/tools: $(BUILD)/venv | $(BUILD)/installed
 	@touch $@
 
 wheel: build  ## makes dist/weft_memory-*.whl, to install on machines without Rust
-	@$(MATURIN) build --release --out dist >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }
+	@$(MATURIN) build --generate-stubs --release --out dist >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }
 	@ls -t dist/*.whl | head -n 1
 
 # zig has the C library of every age and machine, so one computer builds for all.
@@ -70,7 +71,7 @@ wheels: $(BUILD)/venv  ## makes dist/*.whl for every Linux since 2018, on x86-64
 	  { rustup target add $$target && \
 	    PATH="$(CURDIR)/$(VENV)/bin:$$PATH" cargo zigbuild --release --target $$target.2.28 --package weft-preload && \
 	    install -m 755 $(CARGO_TARGET_DIR)/$$target/release/libweft_preload.so $(PRELOAD) && \
-	    $(MATURIN) build --release --zig --target $$target --compatibility manylinux_2_28 --out dist; \
+	    $(MATURIN) build --generate-stubs --release --zig --target $$target --compatibility manylinux_2_28 --out dist; \
 	  } >$(BUILD)/wheels.log 2>&1 || { cat $(BUILD)/wheels.log; exit 1; }; done
 	@test ! -e $(BUILD)/libweft_preload.so || mv $(BUILD)/libweft_preload.so $(PRELOAD)
 	@ls -t dist/*manylinux_2_28*.whl | head -n 2
@@ -161,7 +162,6 @@ quick: lint  ## after an edit: format, lint, types, and the tests of the rules, 
 
 check: lint  ## format, lint, types, import rules
 	@cargo clippy --quiet --workspace --all-targets -- -D warnings
-	@$(PYTHON) -m mypy.stubtest weft._native --allowlist tests/house/stubtest.allow --ignore-unused-allowlist
 	@$(PYTHON) -m pytest -q tests/house
 
 # The GPU's text is compiled by the tests, which needs no GPU. Without the compiler they skip and say so.
@@ -293,4 +293,4 @@ format: $(BUILD)/tools  ## formats everything
 	@$(VENV)/bin/ruff check --fix python tests benches examples
 
 clean:  ## removes what was built
-	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so
+	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so python/weft/_native.pyi

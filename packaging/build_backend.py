@@ -38,13 +38,18 @@ _LIBRARY = "libweft_preload.so"
 def build_wheel(folder: str, settings: dict[str, Any] | None = None, metadata: str | None = None) -> str:
     """Build a wheel in `folder`. Returns its name."""
     _build_library()
-    return maturin.build_wheel(folder, settings, metadata)
+    return maturin.build_wheel(folder, _with_stub(settings), metadata)
 
 
 def build_editable(folder: str, settings: dict[str, Any] | None = None, metadata: str | None = None) -> str:
     """The same for `pip install --editable`."""
     _build_library()
-    return maturin.build_editable(folder, settings, metadata)
+    return maturin.build_editable(folder, _with_stub(settings), metadata)
+
+
+def _with_stub(settings: dict[str, Any] | None) -> dict[str, Any]:
+    """The caller's arguments for maturin, and the one with which it writes `_native.pyi`."""
+    return {"maturin.build-args": [*maturin.get_maturin_pep517_args(settings), "--generate-stubs"]}
 
 
 def _build_library() -> None:

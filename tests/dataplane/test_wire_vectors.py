@@ -42,7 +42,7 @@ def test_client_hello_layout() -> None:
 
 
 def test_native_page_size_matches_policy() -> None:
-    assert _native.LIMITS["page_bytes"] == constants.PAGE_BYTES
+    assert _native.limits()["page_bytes"] == constants.PAGE_BYTES
 
 
 def test_cluster_id_is_derived_from_secret() -> None:

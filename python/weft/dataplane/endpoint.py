@@ -218,7 +218,7 @@ class Endpoint(Closeable):
         """
         if whole("size_bytes", size_bytes) <= 0:
             raise BadArgument(f"size_bytes is {size_bytes}, but must be at least 1")
-        return memoryview(self._native.allocate(size_bytes))
+        return memoryview(self._native.allocate(size_bytes))  # type: ignore[arg-type]  # It is a buffer.
 
     def register(self, thing: Any) -> Registration:
         """Register a buffer, an array or a tensor, so that it can be advertised. It stays in place until it is

@@ -6,9 +6,8 @@ from pathlib import Path
 from msgspec import Struct
 
 from weft import _native
-from weft._native import LIMITS, machine_report
 
-limits: Mapping[str, int] = LIMITS
+limits: Mapping[str, int] = _native.limits()
 
 
 class MachineMemory(Struct, frozen=True, kw_only=True):
@@ -20,7 +19,7 @@ class MachineMemory(Struct, frozen=True, kw_only=True):
 
 def report_machine() -> Mapping[str, str | int | bool]:
     """The kernel features that the data plane uses, by name. Only reads."""
-    return machine_report()
+    return _native.machine_report()
 
 
 def measure_memory(root: Path = Path("/")) -> MachineMemory:

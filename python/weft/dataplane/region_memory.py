@@ -175,7 +175,7 @@ class RegionMemory:
     @property
     def buffer(self) -> memoryview:
         """The bytes as a memoryview, without a copy. The memory cannot be closed while the view exists."""
-        return memoryview(self._open_window())
+        return memoryview(self._open_window())  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
 
     def keep_alive(self, keeper: object) -> None:
         """Make every buffer and array of the memory keep `keeper` alive, because the memory ends with it."""
@@ -183,7 +183,7 @@ class RegionMemory:
 
     def __buffer__(self, flags: int, /) -> memoryview:
         # `memoryview(memory)` calls this from Python 3.12 on; use `buffer` on 3.11 (PEP 688).
-        return self._open_window().__buffer__(flags)
+        return self._open_window().__buffer__(flags)  # type: ignore[attr-defined, no-any-return]
 
     def __array__(self, dtype: "DTypeLike | None" = None, copy: bool | None = None) -> "NDArray[Any]":
         """For `numpy.asarray`, which does not see the buffer on Python 3.11."""

@@ -7,7 +7,7 @@ eventfd readable, and the event loop then reads which of its transfers have ende
 import asyncio
 import weakref
 from collections.abc import Generator
-from typing import Final, Literal
+from typing import Final, Literal, cast
 
 from weft import _native
 
@@ -65,7 +65,7 @@ class Transfer:
     @property
     def state(self) -> State:
         """Current state: queued, in_flight, done, failed or cancelled."""
-        return self._native.poll()[0]
+        return cast("State", self._native.poll()[0])
 
     def poll(self) -> bool:
         """Whether it has ended; `result` then says how."""

@@ -10,6 +10,7 @@ use weft_wire::{Advert, ClientHello, Grant, Header, Item, Kind, Mode, Rights};
 
 use crate::errors;
 
+#[pyfunction]
 pub fn limits(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let limits = PyDict::new(py);
     for (name, value) in [

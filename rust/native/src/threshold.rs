@@ -37,11 +37,13 @@ impl KeyGeneration {
         PyBytes::new(py, &self.first)
     }
 
+    #[pyo3(signature = (packages: "dict[int, bytes]"))]
     fn exchange(&self, py: Python<'_>, packages: Packages) -> PyResult<Vec<(u16, Py<PyBytes>)>> {
         let sent = py.detach(|| self.side.lock_unpoisoned().exchange(packages)).map_err(|error| refused(&error))?;
         Ok(sent.iter().map(|(&member, bytes)| (member, PyBytes::new(py, bytes).unbind())).collect())
     }
 
+    #[pyo3(signature = (packages: "dict[int, bytes]"))]
     fn finish(&self, py: Python<'_>, packages: Packages) -> PyResult<KeyShare> {
         let share = py.detach(|| self.side.lock_unpoisoned().finish(&packages)).map_err(|error| refused(&error))?;
         Ok(KeyShare { share })
@@ -85,6 +87,7 @@ impl KeyShare {
         Ok((Nonces { unused: Mutex::new(Some(nonces)) }, PyBytes::new(py, &commitment)))
     }
 
+    #[pyo3(signature = (nonces, commitments: "dict[int, bytes]", message))]
     fn sign<'py>(
         &self,
         py: Python<'py>,
@@ -103,6 +106,7 @@ impl KeyShare {
 
 /// Combines signature shares, with the public shares of the committee's members.
 #[pyfunction]
+#[pyo3(signature = (group, commitments: "dict[int, bytes]", shares: "dict[int, bytes]", message))]
 pub fn combine_shares<'py>(
     py: Python<'py>,
     group: &[u8],
