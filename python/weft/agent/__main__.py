@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import gc
 import os
 import secrets
 import signal
@@ -282,5 +283,6 @@ def _remark(line: str) -> None:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     ignore_output_errors()
     node(prog_name="weft node")

@@ -1,5 +1,7 @@
 """The `weft` command with its subcommands. Every error is printed as one sentence on standard error."""
 
+import atexit
+import gc
 import io
 import os
 import sys
@@ -96,6 +98,8 @@ def main() -> None:
         from weft.cli.completion import add_completion
 
         add_completion(weft)
+    # Otherwise Python walks through all imported modules at its end, which takes a fifth of a short command's time.
+    atexit.register(gc.freeze)
     weft(prog_name="weft")
 
 

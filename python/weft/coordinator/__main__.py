@@ -326,5 +326,6 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     ignore_output_errors()
     sys.exit(main())

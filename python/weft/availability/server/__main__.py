@@ -6,6 +6,7 @@ Exits with 0 after SIGTERM, 2 for wrong settings, 1 for other errors.
 
 import argparse
 import asyncio
+import gc
 import logging
 import os
 import socket
@@ -97,5 +98,6 @@ def _parser() -> argparse.ArgumentParser:
 
 
 if __name__ == "__main__":
+    gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
     ignore_output_errors()
     sys.exit(main())
