@@ -16,6 +16,7 @@ from weft.journal import Journal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured
 from weft.model.ids import Position
 from weft.receipts import SigningKey
+from weft.runtime.closing import closing
 
 _PUBLISHER: Final = "publisher"
 """The note with the public key, in hex, with which the shipped log was signed."""
@@ -50,12 +51,9 @@ async def check_rebuilt(
     path = directory / FILE_NAME
     if not path.exists():
         return ""
-    notes = Notes(directory)
-    try:
+    async with closing(Notes(directory)) as notes:
         cursors = Cursors(notes)
         is_other = journal is not None and not await cursors.are_of(journal, key)
-    finally:
-        await notes.close()
     # Another cluster's position means nothing here. Its pending batches count, because nothing else mentions them.
     is_ours = state.ledger is not None and cursors.cluster == state.ledger.cluster_id.hex()
     is_pending = cursors.available > cursors.primary
@@ -86,10 +84,7 @@ async def give_up_log(directory: Path) -> str:
     """
     if not (directory / FILE_NAME).exists():
         return ""
-    notes = Notes(directory)
-    try:
+    async with closing(Notes(directory)) as notes:
         copy = await notes.keep_copy()
         await Cursors(notes).forget(_PUBLISHER)
         return copy
-    finally:
-        await notes.close()

@@ -58,6 +58,10 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     passed_over: int = 0
     end: Position = Position(0)
 
+    def __str__(self) -> str:
+        looked_at = f", {self.blobs} blobs read, {self.passed_over} ignored" if self.blobs else ""
+        return f"{self.source}: position {self.position}, {self.events} events{looked_at}"
+
 
 class Target:
     """Receives the rebuilt batches and builds the state; subclasses also write a journal.

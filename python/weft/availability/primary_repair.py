@@ -6,7 +6,6 @@ the log from it. Batches up to a complete snapshot in the layer may be missing, 
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Final
 
 import msgspec
 
@@ -18,9 +17,6 @@ from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import Digest
 from weft.model.errors import LayerFailed
 from weft.model.ids import Position
-
-_READ_BATCHES: Final = 64
-"""Batches that are read from the journal at once; there is enough memory for the largest ones."""
 
 
 class Lacking(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,13 +44,9 @@ class Held:
                 else:
                     self.snapshots.add(entry.envelope)
 
-    async def missing(self, after: Position, until: Position) -> AsyncGenerator[SealedBatch, None]:
+    def missing(self, after: Position, until: Position) -> AsyncGenerator[SealedBatch, None]:
         """The batches of the journal between two positions that were not read."""
-        while after < until:
-            for sealed in await self.shipping.read(after, min(_READ_BATCHES, until - after)):
-                after = sealed.batch.position
-                if sealed.digest not in self._digests:
-                    yield sealed
+        return (sealed async for sealed in self.shipping.between(after, until) if sealed.digest not in self._digests)
 
 
 async def mend_primary(

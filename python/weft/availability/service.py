@@ -5,7 +5,7 @@ was read and before requests are served, `stop` after the writer has written its
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import Mapping
 from contextlib import aclosing
 from pathlib import Path
 from typing import Final
@@ -33,7 +33,6 @@ from weft.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer
 from weft.journal import Journal, SharedJournal
 from weft.journal.envelope import NO_CLUSTER
 from weft.model.availability import AvailabilityPolicy, LayerStanding, PendingBlob, Role
-from weft.model.batch import SealedBatch
 from weft.model.constants import DRAIN_MS_MAX
 from weft.model.errors import Failed, JournalFailed, LayerFailed, PendingFailed, PrimaryUnhealthy, ReconciliationFailed
 from weft.model.ids import ClusterId, Position
@@ -137,7 +136,7 @@ class LogAvailability:
         # Only the first pending batch can be stuck.
         stuck = now.in_primary + now.is_cursor_stuck
         first = max(after, stuck if is_stuck is False else now.in_primary)
-        async for sealed in self._batches(first, min(first + count_max, stuck if is_stuck else now.available)):
+        async for sealed in self.shipping.between(first, min(first + count_max, stuck if is_stuck else now.available)):
             position, blobs = sealed.batch.position, self.shipping.wrap(sealed)
             is_next = position == now.in_primary + 1
             found.append(
@@ -208,19 +207,13 @@ class LogAvailability:
             places, left = [*places, (stretch.role, after, last)], left - (last - after)
         batches: dict[Position, Expected] = {}
         for role, after, last in places:
-            async for sealed in self._batches(after, last):
+            async for sealed in self.shipping.between(after, last):
                 splits = all_splits(self._key, sealed, self.shipping.blob_bytes_max)
                 roles = [*dict.fromkeys((Role.PRIMARY, role))]
                 batches[sealed.batch.position] = Expected(roles, [[*map(commit_to, split)] for split in splits])
         compared = await compare(self.layers, [*expected, *batches.values()])
         branches = tuple(f"the log has another {branch}; see: weft ledger branches" for branch in self.branches.found)
         return Consistency(compared.verified, (*compared.details, *branches))
-
-    async def _batches(self, after: int, last: int) -> AsyncIterator[SealedBatch]:
-        while after < last:
-            for sealed in await self.shipping.read(Position(after), min(SYNCED_BATCHES, last - after)):
-                after = sealed.batch.position
-                yield sealed
 
     def _held(self) -> Held:
         return Held(Catalogue((self._key.public,), self._cluster_id), self.shipping)

@@ -7,7 +7,7 @@ answer is 504 with its position: the command took effect, and its batch will be 
 """
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from typing import Final
 
 from weft.availability.blob_parts import wrap_batch
@@ -25,6 +25,8 @@ from weft.telemetry import Metrics
 
 AVAILABLE_MS_MAX: Final = 25_000
 """How long an answer waits for a layer: two blocks of a slow chain."""
+_READ_BATCHES: Final = 64
+"""Batches that are read from the journal at once; there is enough memory for the largest ones."""
 
 
 class Shipping:
@@ -108,6 +110,13 @@ class Shipping:
         if not (batches := recent or await self._journal.read(after, count_max)):
             raise JournalFailed(f"the journal has lost its batch at position {after + 1}", position=after + 1)
         return batches
+
+    async def between(self, after: int, last: int) -> AsyncGenerator[SealedBatch, None]:
+        """The committed batches after a position, up to another. Raises `JournalFailed`."""
+        while after < last:
+            for sealed in await self.read(Position(after), min(_READ_BATCHES, last - after)):
+                after = sealed.batch.position
+                yield sealed
 
     def wrap(self, sealed: SealedBatch) -> list[bytes]:
         """The blobs of a batch: one, or several if it is too large for a layer."""

@@ -142,7 +142,7 @@ async def _serve(
             task.cancel()
         await coordinator.stop()
         if lock is not None:
-            lock.release()
+            lock.close()
         log.info("stopped")
 
 

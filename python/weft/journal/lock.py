@@ -8,14 +8,14 @@ from pathlib import Path
 
 from weft.model.errors import JournalFailed, JournalLocked
 from weft.model.remedy import with_remedy
+from weft.runtime.closing import Closeable
 from weft.runtime.files import try_lock
 
 
-class ProcessLock:
-    """Held from `take` to `release`. The file is never removed, because two processes could then lock two files."""
+class ProcessLock(Closeable):
+    """Held from `take` to `close`. The file is never removed, because two processes could then lock two files."""
 
-    def __init__(self, path: Path, descriptor: int) -> None:
-        self._path = path
+    def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
     @classmethod
@@ -43,10 +43,12 @@ class ProcessLock:
         except OSError as error:
             os.close(descriptor)
             raise _refused(path, error) from error
-        return cls(path, descriptor)
+        return cls(descriptor)
 
-    def release(self) -> None:
-        os.close(self._descriptor)
+    def close(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
+            self._descriptor = -1
 
 
 def _refused(path: Path, error: OSError) -> JournalFailed:

@@ -96,7 +96,7 @@ class SqliteJournal:
         self.path = directory / FILE_NAME
         self._lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
         if (directory / UNFINISHED).exists():
-            self._lock.release()
+            self._lock.close()
             raise JournalFailed(
                 f"a rebuild of {self.path} was not finished; run weft ledger rebuild again",
                 path=str(self.path),
@@ -108,7 +108,7 @@ class SqliteJournal:
             self._note = self._open_note(directory / TAIL_NOTE)
         except BaseException:
             self._thread.shutdown()
-            self._lock.release()
+            self._lock.close()
             raise
 
     async def append(self, sealed: SealedBatch, expected_position: Position) -> None:
@@ -148,7 +148,7 @@ class SqliteJournal:
         await self._run(self._connection.close)
         self._thread.shutdown()
         self._note.close()
-        self._lock.release()
+        self._lock.close()
 
     async def _run(self, work: Callable[[], Result]) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)

@@ -1,7 +1,9 @@
-"""The base of objects that a `with` block closes."""
+"""Closes objects at the end of a `with` block."""
 
 from abc import ABC, abstractmethod
-from typing import Self
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Protocol, Self, TypeVar
 
 
 class Closeable(ABC):
@@ -16,3 +18,19 @@ class Closeable(ABC):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+class _ClosedAsync(Protocol):
+    async def close(self) -> None: ...
+
+
+T = TypeVar("T", bound=_ClosedAsync)
+
+
+@asynccontextmanager
+async def closing(thing: T) -> AsyncIterator[T]:
+    """Like `contextlib.closing`, for journals, layers and others whose `close` is awaited."""
+    try:
+        yield thing
+    finally:
+        await thing.close()

@@ -29,7 +29,7 @@ from weft.availability.log_comparison import LogComparison, spell_differing
 from weft.config import SECRET_FILE, CoordinatorSettings
 from weft.coordinator.recovery.catch_up import PrunedBetween, catch_up
 from weft.coordinator.recovery.offline_commands import choose_log
-from weft.coordinator.recovery.rebuild import PROGRESS_MS, Restored, restore_from_layers, throttled_progress
+from weft.coordinator.recovery.rebuild import Restored, restore_from_layers, throttled, throttled_progress
 from weft.coordinator.recovery.replaced_journal import finish_exchange_if_any
 from weft.journal import MemoryJournal, SharedJournal, open_journal
 from weft.journal.incomplete_mark import read_filling
@@ -171,14 +171,13 @@ async def _is_missing(settings: CoordinatorSettings, shared: SharedJournal | Non
 
 async def _survey(layers: Sequence[Layer], publisher: PublicKey, clock: Clock, log: Log) -> Survey:
     """Search the layers for logs, and wait some seconds for a layer that does not answer."""
-    until_ms, told_ms = clock.monotonic_ms() + LAYERS_AWAITED_MS_MAX, clock.monotonic_ms()
+    until_ms = clock.monotonic_ms() + LAYERS_AWAITED_MS_MAX
+    say = throttled(log.info, clock.monotonic_ms)
 
     def looked(name: str, count: int) -> None:
-        nonlocal told_ms, until_ms
+        nonlocal until_ms
         until_ms = clock.monotonic_ms() + LAYERS_AWAITED_MS_MAX
-        if clock.monotonic_ms() - told_ms >= PROGRESS_MS:
-            told_ms = clock.monotonic_ms()
-            log.info("searching a layer for this cluster's log", layer=name, blobs=count)
+        say("searching a layer for this cluster's log", layer=name, blobs=count)
 
     while True:
         try:

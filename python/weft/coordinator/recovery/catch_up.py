@@ -15,16 +15,18 @@ answers (`weft.availability.branch_watch`), and a branch that it holds is then n
 
 from collections.abc import Sequence
 
+from weft.availability.catalogue import Looked
 from weft.availability.layer import Cursor, Layer
 from weft.availability.log_comparison import Branch, LogComparison, later_branch, read_cursor, write_cursors
 from weft.availability.notes import Notes
 from weft.config import CoordinatorSettings
-from weft.coordinator.recovery.rebuild import PROGRESS_MS
+from weft.coordinator.recovery.rebuild import throttled
 from weft.journal import Journal, open_journal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.errors import JournalDamaged, LayerFailed, LogForked, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
 from weft.receipts import PublicKey
+from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log
 
@@ -51,8 +53,7 @@ async def catch_up(
     if cluster_id is None:
         return
     comparison = LogComparison(journal, publisher, cluster_id)
-    notes = Notes(settings.data_dir)
-    try:
+    async with closing(Notes(settings.data_dir)) as notes:
         read = await _read_layers(comparison, notes, layers, clock, log)
         if not read:
             return
@@ -77,17 +78,12 @@ async def catch_up(
             log.warning(
                 "the layers hold another branch of this log; list both with: weft ledger branches", branch=str(branch)
             )
-    finally:
-        await notes.close()
 
 
 async def find_cluster(settings: CoordinatorSettings, snapshots: SnapshotFolder) -> ClusterId | None:
     """The cluster whose log the configured journal has; None if it is empty."""
-    journal = await open_journal(settings.journal, settings.data_dir)
-    try:
+    async with closing(await open_journal(settings.journal, settings.data_dir)) as journal:
         return await _find_cluster(journal, snapshots)
-    finally:
-        await journal.close()
 
 
 async def _find_cluster(journal: Journal, snapshots: SnapshotFolder) -> ClusterId | None:
@@ -109,14 +105,9 @@ async def _read_layers(
 ) -> list[tuple[Layer, Cursor]]:
     """Read every layer that answers; returns how far."""
     read: list[tuple[Layer, Cursor]] = []
-    told_ms = clock.monotonic_ms()
-
-    def looked(name: str, count: int) -> None:
-        nonlocal told_ms
-        if clock.monotonic_ms() - told_ms >= PROGRESS_MS:
-            told_ms = clock.monotonic_ms()
-            log.info("comparing the journal with a layer", layer=name, blobs=count)
-
+    looked: Looked = throttled(
+        lambda name, count: log.info("comparing the journal with a layer", layer=name, blobs=count), clock.monotonic_ms
+    )
     for layer in layers:
         try:
             read.append((layer, await comparison.read(layer, await read_cursor(notes, comparison, layer), looked)))

@@ -33,6 +33,7 @@ from weft.model.digest_encoding import Digest
 from weft.model.errors import InvalidField
 from weft.model.ids import ClusterId, Position
 from weft.receipts import SigningKey
+from weft.runtime.closing import closing
 
 ASIDE: Final = "branches"
 """The folder in the data directory for branches that were not chosen, each a journal in a folder named by its id."""
@@ -145,14 +146,11 @@ class LogBranches:
             return
         shutil.rmtree(unfinished, ignore_errors=True)
         unfinished.mkdir(parents=True, mode=0o700)
-        journal = SqliteJournal(unfinished)
-        try:
+        async with closing(SqliteJournal(unfinished)) as journal:
             if after > 0:
                 await journal.begin(after, parent)
             yield journal
             await journal.checkpoint()
-        finally:
-            await journal.close()
         self._folder.mkdir(mode=0o700, exist_ok=True)
         unfinished.rename(path)
 
@@ -187,16 +185,13 @@ class LogBranches:
             shutil.rmtree(copy, ignore_errors=True)
 
     async def _record(self, abandoned: tuple[Digest, ...], begin_term: BeginTerm, report: OnProgress) -> None:
-        journal = await open_journal(self._settings.journal, self._settings.data_dir)
-        try:
+        async with closing(await open_journal(self._settings.journal, self._settings.data_dir)) as journal:
             target = Target()
             base = next(undamaged_snapshots(self._snapshots), None) if await journal.oldest() != 1 else None
             if base is not None and await journal.oldest() == 0:
                 await target.begin(base)
             await rebuild_from_journal(journal, target, report, base=base)
             await begin_term(journal, target, abandoned)
-        finally:
-            await journal.close()
 
 
 async def _describe_own(journal: Journal, branches: Sequence[Branch]) -> OwnBranch | None:

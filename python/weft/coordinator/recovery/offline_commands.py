@@ -39,6 +39,7 @@ from weft.model.digest_encoding import Digest
 from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
 from weft.model.ids import ClusterId, Position
 from weft.receipts import Domain, SigningKey
+from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log, Metrics
 
@@ -97,12 +98,9 @@ class OfflineLedger:
 
     async def list_logs(self, source: str) -> None:
         """List the clusters whose logs layers hold."""
-        layers = self._open_layers()
-        try:
+        async with self._open_layers() as layers:
             with self._show_progress() as (_, looked):
                 survey = await survey_layers(choose_layers(layers, source), self._key.public, looked)
-        finally:
-            await _close(layers)
         for log in survey.logs:
             _say(str(log))
         if not survey.logs:
@@ -135,8 +133,8 @@ class OfflineLedger:
 
     @asynccontextmanager
     async def _branches(self, cluster: str | None) -> AsyncIterator[tuple[LogBranches, tuple[OnProgress, Looked]]]:
-        snapshots, opened = self._snapshots(), self._open_layers()
-        try:
+        snapshots = self._snapshots()
+        async with self._open_layers() as opened:
             layers = [layer for layer in opened.values() if not isinstance(layer, MemoryLayer)]
             with self._show_progress() as shown:
                 cluster_id = None if cluster else await find_cluster(self._settings, snapshots)
@@ -145,8 +143,6 @@ class OfflineLedger:
                 if cluster_id is None:
                     raise JournalFailed("neither this disk nor a layer has a log that was signed under this secret")
                 yield LogBranches(self._settings, snapshots, layers, self._key, cluster_id), shown
-        finally:
-            await _close(opened)
 
     async def _begin_term(self, journal: Journal, target: Target, abandoned: tuple[Digest, ...]) -> None:
         writer = Writer(journal, self._clock, self._random, frozenset, self._log, Metrics())
@@ -172,8 +168,7 @@ class OfflineLedger:
     async def _begin_shared(self, snapshots: SnapshotFolder) -> tuple[str, str]:
         """Begin a log in an empty shared journal. Returns where this disk's old snapshots and cursors are."""
         place = self._settings.journal
-        journal = await open_shared_journal(place)
-        try:
+        async with closing(await open_shared_journal(place)) as journal:
             if tail := await journal.tail():
                 raise JournalFailed(
                     f"{place.shown} holds a log up to position {tail}, which others may be writing; choose another "
@@ -186,8 +181,6 @@ class OfflineLedger:
             AcknowledgedTail(self._settings.data_dir, place).forget()
             await self._found(journal)
             return kept
-        finally:
-            await journal.close()
 
     async def _rebuild_from_journal(self, snapshots: SnapshotFolder, report: OnProgress, *, forced: bool) -> Restored:
         """Replay the journal. If it is a file that cannot be replayed, salvage what it still holds.
@@ -217,8 +210,7 @@ class OfflineLedger:
         *,
         forced: bool,
     ) -> Restored:
-        opened = self._open_layers()
-        try:
+        async with self._open_layers() as opened:
             layers = choose_layers(opened, source)
             survey = await survey_layers(layers, self._key.public, looked)
             if not survey.logs and survey.foreign_count and self._settings.is_secret_kept:
@@ -238,14 +230,12 @@ class OfflineLedger:
                 cluster_id=cluster_id,
                 forced=forced,
             )
-        finally:
-            await _close(opened)
 
     @contextmanager
     def _show_progress(self) -> Iterator[tuple[OnProgress, Looked]]:
         """Draw a bar with rates on a terminal; elsewhere print a line every second."""
         if not sys.stderr.isatty():
-            yield throttled_progress(_say, self._clock.monotonic_ms), _ignore
+            yield throttled_progress(_say, self._clock.monotonic_ms), lambda _layer, _blobs: None
             return
         # A coordinator that serves need not load this.
         from weft.runtime.progress import count_bar
@@ -266,20 +256,17 @@ class OfflineLedger:
             raise Misconfigured("a journal in memory is gone when its process ends", variable="WEFT_JOURNAL")
         return self._folder
 
-    def _open_layers(self) -> Mapping[Role, Layer]:
+    @asynccontextmanager
+    async def _open_layers(self) -> AsyncIterator[Mapping[Role, Layer]]:
         settings = read_layer_settings(self._env)
-        return open_layers(settings, self._clock, self._random, self._key, self._settings.data_dir)
-
-
-async def _close(layers: Mapping[Role, Layer]) -> None:
-    for layer in layers.values():
-        await layer.close()
+        layers = open_layers(settings, self._clock, self._random, self._key, self._settings.data_dir)
+        try:
+            yield layers
+        finally:
+            for layer in layers.values():
+                await layer.close()
 
 
 def _say(line: str) -> None:
     sys.stdout.write(f"weft ledger: {line}\n")
     sys.stdout.flush()
-
-
-def _ignore(*_: object) -> None:
-    """Ignore progress: searching the layers prints none."""

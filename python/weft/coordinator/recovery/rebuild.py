@@ -15,7 +15,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final
+from typing import Final, ParamSpec
 
 import msgspec
 
@@ -25,7 +25,6 @@ from weft.availability.layer import Layer
 from weft.availability.log_assembly import (
     JournalTarget,
     OnProgress,
-    Progress,
     Target,
     rebuild_from_journal,
     rebuild_from_layers,
@@ -52,8 +51,10 @@ from weft.model.errors import JournalDamaged, JournalFailed, SnapshotDamaged
 from weft.model.ids import ClusterId, Position
 from weft.model.journal_address import JournalKind, JournalPlace
 from weft.receipts import SigningKey
+from weft.runtime.closing import closing
 from weft.runtime.files import sync_directory
 
+P = ParamSpec("P")
 SHARED_LOCK: Final = "coordinator.lock"
 """A coordinator with a shared journal locks this file in its data directory, and one with SQLite locks the journal."""
 PROGRESS_MS: Final = 1_000
@@ -133,51 +134,44 @@ async def rebuild_beside(
     `check` compares the new log with the cursors, and returns where the old ones are if it gave them up. It is
     called last, so that nothing on the disk has changed if anything before it fails.
     """
-    lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
-    unfinished = directory / UNFINISHED
-    try:
-        finish_exchange(directory, snapshots)
-        target = JournalTarget(open_unfinished(unfinished), lambda: empty_unfinished(target, unfinished))
-        try:
-            await fill(target)
-            await complete_file(target.journal)
-            new_snapshots = snapshots.at(unfinished / NEW_SNAPSHOTS)
-            new_snapshots.open()
-            new_snapshots.write(describe(target.state, target.answered))
-            list_aside = await check(target)
-        except BaseException:
-            await target.journal.close()
-            shutil.rmtree(unfinished, ignore_errors=True)
-            raise
-        await target.journal.close()
+    with ProcessLock.take(directory / f"{FILE_NAME}.lock"):
+        with _unfinished(directory, snapshots) as unfinished:
+            target = JournalTarget(open_unfinished(unfinished), lambda: empty_unfinished(target, unfinished))
+            try:
+                await fill(target)
+                await complete_file(target.journal)
+                new_snapshots = snapshots.at(unfinished / NEW_SNAPSHOTS)
+                new_snapshots.open()
+                new_snapshots.write(describe(target.state, target.answered))
+                list_aside = await check(target)
+            finally:
+                await target.journal.close()
         return describe_restored(target, exchange_files(directory, snapshots), list_aside)
-    finally:
-        lock.release()
 
 
 async def begin_log(
     directory: Path, snapshots: SnapshotFolder, found: Callable[[Journal], Awaitable[None]]
 ) -> tuple[str, str]:
     """Begin a new log on this disk; `found` writes its first batch. Returns where the old journal and cursors are."""
-    lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
-    unfinished = directory / UNFINISHED
-    try:
-        finish_exchange(directory, snapshots)
-        journal = open_unfinished(unfinished)
-        try:
-            try:
+    with ProcessLock.take(directory / f"{FILE_NAME}.lock"):
+        with _unfinished(directory, snapshots) as unfinished:
+            async with closing(open_unfinished(unfinished)) as journal:
                 await found(journal)
                 await journal.checkpoint()
-            finally:
-                await journal.close()
             snapshots.at(unfinished / NEW_SNAPSHOTS).open()
             list_aside = await give_up_log(directory)
-        except BaseException:
-            shutil.rmtree(unfinished, ignore_errors=True)
-            raise
         return exchange_files(directory, snapshots), list_aside
-    finally:
-        lock.release()
+
+
+@contextlib.contextmanager
+def _unfinished(directory: Path, snapshots: SnapshotFolder) -> Iterator[Path]:
+    """The folder for a new journal, which is removed if the block fails. An interrupted exchange is finished first."""
+    finish_exchange(directory, snapshots)
+    try:
+        yield directory / UNFINISHED
+    except BaseException:
+        shutil.rmtree(directory / UNFINISHED, ignore_errors=True)
+        raise
 
 
 async def leave_old_log(directory: Path, snapshots: SnapshotFolder) -> tuple[str, str]:
@@ -187,9 +181,7 @@ async def leave_old_log(directory: Path, snapshots: SnapshotFolder) -> tuple[str
     """
     if not snapshots.positions() and not (directory / NOTES).exists():
         return "", ""
-    with contextlib.ExitStack() as held:
-        for name in (f"{FILE_NAME}.lock", SHARED_LOCK):
-            held.callback(ProcessLock.take(directory / name).release)
+    with ProcessLock.take(directory / f"{FILE_NAME}.lock"), ProcessLock.take(directory / SHARED_LOCK):
         list_aside, aside = await give_up_log(directory), ""
         if snapshots.positions():
             kept = old_snapshots(snapshots, free_number(directory, snapshots))
@@ -209,8 +201,7 @@ async def restore_from_journal(
     shared = await open_shared_journal(place) if place.is_shared else None
     if shared is None:
         finish_exchange_if_any(directory, snapshots)
-    journal = shared or await open_journal(place, directory)
-    try:
+    async with closing(shared or await open_journal(place, directory)) as journal:
         if shared is not None:
             await check_filled(shared, await read_filling(shared), place.shown)
         base = next(undamaged_snapshots(snapshots), None) if await journal.oldest() > 1 else None
@@ -221,8 +212,6 @@ async def restore_from_journal(
         snapshots.open()
         await asyncio.to_thread(lambda: snapshots.replace_all(describe(target.state, target.answered)))
         return describe_restored(target, "")
-    finally:
-        await journal.close()
 
 
 async def _fill_shared(
@@ -237,8 +226,7 @@ async def _fill_shared(
     *,
     forced: bool,
 ) -> Restored:
-    journal = await open_shared_journal(place)
-    try:
+    async with closing(await open_shared_journal(place)) as journal:
         tail, until = await journal.tail(), await read_filling(journal)
         if tail > 0 and tail >= until:
             raise JournalFailed(
@@ -279,8 +267,6 @@ async def _fill_shared(
         aside = old_snapshots(snapshots, free_number(directory, snapshots))
         snapshots.replace_all(describe(target.state, target.answered), aside)
         return describe_restored(target, "", list_aside)
-    finally:
-        await journal.close()
 
 
 def undamaged_snapshots(snapshots: SnapshotFolder) -> Iterator[Snapshot]:
@@ -327,16 +313,19 @@ def with_end(report: OnProgress, end: Position) -> OnProgress:
     return lambda progress: report(msgspec.structs.replace(progress, end=end))
 
 
+def throttled(say: Callable[P, object], monotonic_ms: Callable[[], int]) -> Callable[P, None]:
+    """Make a callback that calls `say` at most once per second."""
+    said_ms = monotonic_ms()
+
+    def say_if_due(*arguments: P.args, **named: P.kwargs) -> None:
+        nonlocal said_ms
+        if monotonic_ms() - said_ms >= PROGRESS_MS:
+            said_ms = monotonic_ms()
+            say(*arguments, **named)
+
+    return say_if_due
+
+
 def throttled_progress(say: Callable[[str], None], monotonic_ms: Callable[[], int]) -> OnProgress:
     """Make a progress callback that passes a line to `say` at most once per second."""
-    logged_ms = monotonic_ms()
-
-    def report(progress: Progress) -> None:
-        nonlocal logged_ms
-        if monotonic_ms() - logged_ms < PROGRESS_MS:
-            return
-        logged_ms = monotonic_ms()
-        looked_at = f", {progress.blobs} blobs read, {progress.passed_over} ignored" if progress.blobs else ""
-        say(f"{progress.source}: position {progress.position}, {progress.events} events{looked_at}")
-
-    return report
+    return throttled(lambda progress: say(str(progress)), monotonic_ms)

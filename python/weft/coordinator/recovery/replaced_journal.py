@@ -42,11 +42,8 @@ def finish_exchange(directory: Path, snapshots: SnapshotFolder) -> None:
 def finish_exchange_if_any(directory: Path, snapshots: SnapshotFolder) -> None:
     """Take the journal's lock and finish an interrupted exchange. Raises `JournalLocked` if one is still running."""
     if (directory / UNFINISHED / _NOTE).exists():
-        lock = ProcessLock.take(directory / f"{FILE_NAME}.lock")
-        try:
+        with ProcessLock.take(directory / f"{FILE_NAME}.lock"):
             finish_exchange(directory, snapshots)
-        finally:
-            lock.release()
 
 
 def free_number(directory: Path, snapshots: SnapshotFolder) -> int:
