@@ -111,7 +111,7 @@ def test_failed_write_leaves_no_file(tmp_path: Path, monkeypatch: pytest.MonkeyP
         raise OSError(errno.ENOSPC, "No space left on device")
 
     kept = folder(tmp_path)
-    monkeypatch.setattr("weft.journal.snapshot_store.os.fsync", fail)
+    monkeypatch.setattr("os.fsync", fail)
     with pytest.raises(SnapshotFailed, match="No space left"):
         kept.write(SNAPSHOT)
     assert list(kept.directory.iterdir()) == []

@@ -9,8 +9,8 @@ import secrets
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable
+from typing import Any
 
 import click
 
@@ -40,6 +40,7 @@ from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.system_clock import SystemClock
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
@@ -66,21 +67,7 @@ from weft.runtime.output import ignore_output_errors
     help="How long a node that is stopped may first move its regions' memory to other nodes.",
 )
 @click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster that `weft up` remembers.")
-def node(
-    lend: str,
-    name: str | None,
-    host: str | None,
-    listen: str | None,
-    coordinator: str | None,
-    port_first: int,
-    port_last: int,
-    objects: str | None,
-    store_capacity: str | None,
-    scrub_rate: str | None,
-    scrub_every_ms: int,
-    drain_ms: int,
-    remembered: bool,
-) -> None:
+def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
     """Run this machine's node: join the cluster, or found it, and lend memory until ended."""
     offer_to_be_killed(LENDER_SCORE)
     gpus = GpuMeter()
@@ -91,18 +78,8 @@ def node(
             cpu_count=len(os.sched_getaffinity(0)),
             memory=measure_memory(),
             gpus=gpus.read(),
-            name=name,
-            lend=lend,
-            host=host,
-            listen=listen,
             coordinator=_remembered_url() if remembered else coordinator,
-            port_first=port_first,
-            port_last=port_last,
-            objects=objects,
-            store_capacity=store_capacity,
-            scrub_rate=scrub_rate,
-            scrub_every_ms=scrub_every_ms,
-            drain_ms=drain_ms,
+            **flags,
         )
         _use_tls(settings)
         with contextlib.ExitStack() as stack:
@@ -137,7 +114,7 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, find
             find_abandoned=all_abandoned,
             read_memory=MachineMeter(clock).read,
             power=logind,
-            now_ms=_now_ms,
+            now_ms=SystemClock().now_ms,
             find_host=(lambda: find_host(http.url, settings.given_host)) if settings.host_changes else None,
         ).run(stop)
     finally:
@@ -218,14 +195,7 @@ def _listener(settings: NodeSettings, store: Store | None) -> Listen:
     async def listen(cluster_id: bytes, incarnation: int) -> Memory:
         # Read only now, because a coordinator on this machine makes the secret when it first starts, maybe after this
         # node.
-        secret = config.find_secret(os.environ)
-        if secret is None:
-            where = config.data_directory(os.environ) / config.SECRET_FILE
-            raise Misconfigured(
-                f"the cluster's secret is neither in WEFT_SECRET nor in {where}; "
-                "`weft join` on the coordinator's machine says where it is",
-                variable="WEFT_SECRET",
-            )
+        secret = config.require_secret(os.environ)
         ipc = config.text_of(os.environ, "WEFT_TRANSPORT") in ("", "ipc")
         lender = await asyncio.to_thread(
             Lender.listen,
@@ -247,10 +217,8 @@ def _listener(settings: NodeSettings, store: Store | None) -> Listen:
         if config.is_wildcard(settings.listen_host):
             with contextlib.suppress(OSError):  # Without it, programs here use the announced address too.
                 marker = mark_local_node(settings.name, lender.port)
-        if store is None:
-            return NativeMemory(lender, rdma=rdma, rdma_choice=config.rdma_choice(os.environ), marker=marker)
         mint = functools.partial(secrets.randbits, 64)
-        stock = NativeStock(store, lender, mint=mint, now_ms=_now_ms)
+        stock = None if store is None else NativeStock(store, lender, mint=mint, now_ms=SystemClock().now_ms)
         return NativeMemory(lender, stock, rdma, rdma_choice=config.rdma_choice(os.environ), marker=marker)
 
     return listen
@@ -259,10 +227,6 @@ def _listener(settings: NodeSettings, store: Store | None) -> Listen:
 def _remembered_url() -> str:
     """The coordinator's URL that `weft up` remembers now."""
     return (config.read_machine(config.data_directory(os.environ)) or config.MachineSettings()).url
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def _reread_token() -> str | None:

@@ -11,26 +11,20 @@ class StatusLog:
     """Writes messages through two functions, and remembers the current lasting state."""
 
     def __init__(self, announce: Callable[[str], None], remark: Callable[[str], None]) -> None:
-        self._announce = announce
-        self._remark = remark
+        self.announce = announce
+        """Writes the line that says that the node is ready."""
+        self.remark = remark
+        """Writes a message to the operator."""
         self._lasting: str | None = None
-
-    def announce(self, line: str) -> None:
-        """Write the line that says that the node is ready."""
-        self._announce(line)
-
-    def remark(self, line: str) -> None:
-        """Write a message to the operator."""
-        self._remark(line)
 
     def begin(self, state: str) -> None:
         """Log a lasting state, if it was not logged already."""
         if self._lasting != state:
             self._lasting = state
-            self._remark(state)
+            self.remark(state)
 
     def end(self, line: str) -> None:
         """Log the end of the lasting state, if there was one."""
         if self._lasting is not None:
             self._lasting = None
-            self._remark(line)
+            self.remark(line)

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from weft.availability.layer import Commitment, commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
 from weft.runtime.durable_sqlite import opening
-from weft.runtime.files import replace_file, sync_directory
+from weft.runtime.files import replace_file, sync_directory, write_synced
 
 T = TypeVar("T")
 INDEX_NAME: Final = "index.sqlite"
@@ -206,10 +206,7 @@ class Archive:
                     path.parent.mkdir(mode=0o700, exist_ok=True)
                     folders.add(self._blobs)
                 draft = path.with_suffix(f".{os.getpid()}.new")
-                with draft.open("wb") as file:
-                    file.write(blob)
-                    file.flush()
-                    os.fsync(file.fileno())
+                write_synced(draft, [blob])
                 draft.replace(path)
                 folders.add(path.parent)
             for folder in folders:

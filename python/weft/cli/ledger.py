@@ -54,7 +54,7 @@ def status(coordinator: str | None, as_json: bool) -> None:
 def layers(coordinator: str | None, as_json: bool) -> None:
     """Show every layer: its health, whether it takes writes, and its requests."""
     with open_client(coordinator) as client:
-        shown = read_layers(client)
+        shown = client.show_ledger().layers
     if as_json:
         print_json(shown)
     elif shown:
@@ -64,12 +64,6 @@ def layers(coordinator: str | None, as_json: bool) -> None:
                 click.echo(f"{layer.role} ({layer.name}) takes no writes: {layer.trouble}")
     else:
         click.echo("no availability layer is configured; set DA_RPC_URL and DA_NAMESPACE, or USE_MOCK_DA=true")
-
-
-def read_layers(client: Client) -> list[Any]:
-    """The layers, as the coordinator describes them."""
-    shown: list[Any] = client.show_ledger().layers
-    return shown
 
 
 def layer_table(shown: list[Any]) -> Table:

@@ -18,7 +18,6 @@ from weft.coordinator_client.system_clock import SyncSystemClock, system_chance
 from weft.dataplane.connector import Connector
 from weft.dataplane.endpoint import Endpoint
 from weft.dataplane.transport_selection import RegisteredEndpoint
-from weft.model.errors import Misconfigured
 from weft.runtime.closing import Closeable
 
 T = TypeVar("T")
@@ -73,15 +72,7 @@ class Session(Closeable):
     @property
     def secret(self) -> bytes:
         """The cluster's secret. Raises Misconfigured with the places that were searched."""
-        found = self._secret if self._secret is not None else config.find_secret(os.environ)
-        if found is None:
-            where = config.data_directory(os.environ) / config.SECRET_FILE
-            raise Misconfigured(
-                f"the cluster's secret is neither in WEFT_SECRET nor in {where}; on the coordinator's machine "
-                "`weft join` says where it is",
-                variable="WEFT_SECRET",
-            )
-        return found
+        return self._secret if self._secret is not None else config.require_secret(os.environ)
 
     def caller(self) -> Endpoint:
         """The endpoint used to reach nodes. Created on first use."""

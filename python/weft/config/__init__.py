@@ -42,6 +42,7 @@ from weft.config.credentials import (
     make_directory,
     read_token_file,
     read_tokens,
+    require_secret,
     split_tokens,
 )
 from weft.config.join_text import Invitation, clean_invitation, keep_secret, parse_invitation, write_invitation
@@ -129,6 +130,7 @@ __all__ = [
     "read_token_file",
     "read_tokens",
     "read_witness_settings",
+    "require_secret",
     "resolve_host",
     "route_from",
     "settings_of",

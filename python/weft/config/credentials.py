@@ -83,6 +83,17 @@ def find_secret(env: Mapping[str, str], directory: Path | None = None) -> bytes 
         raise closed_directory(path.parent, error) from error
 
 
+def require_secret(env: Mapping[str, str]) -> bytes:
+    """The cluster's secret. Raises `Misconfigured` if this process has none."""
+    if (secret := find_secret(env)) is None:
+        raise Misconfigured(
+            f"the cluster's secret is neither in WEFT_SECRET nor in {data_directory(env) / SECRET_FILE}; "
+            "`weft join` on the coordinator's machine says where it is",
+            variable="WEFT_SECRET",
+        )
+    return secret
+
+
 def _given_secret(env: Mapping[str, str]) -> bytes:
     text = text_of(env, "WEFT_SECRET", with_quotes=True)
     if "WEFT_SECRET" in env and not text:

@@ -15,7 +15,6 @@ the one before it is used, with more of the log.
 
 import contextlib
 import hashlib
-import os
 import re
 import struct
 from collections.abc import Collection, Iterable, Sequence
@@ -31,7 +30,7 @@ from weft.model.digest_encoding import NO_DIGEST, Digest, canonical_bytes
 from weft.model.errors import BlobForeign, SnapshotDamaged, SnapshotFailed
 from weft.model.ids import Position
 from weft.receipts import PublicKey, SigningKey
-from weft.runtime.files import sync_directory
+from weft.runtime.files import sync_directory, write_synced
 
 SNAPSHOT_PIECE_BYTES: Final = 512 * KIB
 """The size of the pieces of a snapshot. Every availability layer takes a blob of this size."""
@@ -233,13 +232,7 @@ class SnapshotFolder:
         return self.directory / f"{position:016d}.snapshot"
 
     def _write_file(self, path: Path, envelopes: Iterable[bytes]) -> None:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        with os.fdopen(descriptor, "wb") as file:
-            for envelope in envelopes:
-                file.write(_LENGTH.pack(len(envelope)))
-                file.write(envelope)
-            file.flush()
-            os.fsync(file.fileno())
+        write_synced(path, (part for envelope in envelopes for part in (_LENGTH.pack(len(envelope)), envelope)))
 
     def _name(self, unfinished: Path, path: Path) -> None:
         unfinished.replace(path)

@@ -2,19 +2,25 @@
 
 import fcntl
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 
 def replace_file(path: Path, content: bytes) -> None:
     """Write a file that only this user can read. After a crash it has its old content or the new one, and no other."""
     draft = path.with_suffix(".new")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
+    write_synced(draft, [content])
     draft.replace(path)
     sync_directory(path.parent)
+
+
+def write_synced(path: Path, parts: Iterable[bytes]) -> None:
+    """Write a file that only this user can read, and wait until its bytes are on the disk."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        file.writelines(parts)
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def sync_directory(directory: Path) -> None:

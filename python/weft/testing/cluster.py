@@ -193,8 +193,8 @@ class Cluster:
             order=order,
             lend_bytes=lend_bytes,
             seed=str(self.seed),
-            find_memory=self._find_memory,
-            find_stock=self._find_stock,
+            find_memory=self.memory_at,
+            find_stock=self.stock_at,
             dropped=lambda object_hash: self.on_dropped(object_hash),
             cloud=self.cloud,
         )
@@ -209,10 +209,6 @@ class Cluster:
                 return machine.stock if reached and awake else None
         return None
 
-    def _find_memory(self, source: Process, node_id: str, incarnation: int) -> LenderDouble | None:
-        """The memory of a machine's run, if another machine can reach it now."""
-        return self.memory_at(source.name, node_id, incarnation)
-
     def memory_at(self, source: str, node_id: str, incarnation: int) -> LenderDouble | None:
         """The memory that a node lends in one incarnation, if a machine can reach it now."""
         machine = self.machines.get(node_id)
@@ -221,9 +217,6 @@ class Cluster:
         reached = self.network.carries(source, node_id) and self.network.carries(node_id, source)
         awake = machine.process is not None and not machine.process.paused
         return machine.memory if reached and awake else None
-
-    def _find_stock(self, source: Process, host: str, port: int) -> StockDouble | None:
-        return self.stock_at(source.name, host, port)
 
     def _reaches(self, source: Process, host: str, port: int) -> bool:
         """Whether a machine's data port answers another machine."""

@@ -66,7 +66,6 @@ class WitnessMachine:
         self.kept: set[str] = set()
         self.sync_s = _SYNC_S
         self.errors: list[str] = []
-        self.torn_count = 0
         self._chance = random.Random(f"{seed} {name} disk")
         self._clock = ProcessClock(loop, started_s=100.0)
         self._directory, self._seed = directory, seed
@@ -87,7 +86,6 @@ class WitnessMachine:
             self._loop, self.name, seed=f"{self._seed} {self.name} {self._incarnations}", clock=self._clock
         )
         blobs = BlobLog(self._directory)
-        self.torn_count += blobs.torn_bytes > 0
         if lost := [commitment for commitment in sorted(self.kept) if blobs.found(commitment) is None]:
             self.errors.append(f"{self.name} answered for {len(lost)} blobs that its disk has not: {lost[0]}")
         self.process = process

@@ -50,8 +50,8 @@ class SimulatedMachine:
         order: int,
         lend_bytes: int,
         seed: str,
-        find_memory: Callable[[Process, str, int], LenderDouble | None] = lambda _process, _node, _incarnation: None,
-        find_stock: Callable[[Process, str, int], StockDouble | None] = lambda _process, _host, _port: None,
+        find_memory: Callable[[str, str, int], LenderDouble | None] = lambda _source, _node, _incarnation: None,
+        find_stock: Callable[[str, str, int], StockDouble | None] = lambda _source, _host, _port: None,
         dropped: Callable[[ObjectHash], None] = lambda _object_hash: None,
         cloud: bool = False,
     ) -> None:
@@ -175,7 +175,7 @@ class SimulatedMachine:
             self.stock = StockDouble(
                 self.shelf,
                 chance=process.chance,
-                find=lambda host, port: self._find_stock(process, host, port),
+                find=partial(self._find_stock, process.name),
                 dropped=self._dropped,
             )
             self.memory = LenderDouble(
@@ -186,7 +186,7 @@ class SimulatedMachine:
                 chance=process.chance,
                 measure=lambda host, port: self._reaches(process, host, port),
                 stock=self.stock,
-                find=lambda node_id, incarnation: self._find_memory(process, node_id, incarnation),
+                find=partial(self._find_memory, process.name),
             )
             if self.owner is not None:
                 self.memory.spill_report = self.owner.spill_report

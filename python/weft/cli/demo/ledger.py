@@ -17,7 +17,7 @@ from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
 from weft.cli.failure import CommandFailed
-from weft.cli.ledger import layer_table, read_layers
+from weft.cli.ledger import layer_table
 from weft.client import Client
 from weft.model.grant import http_token
 
@@ -186,7 +186,7 @@ class _Story:
         self._console.print(
             f"  {status.current_status}: {status.fallback_reason or 'nothing is wrong'}; {now.pending} blobs pending"
         )
-        self._console.print(layer_table(read_layers(self._client)))
+        self._console.print(layer_table(self._client.show_ledger().layers))
 
 
 def _start_chain(crew: Crew, secret: str, port: int = 0) -> DemoChain:

@@ -17,9 +17,8 @@ import click
 
 from weft import config
 from weft.cli.failure import CommandFailed
-from weft.client import connect as connect_to
+from weft.cli.up.messages import answers
 from weft.dataplane.own_address import own_addresses
-from weft.model.errors import WeftError
 
 _SERVICE: Final = "_weft._tcp.local."
 _SEARCH_S: Final = 5.0
@@ -39,7 +38,7 @@ def find_cluster(secret: str) -> config.Invitation:
     for announcement in found:
         if announcement.is_of(secret):
             # Of several addresses, some may be of networks that this machine is not in.
-            url = next((url for url in announcement.urls if _answers(url, secret)), announcement.urls[0])
+            url = next((url for url in announcement.urls if answers(url, _TRY_S, secret)), announcement.urls[0])
             click.echo(f"weft: found the cluster of {announcement.node} at {url}")
             return config.Invitation(url, secret)
     others = f"; the clusters of {_names(found)} have other secrets" if found else ""
@@ -99,7 +98,7 @@ def _other_coordinator(found: list[config.Announcement], secret: str) -> str | N
         if not one.is_of(secret) or any(config.is_own_address(host) for host in hosts):
             continue
         # A machine that has got another address is still announced at the old one for a while.
-        if (url := next((url for url in one.urls if _answers(url, secret)), None)) is not None:
+        if (url := next((url for url in one.urls if answers(url, _TRY_S, secret)), None)) is not None:
             return f"the coordinator of this cluster runs on another machine already: {one.node} at {url}"
     return None
 
@@ -192,12 +191,3 @@ def _texts(properties: dict[str, str | None]) -> dict[str, str]:
 
 def _names(found: list[config.Announcement]) -> str:
     return ", ".join(f"{one.node} at {one.urls[0].removeprefix('http://')}" for one in found)
-
-
-def _answers(url: str, secret: str) -> bool:
-    with connect_to(url, secret=secret, patience_s=_TRY_S) as cluster:
-        try:
-            cluster.health()
-        except WeftError:
-            return False
-    return True

@@ -51,7 +51,7 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     name = running_node(directory, settings)
     if settings.coordinator is not None:
         click.echo(f"weft is up: node {name} of the cluster at {settings.coordinator}")
-        if not _answers(settings.coordinator):
+        if not answers(settings.coordinator, _LOOK_S):
             click.echo("That coordinator does not answer now. The node joins as soon as it does.")
             return
         _warn_if_unreachable(settings.coordinator, name)
@@ -86,9 +86,9 @@ def _warn_if_unreachable(url: str, name: str) -> None:
             time.sleep(_TRY_S)
 
 
-def _answers(url: str) -> bool:
+def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
     """Whether a coordinator answers there now."""
-    with connect_to(url, patience_s=_LOOK_S) as cluster:
+    with connect_to(url, secret=secret, patience_s=patience_s) as cluster:
         try:
             cluster.health()
         except WeftError:
