@@ -237,9 +237,9 @@ class Coordinator:
             self._node_events,
             self._clock,
             self._log,
-            cluster_name=cluster_name,
+            cluster_name,
         )
-        self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name=cluster_name)
+        self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name)
 
     def _keep_copies(self) -> None:
         """What repairs objects, moves and copies extents, and records what time has changed."""

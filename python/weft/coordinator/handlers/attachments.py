@@ -8,6 +8,7 @@ gets it.
 """
 
 import contextlib
+from dataclasses import dataclass
 
 from weft.api.endpoints import endpoint_to_body
 from weft.api.regions import (
@@ -40,29 +41,21 @@ from weft.model.region import Region
 from weft.serve import Call
 
 
+@dataclass
 class AttachmentHandlers:
     """Handles requests for attachments. `key` seals the grants."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        beats: Heartbeats,
-        leases: Leases,
-        lapsed: LapsedAttachments,
-        faults: Faults,
-        changes: Changes,
-        key: bytes,
-        attach_ms_max: int = ATTACH_MS_MAX,
-    ) -> None:
-        self._writer = writer
-        self._beats = beats
-        self._leases = leases
-        self._lapsed = lapsed
-        self._faults = faults
-        self._changes = changes
-        self._refusals = Refusals(writer, beats, changes)
-        self._key = key
-        self._attach_ms_max = attach_ms_max
+    _writer: Writer
+    _beats: Heartbeats
+    _leases: Leases
+    _lapsed: LapsedAttachments
+    _faults: Faults
+    _changes: Changes
+    _key: bytes
+    _attach_ms_max: int = ATTACH_MS_MAX
+
+    def __post_init__(self) -> None:
+        self._refusals = Refusals(self._writer, self._beats, self._changes)
 
     async def open_attachment(self, call: Call) -> AttachmentOpenedBody:
         """POST /regions/{name}/attachments."""

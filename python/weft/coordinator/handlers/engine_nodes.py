@@ -5,6 +5,7 @@ The home profile has no registry of nodes: every route answers with an error tha
 
 import functools
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Final, TypeVar
 
 import msgspec
@@ -95,33 +96,23 @@ def outcome_of(error: WeftError) -> str:
             return "error"
 
 
+@dataclass
 class PoolNodeHandlers:
     """Handles requests for nodes that run engines."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        beats: Heartbeats,
-        replays: ReplayGuard,
-        observations: NodeObservations,
-        bindings: Bindings,
-        node_events: NodeEventLog,
-        clock: Clock,
-        log: Log,
-        *,
-        cluster_name: str,
-    ) -> None:
-        self.node_events = node_events
-        self._writer = writer
-        self._beats = beats
-        self._replays = replays
-        self._observations = observations
-        self._bindings = bindings
-        self._clock = clock
-        self._cluster_name = cluster_name
-        self._log = log
+    _writer: Writer
+    _beats: Heartbeats
+    _replays: ReplayGuard
+    _observations: NodeObservations
+    _bindings: Bindings
+    node_events: NodeEventLog
+    _clock: Clock
+    _log: Log
+    _cluster_name: str
+
+    def __post_init__(self) -> None:
         self._left_out: dict[NodeId, frozenset[str]] = {}
-        self._beat_due = HeartbeatReply(next_heartbeat_ms=beats.timeouts.beat_ms)
+        self._beat_due = HeartbeatReply(next_heartbeat_ms=self._beats.timeouts.beat_ms)
 
     def refuse_cloud_only(self, route: Route) -> Handler:
         """The handler of a cloud-profile route in the home profile. It refuses every call, before any other check."""

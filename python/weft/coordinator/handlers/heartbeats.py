@@ -1,5 +1,7 @@
 """POST /nodes/{node_id}/beat: takes in what a node reports, and answers with what the node should hold."""
 
+from dataclasses import dataclass
+
 from weft.api.heartbeat import BeatBody, BeatReply, ExtentSource, StoreTarget, TargetExtent
 from weft.api.nodes import body_to_stats
 from weft.coordinator.handlers.caches import CacheHandlers
@@ -25,33 +27,24 @@ from weft.telemetry import Metrics
 NO_REASON = "the lender gave no reason"
 
 
+@dataclass
 class HeartbeatHandlers:
     """Handles the heartbeats of the cluster API."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        beats: Heartbeats,
-        pools: PoolNodeHandlers,
-        repair: ObjectRepair,
-        extents: Extents,
-        observations: NodeObservations,
-        distances: Distances,
-        reachability: Reachability,
-        caches: CacheHandlers,
-        metrics: Metrics,
-    ) -> None:
-        self._caches = caches
-        self._writer = writer
-        self._beats = beats
-        self._observations = observations
-        self._distances = distances
-        self._reachability = reachability
-        self._pools = pools
-        self._repair = repair
-        self._extents = extents
-        self._count = metrics.counter("weft_beats_total", "Heartbeats heard.")
-        metrics.gauge("weft_beats_waiting", "Heartbeats waiting for news.", lambda: beats.waiting_count)
+    _writer: Writer
+    _beats: Heartbeats
+    _pools: PoolNodeHandlers
+    _repair: ObjectRepair
+    _extents: Extents
+    _observations: NodeObservations
+    _distances: Distances
+    _reachability: Reachability
+    _caches: CacheHandlers
+    metrics: Metrics
+
+    def __post_init__(self) -> None:
+        self._count = self.metrics.counter("weft_beats_total", "Heartbeats heard.")
+        self.metrics.gauge("weft_beats_waiting", "Heartbeats waiting for news.", lambda: self._beats.waiting_count)
 
     async def beat(self, call: Call) -> BeatReply:
         """POST /nodes/{node_id}/beat."""

@@ -7,6 +7,7 @@ Only the routes that move blobs make a request to a layer.
 import binascii
 import re
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from weft.api.cluster import HealthBody, RoleInCluster
@@ -62,27 +63,20 @@ Certify = Callable[[bytes, bytes, tuple[str, ...], Cause], Awaitable[int]]
 """Requests a receipt for a workload, a blob and the places where it is; returns the receipt's number."""
 
 
+@dataclass
 class AvailabilityHandlers:
     """Handles requests for availability layers."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        availability: LogAvailability | None,
-        clock: Clock,
-        acknowledgement: Acknowledgement,
-        version: str,
-        sees_writer: Callable[[], bool | None],
-        certify: Certify,
-    ) -> None:
-        """`sees_writer` says whether a follower sees signs of a living writer; None if this one does not follow."""
-        self._sees_writer = sees_writer
-        self._certify = certify
-        self._writer = writer
-        self._availability = availability
-        self._clock = clock
-        self._acknowledgement = acknowledgement
-        self._version = version
+    _writer: Writer
+    _availability: LogAvailability | None
+    _clock: Clock
+    _acknowledgement: Acknowledgement
+    _version: str
+    _sees_writer: Callable[[], bool | None]
+    _certify: Certify
+    """`_sees_writer` says whether a follower sees signs of a living writer; None if this one does not follow."""
+
+    def __post_init__(self) -> None:
         self._posting = 0
 
     async def post_blob(self, call: Call) -> BlobPosted:

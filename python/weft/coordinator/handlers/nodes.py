@@ -1,5 +1,7 @@
 """The HTTP handlers for nodes: they join and leave, report their load, and are drained and resumed."""
 
+from dataclasses import dataclass
+
 from weft.api.nodes import (
     Done,
     NodeJoined,
@@ -28,23 +30,15 @@ from weft.model.node import Node
 from weft.serve import Call
 
 
+@dataclass
 class NodeHandlers:
     """Handles requests for nodes, of the cluster API, the storage API and for operators."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        beats: Heartbeats,
-        observations: NodeObservations,
-        node_events: NodeEventLog,
-        *,
-        cluster_name: str,
-    ) -> None:
-        self._writer = writer
-        self._beats = beats
-        self._observations = observations
-        self._node_events = node_events
-        self._cluster_name = cluster_name
+    _writer: Writer
+    _beats: Heartbeats
+    _observations: NodeObservations
+    _node_events: NodeEventLog
+    _cluster_name: str
 
     async def register_node(self, call: Call) -> NodeJoined:
         """POST /nodes."""

@@ -1,5 +1,7 @@
 """The HTTP handlers for regions: plan, show, list, seal, delete."""
 
+from dataclasses import dataclass
+
 from weft.api.cluster import PageBody, parse_address
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.regions import RegionDeleting, RegionInfo, RegionList, region_info
@@ -25,26 +27,17 @@ from weft.model.stripes import STRIPE_BYTES
 from weft.serve import Call
 
 
+@dataclass
 class RegionHandlers:
     """Handles requests for regions."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        beats: Heartbeats,
-        lapsed: LapsedAttachments,
-        reachability: Reachability,
-        faults: Faults,
-        extents: Extents,
-        changes: Changes,
-    ) -> None:
-        self._reachability = reachability
-        self._extents = extents
-        self._writer = writer
-        self._lapsed = lapsed
-        self._beats = beats
-        self._faults = faults
-        self._changes = changes
+    _writer: Writer
+    _beats: Heartbeats
+    _lapsed: LapsedAttachments
+    _reachability: Reachability
+    _faults: Faults
+    _extents: Extents
+    _changes: Changes
 
     async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""

@@ -7,6 +7,7 @@ coordinator without its journal must not answer requests.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from weft.api.state import RebuildReport, SnapshotTaken, StateInfo
@@ -31,27 +32,20 @@ JOURNAL: Final = "journal"
 _BLOBS_SHOWN_MAX: Final = 3
 
 
+@dataclass
 class StateHandlers:
     """Handles requests for the state as a whole."""
 
-    def __init__(
-        self,
-        writer: Writer,
-        journal: Journal,
-        snapshots: Snapshots,
-        clock: Clock,
-        publisher: PublicKey,
-        layers: Mapping[Role, Layer],
-        mend: Callable[[Position], Awaitable[Lacking]] | None = None,
-    ) -> None:
-        """A rebuild reads from the journal or from `layers`. `mend` puts again what the primary lacks."""
-        self._mend = mend
-        self.layers = layers
-        self._writer = writer
-        self._journal = journal
-        self._snapshots = snapshots
-        self._clock = clock
-        self._publisher = publisher
+    _writer: Writer
+    _journal: Journal
+    _snapshots: Snapshots
+    _clock: Clock
+    _publisher: PublicKey
+    layers: Mapping[Role, Layer]
+    _mend: Callable[[Position], Awaitable[Lacking]] | None = None
+    """A rebuild reads from the journal or from `layers`. `_mend` puts again what the primary lacks."""
+
+    def __post_init__(self) -> None:
         self._busy = False
 
     async def show_state(self, _: Call) -> StateInfo:
