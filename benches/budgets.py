@@ -9,18 +9,13 @@ coordinator that stops for a second shows a thousand slow placements, not one.
 
 import asyncio
 import json
-import os
 import sys
-import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import uvloop
 
-from benches.control import stopped
-from benches.load import TOKEN, spell
-from benches.registry import line, start
-from benches.rounds import ROUNDS, Row, heading, measured, show
+from benches.load import spell
+from benches.rounds import ROUNDS, Row, heading, measured, shown
+from benches.servers import CLOUD, coordinator
 
 NODES = 50
 BEAT_EVERY_S = 10.0
@@ -46,29 +41,14 @@ def run() -> list[Row]:
     )
     made = rows()
     for _ in range(min(ROUNDS, ROUNDS_MAX)):
-        with coordinator() as port:
-            sample = measured([sys.executable, "-m", "benches.budgets", str(port), str(SECONDS)])
+        with coordinator(**CLOUD) as server:
+            sample = measured([sys.executable, "-m", "benches.budgets", str(server.port), str(SECONDS)])
         for key, row in made.items():
             row.weft.append(sample[key])
         print(f"{sample['placed']:.0f} placements, {sample['beats']:.0f} beats, {sample['refused']:.0f} refused")
         if sample["refused"] or sample["placed"] < PLACEMENTS_PER_S * SECONDS:
             raise SystemExit("the coordinator refused or dropped requests, so the measured times do not count")
-    for row in made.values():
-        show(row)
-    return list(made.values())
-
-
-@contextmanager
-def coordinator() -> Iterator[int]:
-    with tempfile.TemporaryDirectory(dir=os.environ.get("WEFT_BENCH_DIR")) as folder:
-        environment = os.environ | {
-            "WEFT_DATA_DIR": folder,
-            "COORDINATOR_PORT": "0",
-            "ORCHESTRATORD_CLOUD_PROFILE": "true",
-            "LLORCH_API_TOKEN": TOKEN,
-        }
-        with stopped(start([sys.executable, "-m", "weft.coordinator"], environment)) as process:
-            yield int(line(process).rsplit(":", 1)[1])
+    return shown(*made.values())
 
 
 def registration(number: int) -> bytes:

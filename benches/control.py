@@ -8,14 +8,12 @@ import os
 import statistics
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benches.load import TOKEN
-from benches.registry import call, line, start
-from benches.rounds import ROUNDS, Row, Sample, figure, heading, measured, show, weft_program
+from benches.rounds import ROUNDS, Row, Sample, figure, heading, measured, shown, weft_program
+from benches.servers import CLOUD, Server, bench_folder, coordinator, serving
 
 CONNECTIONS = 32
 SECONDS = 2.0
@@ -26,7 +24,7 @@ POOL_NODE = (
     '"capabilities":{"gpus":[],"cpu_cores":16,"ram_total_bytes":64000000000},"version":"0.1.0"}'
 )
 ENDPOINT = b'{"transport_type":"tcp","tcp_addr":"192.168.1.10","tcp_port":50051}'
-TICK_S = 1 / os.sysconf("SC_CLK_TCK")
+ASGI = str(Path(__file__).parent / "asgi.py")
 
 
 def run() -> list[Row]:
@@ -48,9 +46,7 @@ def _pure() -> list[Row]:
         sample = weft_program("rules")
         for key, row in rows.items():
             row.weft.append(sample[key])
-    for row in rows.values():
-        show(row)
-    return list(rows.values())
+    return shown(*rows.values())
 
 
 def _http() -> list[Row]:
@@ -67,7 +63,7 @@ def _http() -> list[Row]:
     }
     disk = Row("of what the disk allows", "per s", "")
     syncs: list[Sample] = []
-    with serving("bare") as floor, coordinator() as weft:
+    with serving(sys.executable, ASGI, "bare") as floor, with_nodes() as weft:
         for _ in range(ROUNDS):
             for kind, row in rates.items():
                 for server, samples, cpus_us in ((floor, row.floor, cpu[kind].floor), (weft, row.weft, cpu[kind].weft)):
@@ -76,7 +72,7 @@ def _http() -> list[Row]:
                     cpus_us.append(sample["cpu_us"])
             # Use a new coordinator in each round. Otherwise the registry would grow with every round, instead of having
             # a few thousand nodes each time.
-            with coordinator() as fresh:
+            with with_nodes() as fresh:
                 sample = loaded(fresh, "register")
             for key, row in register.items():
                 row.weft.append(sample[key])
@@ -88,9 +84,7 @@ def _http() -> list[Row]:
     if is_beyond:
         for row in register.values():
             row.bound = ""
-    rows = [*rates.values(), *cpu.values(), *register.values(), disk]
-    for row in rows:
-        show(row)
+    rows = shown(*rates.values(), *cpu.values(), *register.values(), disk)
     print(_disk_lines(syncs, is_beyond))
     print(_fastapi_line(cpu))
     return rows
@@ -115,7 +109,7 @@ def _fastapi_line(cpu: dict[str, Row]) -> str:
     if tried.returncode != 0:
         return f"FastAPI was not compared, because {python} has no fastapi with uvloop and httptools"
     told: list[str] = []
-    with serving("fastapi", python) as server:
+    with serving(python, ASGI, "fastapi") as server:
         for kind, row in cpu.items():
             loaded(server, kind)  # once to warm up
             ours, theirs = sorted(row.weft)[len(row.weft) // 2], loaded(server, kind)["cpu_us"]
@@ -123,58 +117,19 @@ def _fastapi_line(cpu: dict[str, Row]) -> str:
     return "FastAPI's CPU time for a request, against Weft's: " + ", ".join(told)
 
 
-Server = tuple[int, int]
-"""Port and process id."""
-
-
 @contextmanager
-def serving(name: str, python: str = sys.executable) -> Iterator[Server]:
-    path = str(Path(__file__).parent / "asgi.py")
-    with stopped(start([python, path, name])) as process:
-        yield int(line(process)), process.pid
-
-
-@contextmanager
-def coordinator() -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(dir=bench_folder()) as folder:
-        environment = os.environ | {
-            "WEFT_DATA_DIR": folder,
-            "COORDINATOR_PORT": "0",
-            "ORCHESTRATORD_CLOUD_PROFILE": "true",
-            "LLORCH_API_TOKEN": TOKEN,
-        }
-        with stopped(start([sys.executable, "-m", "weft.coordinator"], environment)) as process:
-            port = int(line(process).rsplit(":", 1)[1])
-            for number in range(CONNECTIONS):
-                call(port, "POST", "/v2/nodes/register", (POOL_NODE % number).encode(), TOKEN)
-                call(port, "POST", f"/nodes/n{number}/endpoint", ENDPOINT, TOKEN)
-            yield port, process.pid
-
-
-@contextmanager
-def stopped(process: "subprocess.Popen[str]") -> Iterator["subprocess.Popen[str]"]:
-    try:
-        yield process
-    finally:
-        process.terminate()
-        process.wait(timeout=20)
+def with_nodes() -> Iterator[Server]:
+    """A coordinator that has a node for each connection."""
+    with coordinator(**CLOUD) as server:
+        for number in range(CONNECTIONS):
+            server.call("POST", "/v2/nodes/register", (POOL_NODE % number).encode())
+            server.call("POST", f"/nodes/n{number}/endpoint", ENDPOINT)
+        yield server
 
 
 def loaded(server: Server, kind: str) -> Sample:
     """Measures a server under load, and the CPU time that it uses for each request."""
-    port, pid = server
-    before = cpu_s(pid)
-    sample = measured([sys.executable, "-m", "benches.load", str(port), str(CONNECTIONS), str(SECONDS), kind])
-    sample["cpu_us"] = (cpu_s(pid) - before) / sample["requests"] * 1e6
+    before = server.cpu_s()
+    sample = measured([sys.executable, "-m", "benches.load", str(server.port), str(CONNECTIONS), str(SECONDS), kind])
+    sample["cpu_us"] = (server.cpu_s() - before) / sample["requests"] * 1e6
     return sample
-
-
-def bench_folder() -> str:
-    """Where journals are kept while they are measured."""
-    return os.environ.get("WEFT_BENCH_DIR", tempfile.gettempdir())
-
-
-def cpu_s(pid: int) -> float:
-    """The CPU time that a process has used, in user mode and in the kernel."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) * TICK_S

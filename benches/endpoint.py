@@ -5,19 +5,17 @@ bytes. OPERATION is read, write, or vector, which reads sixteen separate ranges 
 which is ipc with memory that Weft allocated.
 """
 
-import json
 import os
 import subprocess
 import sys
-import time
 
 import numpy as np
 
 import weft
+from benches.timed_transfers import WALK_BYTES, content, time_transfers
 from weft.client.security import configure_tls
 from weft.dataplane.endpoint import Endpoint
 
-WALK_BYTES = 64 << 20
 SECRET = b"a secret for figures"
 RANGES = 16
 
@@ -33,12 +31,11 @@ def endpoint(name: str, way: str) -> Endpoint:
 
 
 def own(way: str) -> None:
-    content = np.random.default_rng(1).integers(0, 256, WALK_BYTES, dtype=np.uint8)
     with endpoint("owner", way) as owner:
-        memory: memoryview | np.ndarray = content
+        memory: memoryview | np.ndarray = content()
         if way == "mapped":
             memory = owner.allocate(WALK_BYTES)
-            np.frombuffer(memory, dtype=np.uint8)[:] = content
+            np.frombuffer(memory, dtype=np.uint8)[:] = content()
         with owner.register(memory) as registered:
             print(owner.metadata.hex(), registered.advertise().encode().hex(), flush=True)
             sys.stdin.read()
@@ -52,34 +49,13 @@ def main() -> None:
     hot = sys.argv[5:] == ["hot"]
     command = [sys.executable, "-m", "benches.endpoint", "own", way]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
-        assert owner.stdin is not None
         assert owner.stdout is not None
         metadata, advert_text = owner.stdout.readline().split()
-        advert, took = weft.Advert(bytes.fromhex(advert_text)), []
-        content = np.random.default_rng(1).integers(0, 256, WALK_BYTES, dtype=np.uint8)
-        local = content.copy() if operation == "write" else np.ones(WALK_BYTES, dtype=np.uint8)
-        memory, warm = memoryview(local), count // 10 + 1
+        advert = weft.Advert(bytes.fromhex(advert_text))
         with endpoint("reader", way) as other, other.connect(bytes.fromhex(metadata)) as peer:
             assert peer.transport == transport_of(way)
-            for index in range(count + warm):
-                offset = 0 if hot else index * size_bytes % WALK_BYTES
-                if operation == "vector":
-                    starts = [(offset + piece * 2 * size_bytes) % WALK_BYTES for piece in range(RANGES)]
-                    items = [(advert, start, memory[start : start + size_bytes]) for start in starts]
-                    started = time.perf_counter_ns()
-                    peer.readv_now(items)
-                else:
-                    move, part = getattr(peer, f"{operation}_now"), memory[offset : offset + size_bytes]
-                    started = time.perf_counter_ns()
-                    move(advert, part, offset=offset)
-                took.append(time.perf_counter_ns() - started)
-        if operation == "read" and size_bytes * count >= WALK_BYTES and not hot:
-            assert np.array_equal(local, content), "what was read is not what the owner has"
-        owner.stdin.close()
-    took = sorted(took[warm:])
-    p50, bytes_moved = took[len(took) // 2], size_bytes * (RANGES if operation == "vector" else 1)
-    figures = {"p50_us": p50 / 1e3, "p99_us": took[len(took) * 99 // 100] / 1e3, "gb_per_s": bytes_moved / p50}
-    print(json.dumps(figures))
+            operation, ranges = ("read", RANGES) if operation == "vector" else (operation, 1)
+            time_transfers(peer, advert, operation, size_bytes, count, ranges=ranges, hot=hot)
 
 
 if __name__ == "__main__":

@@ -8,11 +8,12 @@ counts their instructions.
 import asyncio
 import io
 import json
-import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
+
+from tests.fakes import FakeClock
 
 import weft
 from weft.agent.rtt_schedule import PeerAddress, Peers
@@ -21,6 +22,7 @@ from weft.core.silent_nodes import NODE_LOST_MS
 from weft.journal import MemoryJournal
 from weft.model.ids import NodeId
 from weft.model.stripes import STRIPE_BYTES
+from weft.runtime.system_clock import SystemRandom
 from weft.telemetry import Log
 
 KEEPERS = 5
@@ -28,26 +30,6 @@ KEEPERS = 5
 REPORTS = 100
 """The objects in one heartbeat's report. This is fewer than allowed, so that small jobs also have many heartbeats."""
 LENT_BYTES = 1 << 50
-
-
-class Clock:
-    """A clock that advances only when a job changes it."""
-
-    def __init__(self) -> None:
-        self.ms = 1_700_000_000_000
-
-    def now_ms(self) -> int:
-        return self.ms
-
-    def monotonic_ms(self) -> int:
-        return self.ms
-
-
-class Chance:
-    """The coordinator's source of random ids."""
-
-    def draw(self, size_bytes: int) -> bytes:
-        return os.urandom(size_bytes)
 
 
 @dataclass
@@ -90,12 +72,12 @@ class Cluster:
     """A coordinator in this process, called without a network."""
 
     def __init__(self, journal: MemoryJournal | None = None) -> None:
-        self.clock = Clock()
+        self.clock = FakeClock()
         self.journal = journal or MemoryJournal()
         self.coordinator = Coordinator(
             self.journal,
             self.clock,
-            Chance(),
+            SystemRandom(),
             Log(io.StringIO(), self.clock.now_ms),
             secret=b"a secret",
             name="scale",

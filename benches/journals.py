@@ -7,9 +7,8 @@ syncs.
 
 import asyncio
 import os
+import signal
 import sqlite3
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -22,6 +21,7 @@ from tests.core_harness import CoreHarness, register_node
 from tests.journal_servers import NatsServer, PostgresServer, find_nats_server, find_postgres
 
 from benches.rounds import Row, Sample, heading, in_turn
+from benches.servers import coordinator
 from weft.journal import Journal, SqliteJournal, open_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
@@ -118,20 +118,10 @@ def postgres_client(url: str, name: str, log: list[SealedBatch]) -> Sample:
 
 def restart(folder: Path) -> Sample:
     """The time from starting a coordinator until it listens, with the log in `folder`."""
-    environment = os.environ | {"WEFT_DATA_DIR": str(folder), "COORDINATOR_PORT": "0"}
     began_s = time.perf_counter()
-    child = subprocess.Popen(
-        [sys.executable, "-m", "weft.coordinator"],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        text=True,
-        env=environment,
-    )
-    assert child.stdout is not None
-    assert "listening" in child.stdout.readline()
-    took_s = time.perf_counter() - began_s
-    child.kill()
-    child.communicate(timeout=20)
+    with coordinator(WEFT_DATA_DIR=str(folder)) as server:
+        took_s = time.perf_counter() - began_s
+        os.kill(server.pid, signal.SIGKILL)
     return {"restart_s": took_s}
 
 

@@ -5,25 +5,14 @@ summary every second, and sends it to ten viewers. The CPU time of as many secon
 """
 
 import asyncio
-import os
 import secrets
-import sys
-from pathlib import Path
 from typing import Any
 
 import httpx
 
-from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.cli.demo.crew import Crew
+from benches.servers import Server, coordinator
 
 NODES, VIEWERS, SECONDS = 1_000, 10, 8
-_TICKS = os.sysconf("SC_CLK_TCK")
-
-
-def cpu_s(pid: int) -> float:
-    """The processor time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS
 
 
 async def view(http: httpx.AsyncClient, sizes: list[int]) -> None:
@@ -49,8 +38,8 @@ async def beat(http: httpx.AsyncClient) -> None:
             (await http.post(f"/nodes/n{number}/beat", json=body)).raise_for_status()
 
 
-async def run(url: str, pid: int) -> None:
-    async with httpx.AsyncClient(base_url=url) as http:
+async def run(server: Server) -> None:
+    async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{server.port}") as http:
         machine = {"cpu_count": 4, "memory_mb": 8192, "lend_bytes": 1 << 30, "status": "active"}
         nodes = [
             {"node_id": f"n{number}", "hostname": "h", "ip_address": "10.0.0.1", **machine} for number in range(NODES)
@@ -62,9 +51,9 @@ async def run(url: str, pid: int) -> None:
             await beat(http)
             viewing = [asyncio.create_task(view(http, sizes)) for _ in range(viewers)]
             await asyncio.sleep(1)
-            before = cpu_s(pid)
+            before = server.cpu_s()
             await change(http, SECONDS)
-            spent.append(cpu_s(pid) - before)
+            spent.append(server.cpu_s() - before)
             for task in viewing:
                 task.cancel()
             await asyncio.gather(*viewing, return_exceptions=True)
@@ -73,14 +62,6 @@ async def run(url: str, pid: int) -> None:
         print(f"{NODES} nodes, {VIEWERS} viewers: {share:.2f} % of a CPU, {sent / 1000:.0f} kB a second and viewer")
 
 
-def main() -> int:
-    with Crew({}, without=OWN_SETTINGS) as crew:
-        settings = ("--host", "127.0.0.1", "--port", "0", "--data-dir", str(crew.folder))
-        child = crew.start("coordinator", "-m", "weft.coordinator", *settings)
-        url = child.line_with("http://", 15).split()[-1]
-        asyncio.run(run(url, child.pid))
-    return 0
-
-
 if __name__ == "__main__":
-    sys.exit(main())
+    with coordinator() as started:
+        asyncio.run(run(started))

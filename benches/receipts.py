@@ -4,19 +4,16 @@ The floor for signing is plain Ed25519 in one process, with one signature for ea
 receipts at once. The floor for the log is the same coordinator while no receipts are requested.
 """
 
-import os
-import sys
-import tempfile
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from statistics import median
 
-from benches.control import CONNECTIONS, Server, bench_folder, loaded, stopped
+from benches.control import CONNECTIONS, loaded
 from benches.load import TOKEN
-from benches.registry import call, line, start
-from benches.rounds import ROUNDS, Row, heading, show
+from benches.rounds import ROUNDS, Row, heading, shown
+from benches.servers import Server, coordinator
 from weft.cli.demo.ports import PortBlock
 from weft.client import Client
 from weft.model.errors import CommitteeNotFound
@@ -45,9 +42,7 @@ def run() -> list[Row]:
             for requests in (False, True) if number % 2 else (True, False):
                 with _requesting_receipts(signing) if requests else nullcontext():
                     (append.weft if requests else append.floor).append(loaded(signing, "describe")["per_s"])
-    for row in (rate, latency, append):
-        show(row)
-    return [rate, latency, append]
+    return shown(rate, latency, append)
 
 
 @contextmanager
@@ -56,7 +51,7 @@ def _requesting_receipts(server: Server) -> Iterator[None]:
     ended = threading.Event()
 
     def ask() -> None:
-        with _client(server[0]) as client:
+        with _client(server.port) as client:
             while not ended.wait(0.1):
                 client.request_receipt(workload=str(time.time_ns()), rf=1)
 
@@ -73,28 +68,21 @@ def _requesting_receipts(server: Server) -> Iterator[None]:
 
 @contextmanager
 def coordinators(count: int) -> Iterator[Server]:
-    """Starts coordinators, each with its own log. Several of them form a committee. Yields the first one."""
+    """Starts coordinators, each with its own log. They form a committee. Yields the first one."""
     with ExitStack() as stack:
         ports = PortBlock()
         stack.callback(ports.close)
         urls = [f"http://127.0.0.1:{ports.first + number}" for number in range(count)]
         servers: list[Server] = []
         for number, url in enumerate(urls):
-            folder = stack.enter_context(tempfile.TemporaryDirectory(dir=bench_folder()))
-            environment = os.environ | {
-                "WEFT_DATA_DIR": folder,
+            settings = {
                 "WEFT_SECRET": "5ec2e7" * 8,
                 "WEFT_PEERS": ",".join(other for other in urls if other != url),
                 "COORDINATOR_PORT": str(ports.first + number),
-                "LLORCH_API_TOKEN": TOKEN,
             }
-            process = stack.enter_context(stopped(start([sys.executable, "-m", "weft.coordinator"], environment)))
-            line(process)
-            servers.append((ports.first + number, process.pid))
-        port = servers[0][0]
-        call(port, "POST", "/register", b'{"id":"n1","zone":"a","addr":"n1:1","capacity_gb":1}', TOKEN)
-        if count > 1:
-            _wait_for_committee(port)
+            servers.append(stack.enter_context(coordinator(LLORCH_API_TOKEN=TOKEN, **settings)))
+        servers[0].call("POST", "/register", b'{"id":"n1","zone":"a","addr":"n1:1","capacity_gb":1}')
+        _wait_for_committee(servers[0].port)
         yield servers[0]
 
 
@@ -119,7 +107,7 @@ def _plain_per_s() -> float:
 
 def _signed_per_s(server: Server) -> float:
     """The rate of signed receipts, from the first request to the last signature."""
-    with _client(server[0]) as client:
+    with _client(server.port) as client:
         before, began_s = client.list_receipts(limit=1).signed, time.perf_counter()
         loaded(server, "receipt")
         while (counts := client.list_receipts(limit=1)).signed < counts.requested:
@@ -129,7 +117,7 @@ def _signed_per_s(server: Server) -> float:
 
 def _single_ms(server: Server) -> float:
     took_ms: list[float] = []
-    with _client(server[0]) as client:
+    with _client(server.port) as client:
         for number in range(SINGLE):
             # Under load, a receipt waits up to half a second for the next signing round. Pause, so that this one need
             # not wait.

@@ -2,14 +2,11 @@
 
 import http.client
 import json
-import os
-import subprocess
-import sys
 import tempfile
 import time
-from pathlib import Path
 
-from benches.rounds import Row, Sample, heading, in_turn
+from benches.rounds import Row, Sample, floor_path, heading, in_turn
+from benches.servers import bench_folder, coordinator, serving
 
 REQUESTS = 400
 ENDPOINT = json.dumps({"transport_type": "tcp", "tcp_addr": "192.168.1.10", "tcp_port": 50051}).encode()
@@ -18,20 +15,14 @@ NODE = {"node_id": 0, "hostname": "node0", "ip_address": "192.168.1.10", "cpu_co
 
 def run() -> list[Row]:
     heading(f"registry (p50 over one kept connection, {REQUESTS} requests, durable before the answer)")
-    with tempfile.TemporaryDirectory() as folder:
-        floor = start([str(Path(os.environ.get("WEFT_FLOORS", ".build/floor")) / "http"), f"{folder}/log"])
-        environment = os.environ | {"WEFT_DATA_DIR": f"{folder}/data", "COORDINATOR_PORT": "0"}
-        coordinator = start([sys.executable, "-m", "weft.coordinator"], environment)
-        try:
-            floor_port = int(line(floor))
-            port = int(line(coordinator).rsplit(":", 1)[1])
-            call(port, "POST", "/cluster", json.dumps({"name": "bench", "nodes": [NODE]}).encode())
-            rows = {"register": Row("register an endpoint", "µs", ""), "look_up": Row("look one up", "µs", "")}
-            return in_turn(rows, lambda: times(floor_port), lambda: times(port))
-        finally:
-            for process in (coordinator, floor):
-                process.terminate()
-                process.wait(timeout=20)
+    with (
+        tempfile.TemporaryDirectory(dir=bench_folder()) as folder,
+        serving(floor_path("http"), f"{folder}/log") as floor,
+        coordinator() as weft,
+    ):
+        weft.call("POST", "/cluster", json.dumps({"name": "bench", "nodes": [NODE]}).encode())
+        rows = {"register": Row("register an endpoint", "µs", ""), "look_up": Row("look one up", "µs", "")}
+        return in_turn(rows, lambda: times(floor.port), lambda: times(weft.port))
 
 
 def times(port: int) -> Sample:
@@ -49,21 +40,3 @@ def times(port: int) -> Sample:
         sample[name] = sorted(took)[REQUESTS // 2] / 1e3
     connection.close()
     return sample
-
-
-def call(port: int, method: str, path: str, body: bytes, token: str = "") -> None:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    headers = {"content-type": "application/json"} | ({"authorization": f"Bearer {token}"} if token else {})
-    connection.request(method, path, body, headers)
-    answer = connection.getresponse()
-    assert answer.status in (200, 201), (answer.status, answer.read())
-    connection.close()
-
-
-def start(command: list[str], environment: dict[str, str] | None = None) -> subprocess.Popen[str]:
-    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, env=environment)
-
-
-def line(process: subprocess.Popen[str]) -> str:
-    assert process.stdout is not None
-    return process.stdout.readline().strip()

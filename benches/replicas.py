@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import weft
-from benches.rounds import Row, heading, show
+from benches.rounds import Row, heading, shown
 from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.model.grant import http_token
@@ -44,11 +44,11 @@ def run() -> list[Row]:
             began_s = time.monotonic()
             dying = _reads(memory, lambda: _until_moved(region, killed))
             whole_s = time.monotonic() - began_s
-    rows = [
-        _row("flush, two replicas (one)", "MiB/s", "≥ 0.45", flushes[1], flushes[2]),
-        _row("read while a lender drains, p99 (before)", "µs", "", _p99(quiet), _p99(draining)),
-        _row("read when a lender is killed, longest (before)", "µs", "", max(quiet), max(dying)),
-    ]
+    rows = shown(
+        Row("flush, two replicas (one)", "MiB/s", "≥ 0.45", floor=[flushes[1]], weft=[flushes[2]]),
+        Row("read while a lender drains, p99 (before)", "µs", "", floor=[_p99(quiet)], weft=[_p99(draining)]),
+        Row("read when a lender is killed, longest (before)", "µs", "", floor=[max(quiet)], weft=[max(dying)]),
+    )
     print(f"two replicas again {whole_s:.1f} s after the kill")
     return rows
 
@@ -110,9 +110,3 @@ def _until_moved(region: weft.Region, node_id: str) -> None:
 
 def _p99(times_us: list[float]) -> float:
     return sorted(times_us)[len(times_us) * 99 // 100]
-
-
-def _row(name: str, unit: str, bound: str, floor: float, measured: float) -> Row:
-    row = Row(name, unit, bound, floor=[floor], weft=[measured])
-    show(row)
-    return row

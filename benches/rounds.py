@@ -59,15 +59,16 @@ def in_turn(rows: dict[str, Row], floor: Callable[[], Sample], weft: Callable[[]
         for key, row in rows.items():
             row.floor.append(samples[0][key])
             row.weft.append(samples[1][key])
-    for row in rows.values():
-        show(row)
-    return list(rows.values())
+    return shown(*rows.values())
 
 
 def floor_program(name: str, *arguments: object) -> Sample:
     """Runs a floor and returns what it measured."""
-    path = Path(os.environ.get("WEFT_FLOORS", ".build/floor")) / name
-    return measured([str(path), *map(str, arguments)])
+    return measured([floor_path(name), *map(str, arguments)])
+
+
+def floor_path(name: str) -> str:
+    return str(Path(os.environ.get("WEFT_FLOORS", ".build/floor")) / name)
 
 
 def weft_program(module: str, *arguments: object) -> Sample:
@@ -108,6 +109,13 @@ def busy_process() -> Iterator[None]:
 
 def heading(text: str) -> None:
     print(f"\n{text}\n{'':34}{'floor':>12}{'weft':>12}{'ratio':>8}  promised", flush=True)
+
+
+def shown(*rows: Row) -> list[Row]:
+    """Prints rows, and returns them."""
+    for row in rows:
+        show(row)
+    return list(rows)
 
 
 def show(row: Row) -> None:

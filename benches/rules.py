@@ -5,25 +5,20 @@ import json
 import time
 import tracemalloc
 
+from tests.core_harness import CoreHarness
+
 from weft.coordinator.writer.writer import BATCH_COMMANDS_MAX
-from weft.core.decision_context import DecisionContext
-from weft.core.dispatch import apply, decide
 from weft.core.hash_ring import RING_POINTS_MAX, Ring, RingNode
-from weft.core.replay import close_batch, follow
-from weft.core.state import Draft, State, state_digest
+from weft.core.replay import follow
+from weft.core.state import State, state_digest
 from weft.journal.batch_verification import StoredBatch, verify_run
-from weft.model.batch import Batch, Entry, seal
 from weft.model.commands import (
     AdmitBeat,
     Command,
-    FoundCluster,
     GiveUpNode,
-    OpenLedger,
-    OpenTerm,
     RegisterEndpoint,
     RegisterNode,
 )
-from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import NO_DIGEST
 from weft.model.endpoint import TcpHalf
 from weft.model.engine_pool import PoolSnapshot
@@ -48,33 +43,16 @@ def life_of(number: int) -> list[Command]:
     ]
 
 
-def live(commands: list[Command]) -> tuple[State, list[StoredBatch]]:
-    """Carries out commands, batch by batch. Returns the state, and the rows that a journal would store."""
-    state, rows = State(), []
+def live(node_count: int) -> tuple[State, list[StoredBatch]]:
+    """Carries out the lives of nodes, batch by batch. Returns the state, and the rows that a journal would store."""
+    core, commands = (
+        CoreHarness.with_cluster(),
+        [command for number in range(node_count) for command in life_of(number)],
+    )
     for first in range(0, len(commands), BATCH_COMMANDS_MAX):
-        draft, entries = Draft(state), []
-        sequence = state.publishers.get("bench") or 0
-        for command in commands[first : first + BATCH_COMMANDS_MAX]:
-            for event in decide(draft, command, DecisionContext(now_ms=1, chance=bytes(16))):
-                apply(draft, event)
-                sequence += 1
-                entries.append(Entry(sequence=sequence, cause="bench", event=event))
-        assert draft.ledger is not None
-        sealed = seal(
-            Batch(
-                cluster_id=draft.ledger.cluster_id,
-                term=draft.ledger.term,
-                publisher="bench",
-                position=Position(state.marks.position + 1),
-                parent=state.marks.log_digest,
-                at_ms=1,
-                entries=tuple(entries),
-            )
-        )
-        close_batch(draft, sealed)
-        state.merge(draft)
-        rows.append(StoredBatch(sealed.batch.position, sealed.batch.parent, sealed.digest, sealed.body))
-    return state, rows
+        core.execute_batch(*commands[first : first + BATCH_COMMANDS_MAX])
+    assert len(core.state.nodes) == node_count
+    return core.state, [StoredBatch(one.batch.position, one.batch.parent, one.digest, one.body) for one in core.log]
 
 
 def replayed(rows: list[StoredBatch]) -> State:
@@ -90,12 +68,7 @@ def replayed(rows: list[StoredBatch]) -> State:
 
 
 def replay_figures() -> dict[str, float]:
-    opening: list[Command] = [
-        OpenLedger(policy=LedgerPolicy()),
-        OpenTerm(writer="bench"),
-        FoundCluster(name="bench", nodes=()),
-    ]
-    lived, rows = live(opening + [command for number in range(NODES) for command in life_of(number)])
+    lived, rows = live(NODES)
     gc.collect()
     started = time.perf_counter()
     state = replayed(rows)
@@ -106,12 +79,7 @@ def replay_figures() -> dict[str, float]:
 
 def memory_figures() -> dict[str, float]:
     """Memory for each node: its rows in the state, its reported pool, and its points on the ring."""
-    opening: list[Command] = [
-        OpenLedger(policy=LedgerPolicy()),
-        OpenTerm(writer="bench"),
-        FoundCluster(name="bench", nodes=()),
-    ]
-    _, rows = live(opening + [command for number in range(MEASURED_NODES) for command in life_of(number)])
+    _, rows = live(MEASURED_NODES)
     gc.collect()
     tracemalloc.start()
     state = replayed(rows)

@@ -3,13 +3,13 @@
 Both programs are Weft. The floor's column has the figures of plain TCP, and nothing is promised for the ratio.
 """
 
-import os
+import sys
 import tempfile
 import time
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from benches.rounds import Row, Sample, heading, in_turn, weft_program
+from benches.rounds import Row, heading, in_turn, measured
 from weft.dataplane import issue_certificate, make_authority
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -28,25 +28,10 @@ def run() -> list[Row]:
                 small = size_bytes == 4 * KIB
                 size = f"{size_bytes // KIB} KiB" if size_bytes < MIB else f"{size_bytes // MIB} MiB"
                 row = Row(f"{operation} {size}", "µs" if small else "GB/s", "")
-                program = _program(operation, size_bytes, count)
-                rows += in_turn({"p50_us" if small else "gb_per_s": row}, program({}), program(certificates))
+                command = [sys.executable, "-m", "benches.endpoint", operation, str(size_bytes), str(count), "tcp"]
+                plain, under_tls = partial(measured, command), partial(measured, command, certificates)
+                rows += in_turn({"p50_us" if small else "gb_per_s": row}, plain, under_tls)
     return rows
-
-
-def _program(operation: str, size_bytes: int, count: int) -> Callable[[dict[str, str]], Callable[[], Sample]]:
-    def with_settings(settings: dict[str, str]) -> Callable[[], Sample]:
-        def measure() -> Sample:
-            # The measured programs inherit this process's environment. Nothing else reads it meanwhile.
-            os.environ.update(settings)
-            try:
-                return weft_program("endpoint", operation, size_bytes, count, "tcp")
-            finally:
-                for variable in settings:
-                    del os.environ[variable]
-
-        return measure
-
-    return with_settings
 
 
 def _certificates(folder: Path) -> dict[str, str]:
