@@ -1,13 +1,17 @@
-"""Options of the whole test suite, and the journal servers and GPU drivers that its tests share."""
+"""Options of the whole test suite, and the coordinators, journal servers and GPU drivers that its tests share."""
 
+import inspect
 import os
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.api_client import ApiClient, running_coordinator
+from tests.availability.lab import Lab
 from tests.dataplane.gpus import VARIABLE, Driver, build_double
 from tests.journal_servers import NatsCluster, NatsServer, PostgresServer
+from tests.markers import settings_of
 from weft.dataplane import gpu_memory
 
 # What tests start must not talk to the network of this machine. Those of discovery turn it on in networks of their own.
@@ -21,6 +25,36 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the files that start processes first. They take longest, and a long file at the end leaves CPUs idle."""
     items.sort(key=lambda item: "process" not in item.path.parts)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    """Run a test that takes a `Lab` in the lab's virtual time. AnyIO's plugin runs all other `async` tests."""
+    if not isinstance(lab := pyfuncitem.funcargs.get("lab"), Lab):
+        return None
+    arguments = {name: pyfuncitem.funcargs[name] for name in inspect.signature(pyfuncitem.obj).parameters}
+    lab.run(pyfuncitem.obj(**arguments))
+    return True
+
+
+@pytest.fixture(scope="session")
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+@pytest.fixture
+async def client(request: pytest.FixtureRequest) -> AsyncIterator[ApiClient]:
+    """A client of a new coordinator in this process. The marker `coordinator` has its settings."""
+    async with running_coordinator(**settings_of(request, "coordinator")) as made:
+        yield made
+
+
+@pytest.fixture
+def lab(request: pytest.FixtureRequest) -> Lab:
+    """Layers in memory, in virtual time. The marker `lab` has its settings; with `on_disk` it keeps its cursors."""
+    settings = settings_of(request, "lab")
+    directory = request.getfixturevalue("tmp_path") if settings.pop("on_disk", False) else None
+    return Lab(directory=directory, **settings)
 
 
 @pytest.fixture

@@ -1,7 +1,7 @@
 """A node in the cloud profile against the real coordinator: engines start and stop, nodes drain and return."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -29,15 +29,9 @@ from weft.engine_files import Handoff, write_handoff
 from weft.model.constants import DRAIN_MS_MAX
 from weft.model.errors import CloudProfileOff, Misconfigured, MissingToken
 
+pytestmark = pytest.mark.coordinator(home=False)
+
 CLOUD = {"POOL_MANAGERD_CLOUD_PROFILE": "true", "POOL_MANAGERD_ADDRESS": "http://10.0.0.1:9200"}
-
-
-def run(scenario: Callable[[LocalCluster], Awaitable[None]], **settings: Any) -> None:
-    async def main() -> None:
-        async with local_cluster(home=False, **settings) as local:
-            await scenario(local)
-
-    asyncio.run(main())
 
 
 def cloud(directory: Path, *pools: str, registers: bool = True) -> CloudSettings:
@@ -74,136 +68,109 @@ def engine(directory: Path, **fields: Any) -> Path:
     return write_handoff(directory, Handoff(url="http://10.0.0.1:8081", pool_id="pool-0", slots_total=4, **fields))
 
 
-def test_cloud_node_registers_pools_and_lends_memory(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        await local.start("a", cloud=cloud(tmp_path, "p", "q"))
-        node = await wait_for_node(local, lambda node: node.status == "Online")
-        assert (node.machine_id, node.address, node.pools) == ("machine-1", "http://10.0.0.1:9200", ["p", "q"])
-        assert (node.capabilities.cpu_cores, node.capabilities.ram_total_bytes) == (2, 1 << 30)
-        assert [pool.ready for pool in node.pool_status] == [False, False]
-        (member,) = (await local.ask(local.questions.cluster())).members
-        assert member.lend_bytes == 64 << 20
-        assert "a" in (await local.ask(local.questions.endpoints())).endpoints
-
-    run(scenario)
+async def test_cloud_node_registers_pools_and_lends_memory(local: LocalCluster, tmp_path: Path) -> None:
+    await local.start("a", cloud=cloud(tmp_path, "p", "q"))
+    node = await wait_for_node(local, lambda node: node.status == "Online")
+    assert (node.machine_id, node.address, node.pools) == ("machine-1", "http://10.0.0.1:9200", ["p", "q"])
+    assert (node.capabilities.cpu_cores, node.capabilities.ram_total_bytes) == (2, 1 << 30)
+    assert [pool.ready for pool in node.pool_status] == [False, False]
+    (member,) = (await local.ask(local.questions.cluster())).members
+    assert member.lend_bytes == 64 << 20
+    assert "a" in (await local.ask(local.questions.endpoints())).endpoints
 
 
-def test_handoff_file_binds_engine(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        await local.start("a", cloud=cloud(tmp_path))
-        path = engine(tmp_path, slots_free=3, models_available=["m"])
-        node = await wait_for_node(local, is_ready)
-        (pool,), (binding,) = node.pool_status, node.bindings
-        assert (pool.slots_free, pool.slots_total, pool.models_available) == (3, 4, ["m"])
-        assert (binding.pool, binding.replica, binding.url) == ("pool-0", "r0", "http://10.0.0.1:8081")
-        engine(tmp_path, slots_free=1)
-        await wait_for_node(local, lambda node: node.pool_status[0].slots_free == 1)
-        path.unlink()
-        node = await wait_for_node(local, lambda node: not is_ready(node))
-        assert node.bindings == []
-
-    run(scenario)
+async def test_handoff_file_binds_engine(local: LocalCluster, tmp_path: Path) -> None:
+    await local.start("a", cloud=cloud(tmp_path))
+    path = engine(tmp_path, slots_free=3, models_available=["m"])
+    node = await wait_for_node(local, is_ready)
+    (pool,), (binding,) = node.pool_status, node.bindings
+    assert (pool.slots_free, pool.slots_total, pool.models_available) == (3, 4, ["m"])
+    assert (binding.pool, binding.replica, binding.url) == ("pool-0", "r0", "http://10.0.0.1:8081")
+    engine(tmp_path, slots_free=1)
+    await wait_for_node(local, lambda node: node.pool_status[0].slots_free == 1)
+    path.unlink()
+    node = await wait_for_node(local, lambda node: not is_ready(node))
+    assert node.bindings == []
 
 
-def test_removed_node_registers_again(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        await local.start("a", cloud=cloud(tmp_path))
-        engine(tmp_path)
-        await wait_for_node(local, is_ready)
-        await local.ask(local.questions.leave("a"))
-        await wait_for_node(local, is_ready)
-
-    run(scenario)
+async def test_removed_node_registers_again(local: LocalCluster, tmp_path: Path) -> None:
+    await local.start("a", cloud=cloud(tmp_path))
+    engine(tmp_path)
+    await wait_for_node(local, is_ready)
+    await local.ask(local.questions.leave("a"))
+    await wait_for_node(local, is_ready)
 
 
-def test_node_registers_with_new_coordinator(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        await local.start("a", cloud=cloud(tmp_path))
-        engine(tmp_path)
-        await wait_for_node(local, is_ready)
-        local.wire.cut()
-        other = await found_coordinator(seed=9, home=False)
-        try:
-            local.wire.app = other.app
-            local.wire.restore()
-            await wait_for_node(local, is_ready)
-            await local.end()
-        finally:
-            await other.stop()
-
-    run(scenario)
-
-
-def test_node_registers_again_after_cluster_is_destroyed(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a", cloud=cloud(tmp_path))
-        call = ApiCall(operation="destroy_cluster", reply=dict)
-        await local.ask(perform(call, asyncio.get_running_loop().time() + DEADLINE_S))
-        await until(lambda: any("knows no node" in remark for remark in node.remarks))
-        await wait_for_node(local, lambda node: node.status == "Online")
-
-    run(scenario)
-
-
-def test_disconnected_node_goes_offline_and_returns(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        nodes = [await local.start(name, cloud=cloud(tmp_path / name)) for name in "abc"]
-        engine(tmp_path / "a")
-        await wait_for_node(local, is_ready)
-        others, local.questions_wire = local.wire, Wire(local.wire.app)
-        others.cut()
-        await wait_for_node(local, lambda node: node.status == "Offline" and node.bindings == [])
-        others.restore()
-        await wait_for_node(local, lambda node: node.status == "Online" and is_ready(node))
-        assert not any(node.task.done() for node in nodes)
-
-    run(scenario, limits=Limits(sweep_ms=20, node_lost_ms=300))
-
-
-def test_node_waits_for_coordinator_to_start(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.wire.cut()
-        node = local.begin("a", cloud=cloud(tmp_path))
-        await until(lambda: len(node.remarks) == 1)
+async def test_node_registers_with_new_coordinator(local: LocalCluster, tmp_path: Path) -> None:
+    await local.start("a", cloud=cloud(tmp_path))
+    engine(tmp_path)
+    await wait_for_node(local, is_ready)
+    local.wire.cut()
+    other = await found_coordinator(seed=9, home=False)
+    try:
+        local.wire.app = other.app
         local.wire.restore()
-        await wait_for_node(local, lambda node: node.status == "Online")
-
-    run(scenario)
-
-
-def test_stopping_node_drains_before_it_leaves(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a", cloud=cloud(tmp_path))
-        engine(tmp_path, slots_free=3)
         await wait_for_node(local, is_ready)
-        node.stop.set()
-        seen = await wait_for_node(local, lambda node: node.status == "Draining")
-        assert [pool.draining for pool in seen.pool_status] == [True]
-        assert seen.bindings == []
-        assert not node.task.done()
-        engine(tmp_path, slots_free=4)
-        await asyncio.wait_for(node.task, DEADLINE_S)
-        assert await nodes(local) == {}
-
-    run(scenario)
+        await local.end()
+    finally:
+        await other.stop()
 
 
-def test_node_does_not_wait_for_dead_engine(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a", cloud=cloud(tmp_path))
-        path = engine(tmp_path, slots_free=0)
-        await wait_for_node(local, is_ready)
-        path.unlink()
-        node.stop.set()
-        await asyncio.wait_for(node.task, DRAIN_MS_MAX / 2_000)
-
-    run(scenario)
+async def test_node_registers_again_after_cluster_is_destroyed(local: LocalCluster, tmp_path: Path) -> None:
+    node = await local.start("a", cloud=cloud(tmp_path))
+    call = ApiCall(operation="destroy_cluster", reply=dict)
+    await local.ask(perform(call, asyncio.get_running_loop().time() + DEADLINE_S))
+    await until(lambda: any("knows no node" in remark for remark in node.remarks))
+    await wait_for_node(local, lambda node: node.status == "Online")
 
 
-def test_disconnected_node_can_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.coordinator(limits=Limits(sweep_ms=20, node_lost_ms=300))
+async def test_disconnected_node_goes_offline_and_returns(local: LocalCluster, tmp_path: Path) -> None:
+    nodes = [await local.start(name, cloud=cloud(tmp_path / name)) for name in "abc"]
+    engine(tmp_path / "a")
+    await wait_for_node(local, is_ready)
+    others, local.questions_wire = local.wire, Wire(local.wire.app)
+    others.cut()
+    await wait_for_node(local, lambda node: node.status == "Offline" and node.bindings == [])
+    others.restore()
+    await wait_for_node(local, lambda node: node.status == "Online" and is_ready(node))
+    assert not any(node.task.done() for node in nodes)
+
+
+async def test_node_waits_for_coordinator_to_start(local: LocalCluster, tmp_path: Path) -> None:
+    local.wire.cut()
+    node = local.begin("a", cloud=cloud(tmp_path))
+    await until(lambda: len(node.remarks) == 1)
+    local.wire.restore()
+    await wait_for_node(local, lambda node: node.status == "Online")
+
+
+async def test_stopping_node_drains_before_it_leaves(local: LocalCluster, tmp_path: Path) -> None:
+    node = await local.start("a", cloud=cloud(tmp_path))
+    engine(tmp_path, slots_free=3)
+    await wait_for_node(local, is_ready)
+    node.stop.set()
+    seen = await wait_for_node(local, lambda node: node.status == "Draining")
+    assert [pool.draining for pool in seen.pool_status] == [True]
+    assert seen.bindings == []
+    assert not node.task.done()
+    engine(tmp_path, slots_free=4)
+    await asyncio.wait_for(node.task, DEADLINE_S)
+    assert await nodes(local) == {}
+
+
+async def test_node_does_not_wait_for_dead_engine(local: LocalCluster, tmp_path: Path) -> None:
+    node = await local.start("a", cloud=cloud(tmp_path))
+    path = engine(tmp_path, slots_free=0)
+    await wait_for_node(local, is_ready)
+    path.unlink()
+    node.stop.set()
+    await asyncio.wait_for(node.task, DRAIN_MS_MAX / 2_000)
+
+
+async def test_disconnected_node_can_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.agent.node._LEAVE_S", 0.1)
-
-    async def scenario(local: LocalCluster) -> None:
+    async with local_cluster(home=False) as local:
         node = await local.start("a", cloud=cloud(tmp_path))
         local.wire.cut()
         await until(lambda: len(node.remarks) == 1)
@@ -211,56 +178,45 @@ def test_disconnected_node_can_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         await asyncio.wait_for(node.task, DEADLINE_S)
         assert "could not tell the coordinator that this node leaves" in node.remarks[-1]
 
-    run(scenario)
 
-
-def test_cloud_node_at_home_coordinator_fails(tmp_path: Path) -> None:
+async def test_cloud_node_at_home_coordinator_fails(tmp_path: Path) -> None:
     async def scenario(local: LocalCluster) -> None:
         node = local.begin("a", cloud=cloud(tmp_path))
         with pytest.raises(CloudProfileOff, match="ORCHESTRATORD_CLOUD_PROFILE"):
             await asyncio.wait_for(node.task, DEADLINE_S)
         local.nodes.remove(node)
 
-    async def main() -> None:
-        async with local_cluster() as local:
-            await scenario(local)
-
-    asyncio.run(main())
+    async with local_cluster() as local:
+        await scenario(local)
 
 
-def test_unregistered_node_still_reports_pools(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        await local.start("a", cloud=cloud(tmp_path, registers=False))
-        engine(tmp_path)
-        node = await wait_for_node(local, is_ready)
-        assert node.address == ""
-
-    run(scenario)
+async def test_unregistered_node_still_reports_pools(local: LocalCluster, tmp_path: Path) -> None:
+    await local.start("a", cloud=cloud(tmp_path, registers=False))
+    engine(tmp_path)
+    node = await wait_for_node(local, is_ready)
+    assert node.address == ""
 
 
-def test_node_rejects_wrong_token_and_follows_rotation(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with local_cluster(home=False) as local:
-            coordinator = await found_coordinator(seed=3, home=False, tokens=("old",))
-            local.wire.app = coordinator.app
-            refused = local.begin("b", cloud=cloud(tmp_path))
-            with pytest.raises(MissingToken):
-                await asyncio.wait_for(refused.task, DEADLINE_S)
-            local.nodes.remove(refused)
-            local.token = "old"
-            node = await local.start("a", cloud=cloud(tmp_path))
-            local.token = "new"
-            coordinator.gate.accept(("new",))
-            local.questions.use_token("new")
-            try:
-                engine(tmp_path)
-                await wait_for_node(local, is_ready)
-                assert not node.task.done()
-                await local.end()
-            finally:
-                await coordinator.stop()
-
-    asyncio.run(main())
+async def test_node_rejects_wrong_token_and_follows_rotation(tmp_path: Path) -> None:
+    async with local_cluster(home=False) as local:
+        coordinator = await found_coordinator(seed=3, home=False, tokens=("old",))
+        local.wire.app = coordinator.app
+        refused = local.begin("b", cloud=cloud(tmp_path))
+        with pytest.raises(MissingToken):
+            await asyncio.wait_for(refused.task, DEADLINE_S)
+        local.nodes.remove(refused)
+        local.token = "old"
+        node = await local.start("a", cloud=cloud(tmp_path))
+        local.token = "new"
+        coordinator.gate.accept(("new",))
+        local.questions.use_token("new")
+        try:
+            engine(tmp_path)
+            await wait_for_node(local, is_ready)
+            assert not node.task.done()
+            await local.end()
+        finally:
+            await coordinator.stop()
 
 
 def test_home_profile_has_no_cloud_settings() -> None:

@@ -10,31 +10,28 @@ from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.model.ids import Generation, RegionId
 
 
-def test_extent_beyond_lent_memory_is_refused() -> None:
-    async def scenario() -> None:
-        remarks: list[str] = []
-        holdings, memory = Holdings(), FakeMemory(50051)
-        status_log = StatusLog(announce=remarks.append, remark=remarks.append)
-        reservation_worker = ReservationWorker(
-            holdings, memory, lend_bytes=4 * MIB, clock=AsyncSystemClock(), status_log=status_log
-        )
-        lane = asyncio.ensure_future(reservation_worker.run_reservations())
-        wanted = WantedExtent(
-            region_id=RegionId("r0000000000000001"),
-            region="scratch",
-            index=0,
-            size_bytes=32 * MIB,
-            generation=Generation(1),
-        )
-        holdings.aim(Generation(1), [wanted])
-        reservation_worker.wake()
+async def test_extent_beyond_lent_memory_is_refused() -> None:
+    remarks: list[str] = []
+    holdings, memory = Holdings(), FakeMemory(50051)
+    status_log = StatusLog(announce=remarks.append, remark=remarks.append)
+    reservation_worker = ReservationWorker(
+        holdings, memory, lend_bytes=4 * MIB, clock=AsyncSystemClock(), status_log=status_log
+    )
+    lane = asyncio.ensure_future(reservation_worker.run_reservations())
+    wanted = WantedExtent(
+        region_id=RegionId("r0000000000000001"),
+        region="scratch",
+        index=0,
+        size_bytes=32 * MIB,
+        generation=Generation(1),
+    )
+    holdings.aim(Generation(1), [wanted])
+    reservation_worker.wake()
 
-        await until(lambda: bool(holdings.states()))
-        lane.cancel()
+    await until(lambda: bool(holdings.states()))
+    lane.cancel()
 
-        [(_, held)] = holdings.states()
-        assert held.error == "32.0 MiB is more than the 4.0 MiB this node still lends of 4.0 MiB"
-        assert remarks == [f"cannot hold extent 0 of scratch: {held.error}"]
-        assert memory.held == {}
-
-    asyncio.run(scenario())
+    [(_, held)] = holdings.states()
+    assert held.error == "32.0 MiB is more than the 4.0 MiB this node still lends of 4.0 MiB"
+    assert remarks == [f"cannot hold extent 0 of scratch: {held.error}"]
+    assert memory.held == {}

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.agent.local_cluster import LocalCluster
-from tests.agent.test_cloud_settings import cloud, engine, is_ready, run, wait_for_node
+from tests.agent.test_cloud_settings import cloud, engine, is_ready, wait_for_node
 from weft.agent.engines import with_free_vram
 from weft.agent.gpu_meter import VARIABLE, GpuMeter, GpuReading
 from weft.agent.load import LoadMeter
@@ -35,16 +35,14 @@ def test_pool_reports_free_memory_of_its_gpus(devices: tuple[str, ...] | None, s
     assert with_free_vram(pool, GPUS).vram_free_bytes == reported
 
 
-def test_node_registers_gpus_and_free_memory(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.gpus = GPUS
-        engine(tmp_path, device_mask="1")
-        await local.start("a", cloud=cloud(tmp_path))
-        node = await wait_for_node(local, is_ready)
-        assert [(gpu.device_id, gpu.name) for gpu in node.capabilities.gpus] == [(0, "one"), (1, "two")]
-        assert node.pool_status[0].vram_free_bytes == 30 * GIB
-
-    run(scenario)
+@pytest.mark.coordinator(home=False)
+async def test_node_registers_gpus_and_free_memory(local: LocalCluster, tmp_path: Path) -> None:
+    local.gpus = GPUS
+    engine(tmp_path, device_mask="1")
+    await local.start("a", cloud=cloud(tmp_path))
+    node = await wait_for_node(local, is_ready)
+    assert [(gpu.device_id, gpu.name) for gpu in node.capabilities.gpus] == [(0, "one"), (1, "two")]
+    assert node.pool_status[0].vram_free_bytes == 30 * GIB
 
 
 def test_free_gpu_memory_comes_from_driver(cuda_double: Path, monkeypatch: pytest.MonkeyPatch) -> None:

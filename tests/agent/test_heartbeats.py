@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, until, wait_for_value
-from tests.agent.test_node import run
+from tests.agent.local_cluster import MIB, FakeMemory, LocalCluster, local_cluster, until, wait_for_value
 from weft.agent.load import Load
 from weft.api.heartbeat import PEERS_REPORTED_MAX
 from weft.coordinator_client.interfaces import Request, Response
@@ -23,7 +22,7 @@ def members(local: LocalCluster) -> Callable[[], Awaitable[Any]]:
     return read
 
 
-def test_heartbeat_reports_peers_with_most_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_heartbeat_reports_peers_with_most_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
     transports = [
         TransportReport(
             name=f"n{number}",
@@ -35,31 +34,25 @@ def test_heartbeat_reports_peers_with_most_traffic(monkeypatch: pytest.MonkeyPat
         for number in range(100)
     ]
     monkeypatch.setattr(FakeMemory, "transports", lambda memory: transports)
-
-    async def scenario(local: LocalCluster) -> None:
+    async with local_cluster() as local:
         await local.start("a")
         (member,) = await wait_for_value(members(local), lambda seen: bool(seen[0].peers))
         assert [peer.node_id for peer in member.peers] == [f"n{99 - place}" for place in range(PEERS_REPORTED_MAX)]
 
-    run(scenario)
 
+async def test_heartbeat_reports_load_and_latency(local: LocalCluster) -> None:
+    local.load = LOAD
+    a = await local.start("a")
+    await local.start("b")
+    await until(lambda: bool(a.memory.measured))
+    await local.ask(local.questions.plan_region("scratch", 4 * MIB))  # Makes the next heartbeat go out now.
+    expected = {"cpu_free": 0.5, "ram_free_mb": 1_024.0, "io_pressure": 0.25, "gpu_free": 0.0}
 
-def test_heartbeat_reports_load_and_latency() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.load = LOAD
-        a = await local.start("a")
-        await local.start("b")
-        await until(lambda: bool(a.memory.measured))
-        await local.ask(local.questions.plan_region("scratch", 4 * MIB))  # Makes the next heartbeat go out now.
-        expected = {"cpu_free": 0.5, "ram_free_mb": 1_024.0, "io_pressure": 0.25, "gpu_free": 0.0}
+    async def stats() -> Any:
+        response = await local.wire.send(Request(method="GET", target="/node/a/stats", headers={}, body=b""), 5.0)
+        return json.loads(response.body)["stats"]
 
-        async def stats() -> Any:
-            response = await local.wire.send(Request(method="GET", target="/node/a/stats", headers={}, body=b""), 5.0)
-            return json.loads(response.body)["stats"]
-
-        assert await wait_for_value(stats, lambda seen: seen["latency_ms"] == 0.03) == expected | {"latency_ms": 0.03}
-
-    run(scenario)
+    assert await wait_for_value(stats, lambda seen: seen["latency_ms"] == 0.03) == expected | {"latency_ms": 0.03}
 
 
 def refuse_field(local: LocalCluster, path: str) -> list[Request]:
@@ -78,23 +71,19 @@ def refuse_field(local: LocalCluster, path: str) -> list[Request]:
     return refused
 
 
-def test_stats_are_omitted_for_older_coordinator() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.load = LOAD
-        refused = refuse_field(local, "observations.stats")
-        node = await local.start("a")
-        assert node.announced
-        assert len(refused) == 1
-
-    run(scenario)
+async def test_stats_are_omitted_for_older_coordinator(local: LocalCluster) -> None:
+    local.load = LOAD
+    refused = refuse_field(local, "observations.stats")
+    node = await local.start("a")
+    assert node.announced
+    assert len(refused) == 1
 
 
 @pytest.mark.parametrize("name", ["torn", "provisional"])
-def test_marks_of_extents_are_omitted_for_older_coordinator(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_marks_of_extents_are_omitted_for_older_coordinator(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FakeMemory, "torn_extents", lambda memory: dict.fromkeys(memory.held, 7))
     monkeypatch.setattr(FakeMemory, "provisional_extents", lambda memory: list(memory.held))
-
-    async def scenario(local: LocalCluster) -> None:
+    async with local_cluster() as local:
         refused = refuse_field(local, f"observations.extents[0].{name}")
         await local.start("a")
         await local.ask(local.questions.plan_region("scratch", 4 * MIB))
@@ -104,5 +93,3 @@ def test_marks_of_extents_are_omitted_for_older_coordinator(name: str, monkeypat
 
         await wait_for_value(state, lambda state: state == "ready")
         assert len(refused) == 1
-
-    run(scenario)

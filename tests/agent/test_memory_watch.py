@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from tests.agent.local_cluster import MIB, LocalCluster, wait_for_value
-from tests.agent.test_node import run
 from weft.agent.memory_offer import MemoryReading
 from weft.agent.memory_watch import MachineMeter, read_battery
 from weft.client import ClusterInfo
@@ -15,35 +14,29 @@ from weft.coordinator_client.system_clock import AsyncSystemClock
 BUSY = MemoryReading(total_bytes=800 * MIB, available_bytes=10 * MIB)
 
 
-def test_extents_leave_busy_machine() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        busy = await local.start("busy")
-        await local.ask(local.questions.plan_region("scratch", 4 * MIB))
-        await wait_for_value(lambda: local.ask(local.questions.region("scratch")), lambda seen: seen.state == "ready")
-        other = await local.start("other")
-        local.memory["busy"] = BUSY
+async def test_extents_leave_busy_machine(local: LocalCluster) -> None:
+    busy = await local.start("busy")
+    await local.ask(local.questions.plan_region("scratch", 4 * MIB))
+    await wait_for_value(lambda: local.ask(local.questions.region("scratch")), lambda seen: seen.state == "ready")
+    other = await local.start("other")
+    local.memory["busy"] = BUSY
 
-        async def cluster() -> ClusterInfo:
-            return await local.ask(local.questions.cluster())
+    async def cluster() -> ClusterInfo:
+        return await local.ask(local.questions.cluster())
 
-        def has_moved(_: ClusterInfo) -> bool:
-            return not busy.memory.held and sum(other.memory.held.values()) == 4 * MIB
+    def has_moved(_: ClusterInfo) -> bool:
+        return not busy.memory.held and sum(other.memory.held.values()) == 4 * MIB
 
-        shown = (await wait_for_value(cluster, has_moved)).members[0]
-        assert (shown.lend_bytes_max, shown.lend_bytes, shown.given_back_bytes) == (64 * MIB, 0, 4 * MIB)
-
-    run(scenario)
+    shown = (await wait_for_value(cluster, has_moved)).members[0]
+    assert (shown.lend_bytes_max, shown.lend_bytes, shown.given_back_bytes) == (64 * MIB, 0, 4 * MIB)
 
 
-def test_new_region_avoids_laptop_on_battery() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.memory["laptop"] = MemoryReading(total_bytes=800 * MIB, available_bytes=700 * MIB, battery=0.9)
-        await local.start("laptop")
-        await local.start("desk")
-        region = await local.ask(local.questions.plan_region("scratch", 8 * MIB))
-        assert [extent.replicas[0].node_id for extent in region.layout.bands[0].extents] == ["desk"]
-
-    run(scenario)
+async def test_new_region_avoids_laptop_on_battery(local: LocalCluster) -> None:
+    local.memory["laptop"] = MemoryReading(total_bytes=800 * MIB, available_bytes=700 * MIB, battery=0.9)
+    await local.start("laptop")
+    await local.start("desk")
+    region = await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+    assert [extent.replicas[0].node_id for extent in region.layout.bands[0].extents] == ["desk"]
 
 
 def read_memory(root: Path) -> MemoryReading | None:

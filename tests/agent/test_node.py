@@ -3,7 +3,6 @@
 import asyncio
 import random
 import time
-from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,7 +14,6 @@ from tests.agent.local_cluster import (
     FakeMemory,
     LocalCluster,
     found_coordinator,
-    local_cluster,
     node_settings,
     until,
     wait_for_value,
@@ -32,376 +30,293 @@ from weft.model.endpoint import parse_gid
 from weft.model.errors import CapacityExceeded, ClusterNotFound, IncarnationRetired, RegionNotReady, Unreachable
 
 
-def run(scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
-    """Run a scenario against a coordinator of its own."""
+async def test_first_node_creates_cluster(local: LocalCluster) -> None:
+    first = await local.start("a", lend_mib=4096)
+    await local.start("b")
 
-    async def main() -> None:
-        async with local_cluster() as local:
-            await scenario(local)
-
-    asyncio.run(main())
-
-
-def test_first_node_creates_cluster() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        first = await local.start("a", lend_mib=4096)
-        await local.start("b")
-
-        cluster = await local.ask(local.questions.cluster())
-        assert cluster.name == "weft"
-        assert [member.node_id for member in cluster.members] == ["a", "b"]
-        assert first.announced == ["weft node a lending 4.0 GiB at 127.0.0.1:50051"]
-
-    run(scenario)
+    cluster = await local.ask(local.questions.cluster())
+    assert cluster.name == "weft"
+    assert [member.node_id for member in cluster.members] == ["a", "b"]
+    assert first.announced == ["weft node a lending 4.0 GiB at 127.0.0.1:50051"]
 
 
-def test_simultaneous_first_nodes_share_one_cluster() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        nodes = [local.begin(name) for name in "abcd"]
-        await until(lambda: all(node.announced for node in nodes))
+async def test_simultaneous_first_nodes_share_one_cluster(local: LocalCluster) -> None:
+    nodes = [local.begin(name) for name in "abcd"]
+    await until(lambda: all(node.announced for node in nodes))
 
-        cluster = await local.ask(local.questions.cluster())
-        assert cluster.nodes == 4
-
-    run(scenario)
+    cluster = await local.ask(local.questions.cluster())
+    assert cluster.nodes == 4
 
 
-def test_registered_endpoint_has_listening_port() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
+async def test_registered_endpoint_has_listening_port(local: LocalCluster) -> None:
+    node = await local.start("a")
 
-        endpoints = await local.ask(local.questions.endpoints())
-        assert endpoints.endpoints["a"].tcp_port == node.memory.port
-
-    run(scenario)
+    endpoints = await local.ask(local.questions.endpoints())
+    assert endpoints.endpoints["a"].tcp_port == node.memory.port
 
 
-def test_rdma_node_registers_queue_pair_and_tcp() -> None:
+async def test_rdma_node_registers_queue_pair_and_tcp(local: LocalCluster) -> None:
     def with_rdma(memory: FakeMemory) -> None:
         memory.rdma = RdmaRecord(queue_pair=17, lid=0, gid="::ffff:10.0.2.15", packet_sequence=0xABCDEF)
 
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a", prepare=with_rdma)
-        await local.start("b")
+    node = await local.start("a", prepare=with_rdma)
+    await local.start("b")
 
-        endpoints = (await local.ask(local.questions.endpoints())).endpoints
-        published = endpoints["a"]
-        assert published.transport_type == "rdma"
-        assert (published.rdma_qpn, published.rdma_lid, published.rdma_psn) == (17, 0, 0xABCDEF)
-        assert parse_gid(published.rdma_gid or "") == parse_gid("::ffff:10.0.2.15")
-        assert published.tcp_port == node.memory.port
-        assert endpoints["b"].transport_type == "tcp"
-
-    run(scenario)
+    endpoints = (await local.ask(local.questions.endpoints())).endpoints
+    published = endpoints["a"]
+    assert published.transport_type == "rdma"
+    assert (published.rdma_qpn, published.rdma_lid, published.rdma_psn) == (17, 0, 0xABCDEF)
+    assert parse_gid(published.rdma_gid or "") == parse_gid("::ffff:10.0.2.15")
+    assert published.tcp_port == node.memory.port
+    assert endpoints["b"].transport_type == "tcp"
 
 
-def test_device_changes_update_endpoint() -> None:
+async def test_device_changes_update_endpoint(local: LocalCluster) -> None:
     record = RdmaRecord(queue_pair=17, lid=0, gid="::ffff:10.0.2.15", packet_sequence=1)
 
     def with_rdma(memory: FakeMemory) -> None:
         memory.rdma, memory.looks_for_rdma = record, True
 
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a", prepare=with_rdma)
+    node = await local.start("a", prepare=with_rdma)
 
-        async def is_registered_as(transport: str) -> None:
-            await wait_for_value(
-                lambda: local.ask(local.questions.endpoints()),
-                lambda seen: seen.endpoints["a"].transport_type == transport,
-            )
+    async def is_registered_as(transport: str) -> None:
+        await wait_for_value(
+            lambda: local.ask(local.questions.endpoints()),
+            lambda seen: seen.endpoints["a"].transport_type == transport,
+        )
 
-        await is_registered_as("rdma")
-        node.memory.rdma = None
-        await is_registered_as("tcp")
-        node.memory.rdma = record
-        await is_registered_as("rdma")
-        await until(lambda: node.remarks.count("the device came or went") == 2)
-
-    run(scenario)
+    await is_registered_as("rdma")
+    node.memory.rdma = None
+    await is_registered_as("tcp")
+    node.memory.rdma = record
+    await is_registered_as("rdma")
+    await until(lambda: node.remarks.count("the device came or went") == 2)
 
 
-def test_planned_region_becomes_ready() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        a, b = await local.start("a"), await local.start("b")
-        await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+async def test_planned_region_becomes_ready(local: LocalCluster) -> None:
+    a, b = await local.start("a"), await local.start("b")
+    await local.ask(local.questions.plan_region("scratch", 8 * MIB))
 
-        region = await local.ask(local.questions.ready_region("scratch"))
-        assert region.state == "ready"
-        assert sum(a.memory.held.values()) == sum(b.memory.held.values()) == 4 * MIB
-
-    run(scenario)
+    region = await local.ask(local.questions.ready_region("scratch"))
+    assert region.state == "ready"
+    assert sum(a.memory.held.values()) == sum(b.memory.held.values()) == 4 * MIB
 
 
-def test_region_fails_when_lender_has_no_memory() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        def fill(memory: FakeMemory) -> None:
-            memory.full = True
+async def test_region_fails_when_lender_has_no_memory(local: LocalCluster) -> None:
+    def fill(memory: FakeMemory) -> None:
+        memory.full = True
 
-        node = await local.start("a", prepare=fill)
-        await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+    node = await local.start("a", prepare=fill)
+    await local.ask(local.questions.plan_region("scratch", 8 * MIB))
 
-        with pytest.raises(RegionNotReady, match="the machine has no memory left"):
-            await local.ask(local.questions.ready_region("scratch"))
-        assert any("cannot hold extent 0 of scratch" in remark for remark in node.remarks)
-
-    run(scenario)
-
-
-def test_attach_waits_only_for_its_own_fence() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        await local.ask(local.questions.plan_region("quick", 2 * MIB))
-        first = await local.ask(local.questions.attach("quick", "exclusive", "test"))
-        await local.ask(local.questions.detach("quick", first.attachment_id))
-        node.memory.gate.clear()
-        await local.ask(local.questions.plan_region("slow", 2 * MIB))
-
-        second = await local.ask(local.questions.attach("quick", "exclusive", "test"))
-
-        assert second.generation > first.generation
-        assert ("raise", second.generation) in node.memory.steps
-        slow = await local.ask(local.questions.region("slow"))
-        assert slow.state == "planned"
-        node.memory.gate.set()
-
-    run(scenario)
-
-
-def test_deleted_region_frees_memory() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+    with pytest.raises(RegionNotReady, match="the machine has no memory left"):
         await local.ask(local.questions.ready_region("scratch"))
-
-        await local.ask(local.questions.delete_region("scratch"))
-
-        await until(lambda: node.memory.held == {})
-        await wait_for_value(lambda: local.ask(local.questions.regions()), lambda listed: listed.free_bytes == 64 * MIB)
-
-    run(scenario)
+    assert any("cannot hold extent 0 of scratch" in remark for remark in node.remarks)
 
 
-def test_peers_measure_distance_to_new_node() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        a = await local.start("a")
-        b = await local.start("b")
+async def test_attach_waits_only_for_its_own_fence(local: LocalCluster) -> None:
+    node = await local.start("a")
+    await local.ask(local.questions.plan_region("quick", 2 * MIB))
+    first = await local.ask(local.questions.attach("quick", "exclusive", "test"))
+    await local.ask(local.questions.detach("quick", first.attachment_id))
+    node.memory.gate.clear()
+    await local.ask(local.questions.plan_region("slow", 2 * MIB))
 
-        await until(lambda: ("127.0.0.1", b.memory.port) in a.memory.measured)
-        await until(lambda: ("127.0.0.1", a.memory.port) in b.memory.measured)
-        assert ("127.0.0.1", a.memory.port) not in a.memory.measured
+    second = await local.ask(local.questions.attach("quick", "exclusive", "test"))
 
-    run(scenario)
-
-
-def test_slow_peer_is_logged() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        def far(memory: FakeMemory) -> None:
-            memory.distance = PeerDistance(rtt_us=900.0, tier="slow")
-
-        a = await local.start("a", prepare=far)
-        await local.start("b")
-
-        await until(lambda: any("node b is 900 us away" in remark for remark in a.remarks))
-        assert not a.task.done()
-
-    run(scenario)
+    assert second.generation > first.generation
+    assert ("raise", second.generation) in node.memory.steps
+    slow = await local.ask(local.questions.region("slow"))
+    assert slow.state == "planned"
+    node.memory.gate.set()
 
 
-def test_node_keeps_serving_without_coordinator() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
+async def test_deleted_region_frees_memory(local: LocalCluster) -> None:
+    node = await local.start("a")
+    await local.ask(local.questions.plan_region("scratch", 8 * MIB))
+    await local.ask(local.questions.ready_region("scratch"))
+
+    await local.ask(local.questions.delete_region("scratch"))
+
+    await until(lambda: node.memory.held == {})
+    await wait_for_value(lambda: local.ask(local.questions.regions()), lambda listed: listed.free_bytes == 64 * MIB)
+
+
+async def test_peers_measure_distance_to_new_node(local: LocalCluster) -> None:
+    a = await local.start("a")
+    b = await local.start("b")
+
+    await until(lambda: ("127.0.0.1", b.memory.port) in a.memory.measured)
+    await until(lambda: ("127.0.0.1", a.memory.port) in b.memory.measured)
+    assert ("127.0.0.1", a.memory.port) not in a.memory.measured
+
+
+async def test_slow_peer_is_logged(local: LocalCluster) -> None:
+    def far(memory: FakeMemory) -> None:
+        memory.distance = PeerDistance(rtt_us=900.0, tier="slow")
+
+    a = await local.start("a", prepare=far)
+    await local.start("b")
+
+    await until(lambda: any("node b is 900 us away" in remark for remark in a.remarks))
+    assert not a.task.done()
+
+
+async def test_node_keeps_serving_without_coordinator(local: LocalCluster) -> None:
+    node = await local.start("a")
+    local.wire.cut()
+    await until(lambda: len(node.remarks) == 1)
+    await asyncio.sleep(0.5)  # Long enough for several attempts, none of which may log again.
+    local.wire.restore()
+    await until(lambda: len(node.remarks) == 2)
+
+    # The message depends on whether a heartbeat was waiting when the connection ended.
+    assert node.remarks[0].startswith(("the connection ended; ", "no coordinator answers"))
+    assert node.remarks[0].endswith("; trying again until it answers")
+    assert node.remarks[1] == "the coordinator answers again"
+    assert not node.memory.closed
+
+
+async def test_removed_node_rejoins_without_extents(local: LocalCluster) -> None:
+    node = await local.start("a")
+    await local.ask(local.questions.plan_region("scratch", 2 * MIB))
+    await local.ask(local.questions.ready_region("scratch"))
+
+    await local.ask(local.questions.leave("a"))
+
+    await until(lambda: node.memory.held == {})
+    listed = await wait_for_value(lambda: local.ask(local.questions.endpoints()), lambda found: "a" in found.endpoints)
+    assert listed.endpoints["a"].tcp_port == node.memory.port
+    assert "node a was removed from the cluster; joining again" in node.remarks
+
+
+async def test_node_waits_for_cluster_to_be_recreated(local: LocalCluster) -> None:
+    node = await local.start("a")
+    await local.ask(destroy(local))
+    await until(lambda: any("the cluster was destroyed" in remark for remark in node.remarks))
+
+    with pytest.raises(ClusterNotFound):
+        await local.ask(local.questions.cluster())
+    await local.ask(local.questions.found("again"))
+    await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.nodes == 1)
+    await until(lambda: "the cluster was founded again, and this node has joined it" in node.remarks)
+
+
+async def test_node_joins_new_cluster_with_new_incarnation(local: LocalCluster) -> None:
+    node = await local.start("a")
+    other = await found_coordinator(seed=8)
+    try:
         local.wire.cut()
-        await until(lambda: len(node.remarks) == 1)
-        await asyncio.sleep(0.5)  # Long enough for several attempts, none of which may log again.
+        local.wire.app = other.app
         local.wire.restore()
-        await until(lambda: len(node.remarks) == 2)
+        await local.ask(local.questions.found("other"))
 
-        # The message depends on whether a heartbeat was waiting when the connection ended.
-        assert node.remarks[0].startswith(("the connection ended; ", "no coordinator answers"))
-        assert node.remarks[0].endswith("; trying again until it answers")
-        assert node.remarks[1] == "the coordinator answers again"
-        assert not node.memory.closed
-
-    run(scenario)
-
-
-def test_removed_node_rejoins_without_extents() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        await local.ask(local.questions.plan_region("scratch", 2 * MIB))
-        await local.ask(local.questions.ready_region("scratch"))
-
-        await local.ask(local.questions.leave("a"))
-
-        await until(lambda: node.memory.held == {})
-        listed = await wait_for_value(
-            lambda: local.ask(local.questions.endpoints()), lambda found: "a" in found.endpoints
-        )
-        assert listed.endpoints["a"].tcp_port == node.memory.port
-        assert "node a was removed from the cluster; joining again" in node.remarks
-
-    run(scenario)
+        await until(lambda: len(node.memories) == 2)
+        assert node.memories[0].closed
+        await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.active_nodes == 1)
+        await local.end()
+    finally:
+        await other.stop()
 
 
-def test_node_waits_for_cluster_to_be_recreated() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        await local.ask(destroy(local))
-        await until(lambda: any("the cluster was destroyed" in remark for remark in node.remarks))
+async def test_second_process_with_same_name_is_refused(local: LocalCluster) -> None:
+    first = await local.start("a")
 
-        with pytest.raises(ClusterNotFound):
-            await local.ask(local.questions.cluster())
-        await local.ask(local.questions.found("again"))
-        await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.nodes == 1)
-        await until(lambda: "the cluster was founded again, and this node has joined it" in node.remarks)
-
-    run(scenario)
-
-
-def test_node_joins_new_cluster_with_new_incarnation() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        other = await found_coordinator(seed=8)
-        try:
-            local.wire.cut()
-            local.wire.app = other.app
-            local.wire.restore()
-            await local.ask(local.questions.found("other"))
-
-            await until(lambda: len(node.memories) == 2)
-            assert node.memories[0].closed
-            await wait_for_value(
-                lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.active_nodes == 1
-            )
-            await local.end()
-        finally:
-            await other.stop()
-
-    run(scenario)
-
-
-def test_second_process_with_same_name_is_refused() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        first = await local.start("a")
-
-        with pytest.raises(IncarnationRetired, match="--name"):
-            await local.start("a")
-
-        assert not first.task.done()
-        assert not first.memory.closed
-
-    run(scenario)
-
-
-def test_restarted_node_loses_its_extents() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        first = await local.start("a")
-        await local.ask(local.questions.plan_region("scratch", 2 * MIB))
-        await local.ask(local.questions.ready_region("scratch"))
-        first.task.cancel()
-        await asyncio.wait((first.task,))
-        local.nodes.remove(first)
-
-        second = await local.start("a")
-
-        region = await local.ask(local.questions.region("scratch"))
-        assert (region.state, region.lost_extents) == ("damaged", [0])
-        assert second.memory.held == {}
-
-    run(scenario)
-
-
-def test_stopping_node_leaves_and_names_lost_regions() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        await local.ask(local.questions.plan_region("scratch", 2 * MIB))
-        await local.ask(local.questions.ready_region("scratch"))
-
-        node.stop.set()
-        await asyncio.wait_for(node.task, DEADLINE_S)
-
-        assert node.remarks[-1] == "node a leaves; regions that lose extents: scratch (1)"
-        assert node.memory.closed
-        cluster = await local.ask(local.questions.cluster())
-        assert cluster.nodes == 0
-
-    run(scenario)
-
-
-def test_stopping_node_offers_only_what_other_nodes_lack() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        first, second = await local.start("a"), await local.start("b")
-        await local.ask(local.questions.plan_region("safe", 4 * MIB, replicas=2))
-        await local.ask(local.questions.ready_region("safe"))
-
-        for node in (second, first):
-            node.stop.set()
-            await asyncio.wait_for(node.task, DEADLINE_S)
-
-        assert second.remarks == []
-        assert "offering 4.0 MiB of regions to other nodes, for at most 10 s" in first.remarks
-
-    run(scenario)
-
-
-def test_node_stops_without_coordinator() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        node = await local.start("a")
-        local.wire.cut()
-        await until(lambda: len(node.remarks) == 1)
-
-        node.stop.set()
-        await asyncio.wait_for(node.task, DEADLINE_S)
-
-        assert "could not tell the coordinator that this node leaves" in node.remarks[-1]
-        assert node.memory.closed
-
-    run(scenario)
-
-
-def test_node_stops_before_first_connection() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.wire.cut()
-        node = local.begin("a")
-        await until(lambda: len(node.remarks) == 1)
-
-        node.stop.set()
-        await asyncio.wait_for(node.task, DEADLINE_S)
-
-        assert node.announced == []
-
-    run(scenario)
-
-
-def test_restarted_node_may_lend_less() -> None:
-    async def scenario(local: LocalCluster) -> None:
-        first = await local.start("a", lend_mib=64)
-        first.task.cancel()
-        await asyncio.wait((first.task,))
-        local.nodes.remove(first)
-        await local.start("a", lend_mib=4)
-
-        with pytest.raises(CapacityExceeded) as refused:
-            await local.ask(local.questions.plan_region("scratch", 32 * MIB))
-        assert refused.value.free_bytes == 4 * MIB
-
-    run(scenario)
-
-
-def test_peer_distances_appear_in_cluster() -> None:
-    async def scenario(local: LocalCluster) -> None:
+    with pytest.raises(IncarnationRetired, match="--name"):
         await local.start("a")
-        b = await local.start("b")
-        await until(lambda: bool(b.memory.measured))
-        await local.ask(local.questions.plan_region("scratch", 4 * MIB))  # Makes the next heartbeat go out now.
 
-        cluster = await wait_for_value(
-            lambda: local.ask(local.questions.cluster()), lambda seen: all(member.peers for member in seen.members)
-        )
-        [peer] = cluster.members[1].peers
-        assert (peer.node_id, peer.transport, peer.rtt_us, peer.tier) == ("a", "tcp", 30.0, "fast")
+    assert not first.task.done()
+    assert not first.memory.closed
 
-    run(scenario)
+
+async def test_restarted_node_loses_its_extents(local: LocalCluster) -> None:
+    first = await local.start("a")
+    await local.ask(local.questions.plan_region("scratch", 2 * MIB))
+    await local.ask(local.questions.ready_region("scratch"))
+    first.task.cancel()
+    await asyncio.wait((first.task,))
+    local.nodes.remove(first)
+
+    second = await local.start("a")
+
+    region = await local.ask(local.questions.region("scratch"))
+    assert (region.state, region.lost_extents) == ("damaged", [0])
+    assert second.memory.held == {}
+
+
+async def test_stopping_node_leaves_and_names_lost_regions(local: LocalCluster) -> None:
+    node = await local.start("a")
+    await local.ask(local.questions.plan_region("scratch", 2 * MIB))
+    await local.ask(local.questions.ready_region("scratch"))
+
+    node.stop.set()
+    await asyncio.wait_for(node.task, DEADLINE_S)
+
+    assert node.remarks[-1] == "node a leaves; regions that lose extents: scratch (1)"
+    assert node.memory.closed
+    cluster = await local.ask(local.questions.cluster())
+    assert cluster.nodes == 0
+
+
+async def test_stopping_node_offers_only_what_other_nodes_lack(local: LocalCluster) -> None:
+    first, second = await local.start("a"), await local.start("b")
+    await local.ask(local.questions.plan_region("safe", 4 * MIB, replicas=2))
+    await local.ask(local.questions.ready_region("safe"))
+
+    for node in (second, first):
+        node.stop.set()
+        await asyncio.wait_for(node.task, DEADLINE_S)
+
+    assert second.remarks == []
+    assert "offering 4.0 MiB of regions to other nodes, for at most 10 s" in first.remarks
+
+
+async def test_node_stops_without_coordinator(local: LocalCluster) -> None:
+    node = await local.start("a")
+    local.wire.cut()
+    await until(lambda: len(node.remarks) == 1)
+
+    node.stop.set()
+    await asyncio.wait_for(node.task, DEADLINE_S)
+
+    assert "could not tell the coordinator that this node leaves" in node.remarks[-1]
+    assert node.memory.closed
+
+
+async def test_node_stops_before_first_connection(local: LocalCluster) -> None:
+    local.wire.cut()
+    node = local.begin("a")
+    await until(lambda: len(node.remarks) == 1)
+
+    node.stop.set()
+    await asyncio.wait_for(node.task, DEADLINE_S)
+
+    assert node.announced == []
+
+
+async def test_restarted_node_may_lend_less(local: LocalCluster) -> None:
+    first = await local.start("a", lend_mib=64)
+    first.task.cancel()
+    await asyncio.wait((first.task,))
+    local.nodes.remove(first)
+    await local.start("a", lend_mib=4)
+
+    with pytest.raises(CapacityExceeded) as refused:
+        await local.ask(local.questions.plan_region("scratch", 32 * MIB))
+    assert refused.value.free_bytes == 4 * MIB
+
+
+async def test_peer_distances_appear_in_cluster(local: LocalCluster) -> None:
+    await local.start("a")
+    b = await local.start("b")
+    await until(lambda: bool(b.memory.measured))
+    await local.ask(local.questions.plan_region("scratch", 4 * MIB))  # Makes the next heartbeat go out now.
+
+    cluster = await wait_for_value(
+        lambda: local.ask(local.questions.cluster()), lambda seen: all(member.peers for member in seen.members)
+    )
+    [peer] = cluster.members[1].peers
+    assert (peer.node_id, peer.transport, peer.rtt_us, peer.tier) == ("a", "tcp", 30.0, "fast")
 
 
 def destroy(local: LocalCluster) -> Flow[Any]:

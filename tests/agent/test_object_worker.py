@@ -1,7 +1,8 @@
 """The object worker copies, verifies and deletes objects as planned, scrubs, and reports its findings."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -123,101 +124,82 @@ class RunningWorker:
         return list(findings)
 
 
-def run(stock: FakeStock, scenario: Callable[[RunningWorker], Awaitable[None]], *, scrub: bool = False) -> None:
-    async def main() -> None:
-        worker = RunningWorker(stock)
-        work = asyncio.ensure_future(worker.object_worker.scrub() if scrub else worker.object_worker.run_tasks())
-        try:
-            await scenario(worker)
-            assert not work.done()
-        finally:
-            work.cancel()
-            await asyncio.wait({work})
+@asynccontextmanager
+async def working(stock: FakeStock, *, scrub: bool = False) -> AsyncIterator[RunningWorker]:
+    """A worker that carries out tasks, or scrubs, and must not end by itself."""
+    worker = RunningWorker(stock)
+    work = asyncio.ensure_future(worker.object_worker.scrub() if scrub else worker.object_worker.run_tasks())
+    try:
+        yield worker
+        assert not work.done()
+    finally:
+        work.cancel()
+        await asyncio.wait({work})
 
-    asyncio.run(main())
 
-
-def test_copy_tries_sources_in_order() -> None:
+async def test_copy_tries_sources_in_order() -> None:
     stock = FakeStock()
     stock.refusals = {NodeId("a"): Disconnected("gone")}
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("nowhere", "a", "b", "c")
         assert await worker.next_findings() == [ReplicaFinding(object_hash=ONE, state="held")]
         assert stock.asked == ["a", "b"]
 
-    run(stock, scenario)
 
-
-def test_arriving_object_is_not_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_arriving_object_is_not_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.agent.objects.worker.COPY_AGAIN_MS", 5)
     stock = FakeStock()
     stock.arriving.add(ONE)
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("a")
         await until(lambda: worker.object_worker.tasks.next_again_s(0.0) is not None)
         assert (stock.asked, worker.object_worker.tasks.is_eager) == ([], False)
         stock.arriving.clear()
         assert await worker.next_findings() == [ReplicaFinding(object_hash=ONE, state="held")]
 
-    run(stock, scenario)
 
-
-def test_corrupt_sources_are_reported() -> None:
+async def test_corrupt_sources_are_reported() -> None:
     stock = FakeStock()
     stock.refusals = {NodeId("a"): ObjectCorrupt("a sent other bytes"), NodeId("b"): ObjectNotFound("b has none")}
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("a", "b", "c")
         assert await worker.next_findings() == [
             ReplicaFinding(object_hash=ONE, state="held", doubted=(NodeId("a"), NodeId("b"))),
         ]
 
-    run(stock, scenario)
 
-
-def test_failed_copy_reports_every_error() -> None:
+async def test_failed_copy_reports_every_error() -> None:
     stock = FakeStock()
     stock.refusals = {NodeId("a"): Disconnected("a is gone"), NodeId("b"): ObjectCorrupt("b lies")}
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("a", "b")
         (finding,) = await worker.next_findings()
         assert (finding.state, finding.doubted) == ("failed", ("b",))
         assert finding.error == "a: a is gone; b: b lies"
         assert worker.object_worker.tasks.next_again_s(0.0) is not None
 
-    run(stock, scenario)
 
-
-def test_full_disk_does_not_blame_source() -> None:
+async def test_full_disk_does_not_blame_source() -> None:
     stock = FakeStock()
     stock.refusals = {NodeId("a"): StoreFull("the disk is full")}
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("a", "b")
         (finding,) = await worker.next_findings()
         assert (finding.state, finding.error, stock.asked) == ("failed", "the disk is full", ["a"])
 
-    run(stock, scenario)
 
-
-def test_excess_copy_is_deleted_and_reported() -> None:
-    async def scenario(worker: RunningWorker) -> None:
+async def test_excess_copy_is_deleted_and_reported() -> None:
+    async with working(FakeStock(ONE, TWO)) as worker:
         worker.plan(drops=(ONE,))
         assert await worker.next_findings() == [ReplicaFinding(object_hash=ONE, state="dropped")]
         assert worker.stock.hashes() == [TWO]
 
-    run(FakeStock(ONE, TWO), scenario)
 
-
-def test_failed_deletion_is_retried_and_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_failed_deletion_is_retried_and_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.agent.objects.worker.COPY_AGAIN_MS", 5)
     stock = FakeStock(ONE, TWO)
     stock.undeletable.update({ONE, TWO})
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan(drops=(ONE, TWO))
         await until(lambda: stock.drops.count(ONE) >= 3)
         assert not worker.object_worker.tasks.is_eager
@@ -225,27 +207,21 @@ def test_failed_deletion_is_retried_and_not_reported(monkeypatch: pytest.MonkeyP
         stock.undeletable.clear()
         assert await worker.next_findings() == [ReplicaFinding(object_hash=ONE, state="dropped")]
 
-    run(stock, scenario)
 
-
-def test_requested_checks_are_reported() -> None:
+async def test_requested_checks_are_reported() -> None:
     stock = FakeStock(ONE, TWO)
     stock.spoilt.add(TWO)
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan(checks=(ONE, TWO, "3" * 64))
         while len(found := await worker.next_findings()) < 3:
             worker.changed.clear()
             await worker.changed.wait()
         assert [finding.state for finding in found] == ["held", "corrupt", "missing"]
 
-    run(stock, scenario)
 
-
-def test_scrubbing_repeats_and_finds_corruption() -> None:
+async def test_scrubbing_repeats_and_finds_corruption() -> None:
     stock = FakeStock(ONE, TWO)
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock, scrub=True) as worker:
         await until(lambda: stock.checked.count(ONE) >= 3)
         assert not worker.object_worker.tasks.is_eager
         stock.spoilt.add(TWO)
@@ -253,10 +229,8 @@ def test_scrubbing_repeats_and_finds_corruption() -> None:
         assert (finding.object_hash, finding.state) == (TWO, "corrupt")
         assert any("is corrupt" in line for line in worker.remarks)
 
-    run(stock, scenario, scrub=True)
 
-
-def test_scrubbing_begins_at_another_object_after_each_start() -> None:
+async def test_scrubbing_begins_at_another_object_after_each_start() -> None:
     class StartedAt(AsyncSystemClock):
         def __init__(self, started_s: int) -> None:
             self.started_s = started_s
@@ -276,13 +250,10 @@ def test_scrubbing_begins_at_another_object_after_each_start() -> None:
         await asyncio.wait({work})
         return stock.checked[0]
 
-    async def main() -> None:
-        assert len({await first_checked(started_s) for started_s in range(8)}) > 3
-
-    asyncio.run(main())
+    assert len({await first_checked(started_s) for started_s in range(8)}) > 3
 
 
-def test_scrubbing_respects_rate_and_interval() -> None:
+async def test_scrubbing_respects_rate_and_interval() -> None:
     slept: list[float] = []
 
     class Recording(AsyncSystemClock):
@@ -290,74 +261,61 @@ def test_scrubbing_respects_rate_and_interval() -> None:
             slept.append(duration_s)
             await asyncio.sleep(0)
 
-    async def main() -> None:
-        object_worker = ObjectWorker(
-            FakeStock(ONE, TWO),
-            changed=lambda: None,
-            address_of=lambda node_id: None,
-            clock=Recording(),
-            status_log=StatusLog(announce=[].append, remark=[].append),
-            scrub_bytes_per_s=100,
-            scrub_every_ms=7_000,
-        )
-        work = asyncio.ensure_future(object_worker.scrub())
-        await until(lambda: len(slept) >= 6)
-        work.cancel()
-        await asyncio.wait({work})
-
-    asyncio.run(main())
+    object_worker = ObjectWorker(
+        FakeStock(ONE, TWO),
+        changed=lambda: None,
+        address_of=lambda node_id: None,
+        clock=Recording(),
+        status_log=StatusLog(announce=[].append, remark=[].append),
+        scrub_bytes_per_s=100,
+        scrub_every_ms=7_000,
+    )
+    work = asyncio.ensure_future(object_worker.scrub())
+    await until(lambda: len(slept) >= 6)
+    work.cancel()
+    await asyncio.wait({work})
     assert slept[:6] == [0.1, 0.1, 7.0] * 2, "not twice ten bytes at a hundred a second, and then the interval"
 
 
-def test_temporary_read_error_is_retried(
+async def test_temporary_read_error_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("weft.agent.objects.worker.COPY_AGAIN_MS", 5)
     stock = FakeStock(ONE, TWO)
     stock.unreadable.add(ONE)
-
-    async def check_requested(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan(checks=(ONE, TWO))
         await until(lambda: stock.checked.count(ONE) >= 3)
         assert [finding.object_hash for finding in await worker.next_findings()] == [TWO]
         stock.unreadable.clear()
         await until(lambda: len(worker.object_worker.tasks.task_report().findings) == 2)
         assert {finding.state for finding in await worker.next_findings()} == {"held"}
-
-    async def check_scrubbing(worker: RunningWorker) -> None:
+    stock.unreadable.add(ONE)
+    stock.checked.clear()
+    async with working(stock, scrub=True) as worker:
         await until(lambda: stock.checked.count(ONE) >= 3 and stock.checked.count(TWO) >= 3)
         assert not worker.object_worker.tasks.is_eager
         assert any("too many open files" in line for line in worker.remarks)
-
-    run(stock, check_requested)
-    stock.unreadable.add(ONE)
-    stock.checked.clear()
-    run(stock, check_scrubbing, scrub=True)
     assert stock.hashes() == [ONE, TWO]
 
 
-def test_source_that_cannot_read_is_skipped() -> None:
+async def test_source_that_cannot_read_is_skipped() -> None:
     stock = FakeStock()
     stock.refusals = {NodeId("a"): StoreUnreadable("too many open files", path="", reason="EMFILE")}
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         worker.plan("a", "b")
         (finding,) = await worker.next_findings()
         assert (finding.state, finding.doubted, stock.asked) == ("held", (), ["a", "b"])
 
-    run(stock, scenario)
 
-
-def test_object_received_from_peer_is_reported() -> None:
-    async def scenario(worker: RunningWorker) -> None:
+async def test_object_received_from_peer_is_reported() -> None:
+    async with working(FakeStock()) as worker:
         worker.stock.found(ReplicaFinding(object_hash=ONE, state="held"))
         assert await worker.next_findings() == [ReplicaFinding(object_hash=ONE, state="held")]
 
-    run(FakeStock(), scenario)
 
-
-def test_new_inventory_reports_all_objects_once() -> None:
-    async def scenario(worker: RunningWorker) -> None:
+async def test_new_inventory_reports_all_objects_once() -> None:
+    async with working(FakeStock(ONE, TWO)) as worker:
         task_report = worker.object_worker.tasks.task_report()
         worker.object_worker.apply_reply(task_report, StoreTarget(plan=1, inventory=7))
         report = worker.object_worker.report(worker.object_worker.tasks.task_report())
@@ -365,16 +323,11 @@ def test_new_inventory_reports_all_objects_once() -> None:
         worker.object_worker.apply_reply(worker.object_worker.tasks.task_report(), StoreTarget(plan=1, inventory=7))
         assert worker.object_worker.tasks.task_report().findings == ()
 
-    run(FakeStock(ONE, TWO), scenario)
 
-
-def test_corruption_found_by_transfer_is_logged() -> None:
+async def test_corruption_found_by_transfer_is_logged() -> None:
     stock = FakeStock(ONE)
-
-    async def scenario(worker: RunningWorker) -> None:
+    async with working(stock) as worker:
         stock.found(ReplicaFinding.of_loss(ONE, ObjectCorrupt("chunk 0 is not what was stored", hash=ONE)))
         assert worker.remarks == [f"the copy of object {ONE} is corrupt: chunk 0 is not what was stored"]
         stock.found(ReplicaFinding(object_hash=ONE, state="held"))
         assert len(worker.remarks) == 1
-
-    run(stock, scenario)

@@ -6,13 +6,17 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.agent.local_cluster import LocalCluster, found_coordinator, until
-from tests.agent.test_cloud_settings import DEADLINE_S, cloud, nodes, run, wait_for_node
+from tests.agent.test_cloud_settings import DEADLINE_S, cloud, nodes, wait_for_node
 from weft.agent.pool_report import BEAT_POOLS_BYTES_MAX, PoolReport, PoolReporter
 from weft.api.engine_nodes import PoolBody, PoolNodeInfo
 from weft.api.route import BODY_BYTES_MAX
 from weft.coordinator_client.interfaces import Request, Response
 from weft.engine_files import FILE_BYTES_MAX, Handoff, write_handoff
+
+pytestmark = pytest.mark.coordinator(home=False)
 
 COUNT = 22
 MODELS = [f"{number:03}{'m' * 250}" for number in range(240)]
@@ -53,70 +57,59 @@ def ready(node: PoolNodeInfo) -> list[str]:
     return [pool.replica_id or "" for pool in node.pool_status if pool.ready]
 
 
-def test_large_pool_reports_are_split(
-    tmp_path: Path,
-) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        paths = [engine(tmp_path, number) for number in range(COUNT)]
-        assert sum(path.stat().st_size for path in paths) > BODY_BYTES_MAX
-        beats = record_heartbeats(local)
-        node = await local.start("a", cloud=cloud(tmp_path))
-        seen = await wait_for_node(local, lambda node: len(ready(node)) == COUNT)
-        assert [pool.models_available for pool in seen.pool_status] == [MODELS] * COUNT
-        assert len(seen.bindings) == COUNT
-        parts = [beat for beat in beats if beat.get("seats")]
-        assert len(parts) >= 3
-        assert all(len(beat["seats"]) == COUNT for beat in parts)
-        described = [pool["replica_id"] for beat in parts for pool in beat["pools"]]
-        assert described[:COUNT] == [f"r{number:02}" for number in range(COUNT)], (
-            "a pool was repeated before another was sent"
-        )
-        # One pool changes and one ends; the others stay as they are.
-        engine(tmp_path, 17, slots_free=1)
-        paths[3].unlink()
-        seen = await wait_for_node(
-            local, lambda node: len(ready(node)) == COUNT - 1 and node.pool_status[16].slots_free == 1
-        )
-        assert "r03" not in ready(seen)
-        assert [remark for remark in node.remarks if "refus" in remark or "bytes" in remark] == []
-        # The node waits for engines with pending work before it stops.
-        engine(tmp_path, 17)
-
-    run(scenario)
+async def test_large_pool_reports_are_split(local: LocalCluster, tmp_path: Path) -> None:
+    paths = [engine(tmp_path, number) for number in range(COUNT)]
+    assert sum(path.stat().st_size for path in paths) > BODY_BYTES_MAX
+    beats = record_heartbeats(local)
+    node = await local.start("a", cloud=cloud(tmp_path))
+    seen = await wait_for_node(local, lambda node: len(ready(node)) == COUNT)
+    assert [pool.models_available for pool in seen.pool_status] == [MODELS] * COUNT
+    assert len(seen.bindings) == COUNT
+    parts = [beat for beat in beats if beat.get("seats")]
+    assert len(parts) >= 3
+    assert all(len(beat["seats"]) == COUNT for beat in parts)
+    described = [pool["replica_id"] for beat in parts for pool in beat["pools"]]
+    assert described[:COUNT] == [f"r{number:02}" for number in range(COUNT)], (
+        "a pool was repeated before another was sent"
+    )
+    # One pool changes and one ends; the others stay as they are.
+    engine(tmp_path, 17, slots_free=1)
+    paths[3].unlink()
+    seen = await wait_for_node(
+        local, lambda node: len(ready(node)) == COUNT - 1 and node.pool_status[16].slots_free == 1
+    )
+    assert "r03" not in ready(seen)
+    assert [remark for remark in node.remarks if "refus" in remark or "bytes" in remark] == []
+    # The node waits for engines with pending work before it stops.
+    engine(tmp_path, 17)
 
 
-def test_new_coordinator_gets_all_pools(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        for number in range(COUNT):
-            engine(tmp_path, number)
-        await local.start("a", cloud=cloud(tmp_path))
+async def test_new_coordinator_gets_all_pools(local: LocalCluster, tmp_path: Path) -> None:
+    for number in range(COUNT):
+        engine(tmp_path, number)
+    await local.start("a", cloud=cloud(tmp_path))
+    await wait_for_node(local, lambda node: len(ready(node)) == COUNT)
+    local.wire.cut()
+    other = await found_coordinator(seed=9, home=False)
+    try:
+        local.wire.app = other.app
+        local.wire.restore()
         await wait_for_node(local, lambda node: len(ready(node)) == COUNT)
-        local.wire.cut()
-        other = await found_coordinator(seed=9, home=False)
-        try:
-            local.wire.app = other.app
-            local.wire.restore()
-            await wait_for_node(local, lambda node: len(ready(node)) == COUNT)
-            await local.end()
-        finally:
-            await other.stop()
-
-    run(scenario)
+        await local.end()
+    finally:
+        await other.stop()
 
 
-def test_too_large_handoff_file_is_skipped_and_logged(tmp_path: Path) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        large = engine(tmp_path, 1)
-        large.write_bytes(large.read_bytes().ljust(FILE_BYTES_MAX + 1))
-        engine(tmp_path, 2)
-        node = await local.start("a", cloud=cloud(tmp_path))
-        await wait_for_node(local, lambda node: ready(node) == ["r02"])
-        await until(lambda: any(str(large) in remark for remark in node.remarks))
-        (remark,) = [remark for remark in node.remarks if str(large) in remark]
-        assert f"more than {FILE_BYTES_MAX} bytes" in remark
-        assert len((await asyncio.wait_for(nodes(local), DEADLINE_S))["a"].pool_status) == 1
-
-    run(scenario)
+async def test_too_large_handoff_file_is_skipped_and_logged(local: LocalCluster, tmp_path: Path) -> None:
+    large = engine(tmp_path, 1)
+    large.write_bytes(large.read_bytes().ljust(FILE_BYTES_MAX + 1))
+    engine(tmp_path, 2)
+    node = await local.start("a", cloud=cloud(tmp_path))
+    await wait_for_node(local, lambda node: ready(node) == ["r02"])
+    await until(lambda: any(str(large) in remark for remark in node.remarks))
+    (remark,) = [remark for remark in node.remarks if str(large) in remark]
+    assert f"more than {FILE_BYTES_MAX} bytes" in remark
+    assert len((await asyncio.wait_for(nodes(local), DEADLINE_S))["a"].pool_status) == 1
 
 
 def pool(name: str, size_bytes: int = 0, **fields: Any) -> PoolBody:

@@ -14,7 +14,6 @@ from jeepney import DBusAddress, HeaderFields, MessageType, message_bus, new_met
 from jeepney.io.blocking import open_dbus_connection
 
 from tests.agent.local_cluster import MIB, LocalCluster, wait_for_value
-from tests.agent.test_node import run
 from weft.agent.sleep_watch import Logind
 
 DEADLINE_S = 30
@@ -66,33 +65,32 @@ def logind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeLogi
 
 
 @pytest.mark.parametrize("signal", ["PrepareForSleep", "PrepareForShutdown"])
-def test_machine_goes_down_after_its_extents_have_moved(logind: FakeLogind, signal: str) -> None:
-    async def scenario(local: LocalCluster) -> None:
-        local.power["laptop"] = power = Logind()
-        following = asyncio.ensure_future(power.run())
-        laptop = await local.start("laptop")
-        lock = await asyncio.to_thread(logind.grant_lock)
-        await local.ask(local.questions.plan_region("scratch", 4 * MIB))
-        await wait_for_value(lambda: local.ask(local.questions.region("scratch")), lambda seen: seen.state == "ready")
-        other = await local.start("other")
-        assert not is_released(lock, 0)
+async def test_machine_goes_down_after_its_extents_have_moved(
+    local: LocalCluster, logind: FakeLogind, signal: str
+) -> None:
+    local.power["laptop"] = power = Logind()
+    following = asyncio.ensure_future(power.run())
+    laptop = await local.start("laptop")
+    lock = await asyncio.to_thread(logind.grant_lock)
+    await local.ask(local.questions.plan_region("scratch", 4 * MIB))
+    await wait_for_value(lambda: local.ask(local.questions.region("scratch")), lambda seen: seen.state == "ready")
+    other = await local.start("other")
+    assert not is_released(lock, 0)
 
-        # elogind sends each signal twice.
-        logind.announce(signal, is_going_down=True)
-        logind.announce(signal, is_going_down=True)
-        assert await asyncio.to_thread(is_released, lock, DEADLINE_S)
-        region = await local.ask(local.questions.region("scratch"))
-        assert [one.node_id for one in region.layout.bands[0].extents[0].replicas] == ["other"]
-        assert sum(other.memory.held.values()) == 4 * MIB
+    # elogind sends each signal twice.
+    logind.announce(signal, is_going_down=True)
+    logind.announce(signal, is_going_down=True)
+    assert await asyncio.to_thread(is_released, lock, DEADLINE_S)
+    region = await local.ask(local.questions.region("scratch"))
+    assert [one.node_id for one in region.layout.bands[0].extents[0].replicas] == ["other"]
+    assert sum(other.memory.held.values()) == 4 * MIB
 
-        logind.announce(signal, is_going_down=False)
-        next_lock = await asyncio.to_thread(logind.grant_lock)
-        await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda seen: seen.members[0].lend_bytes)
-        assert not is_released(next_lock, 0)
-        assert not laptop.task.done()
-        following.cancel()
-        await asyncio.wait((following,))
-        os.close(lock)
-        os.close(next_lock)
-
-    run(scenario)
+    logind.announce(signal, is_going_down=False)
+    next_lock = await asyncio.to_thread(logind.grant_lock)
+    await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda seen: seen.members[0].lend_bytes)
+    assert not is_released(next_lock, 0)
+    assert not laptop.task.done()
+    following.cancel()
+    await asyncio.wait((following,))
+    os.close(lock)
+    os.close(next_lock)

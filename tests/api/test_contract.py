@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.api_client import ApiClient, node_body, run_with_coordinator
+from tests.api_client import ApiClient, node_body, running_coordinator
 from weft import __version__, telemetry
 from weft.api.errors import STATUS, Family, envelope, status_of, status_of_class
 from weft.api.fields import words_for
@@ -47,10 +47,11 @@ def check_envelope(route: Route, body: dict[str, Any], code: str) -> None:
     assert body["code"] == (code if route.family is not Family.POOLS or code != "INVALID_FIELD" else "INVALID_PARAMS")
 
 
-def check_each(routes: Sequence[Route], check: Callable[[ApiClient, Route], Awaitable[None]], **settings: Any) -> None:
+async def check_each(
+    routes: Sequence[Route], check: Callable[[ApiClient, Route], Awaitable[None]], **settings: Any
+) -> None:
     """Check one route after the other on the same coordinator, and name the route in a failure."""
-
-    async def scenario(client: ApiClient) -> None:
+    async with running_coordinator(**settings) as client:
         for route in routes:
             try:
                 await check(client, route)
@@ -58,16 +59,14 @@ def check_each(routes: Sequence[Route], check: Callable[[ApiClient, Route], Awai
                 error.add_note(f"at {route.method} {route.path} ({route.operation})")
                 raise
 
-    run_with_coordinator(scenario, **settings)
 
-
-def check_where_served(routes: Sequence[Route], check: Callable[[ApiClient, Route], Awaitable[None]]) -> None:
+async def check_where_served(routes: Sequence[Route], check: Callable[[ApiClient, Route], Awaitable[None]]) -> None:
     """Check routes of the cloud profile on a coordinator with that profile, and the others on one without."""
-    check_each([route for route in routes if not route.cloud_only], check, home=True)
-    check_each([route for route in routes if route.cloud_only], check, home=False)
+    await check_each([route for route in routes if not route.cloud_only], check, home=True)
+    await check_each([route for route in routes if route.cloud_only], check, home=False)
 
 
-def test_every_answer_has_position_and_request_id() -> None:
+async def test_every_answer_has_position_and_request_id() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         answer = await client(route.method, path(route), b"{}" if route.body else None, weft_request_id="mine-1")
         assert answer.headers["weft-position"] == str(client.coordinator.writer.state.marks.position)
@@ -75,20 +74,20 @@ def test_every_answer_has_position_and_request_id() -> None:
         minted = await client(route.method, path(route), b"{}" if route.body else None)
         assert minted.headers["weft-request-id"] not in ("", "mine-1")
 
-    check_each(FINITE, check)
+    await check_each(FINITE, check)
 
 
-def test_malformed_json_is_refused() -> None:
+async def test_malformed_json_is_refused() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         for body in (b"{", b"nonsense", b'{"a": 1,}', b"\xff\xfe", b'{"a"'):
             answer = await client(route.method, path(route), body)
             assert answer.status_code == 400
             check_envelope(route, answer.json(), "MALFORMED_JSON")
 
-    check_where_served(WITH_BODY, check)
+    await check_where_served(WITH_BODY, check)
 
 
-def test_json_of_wrong_type_is_invalid_field() -> None:
+async def test_json_of_wrong_type_is_invalid_field() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         has_required = any(field.required for field in msgspec.structs.fields(route.body))
         for body in (b"[]", b"null", b'"text"', b"7", *([b"{}"] if has_required else [])):
@@ -96,28 +95,28 @@ def test_json_of_wrong_type_is_invalid_field() -> None:
             assert answer.status_code == (400 if route.family is Family.POOLS else 422)
             check_envelope(route, answer.json(), "INVALID_FIELD")
 
-    check_where_served(WITH_FIELDS, check)
+    await check_where_served(WITH_FIELDS, check)
 
 
-def test_too_large_body_is_refused() -> None:
+async def test_too_large_body_is_refused() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         answer = await client(route.method, path(route), b" " * (route.body_bytes_max + 1))
         assert answer.status_code == 413
         check_envelope(route, answer.json(), "BODY_TOO_LARGE")
 
-    check_where_served(WITH_BODY, check)
+    await check_where_served(WITH_BODY, check)
 
 
-def test_wefts_own_routes_refuse_unknown_fields() -> None:
+async def test_wefts_own_routes_refuse_unknown_fields() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         answer = await client(route.method, path(route), {"colour": "blue"})
         assert answer.status_code == 422
         assert "colour" in answer.json()["error"]
 
-    check_each(STRICT, check)
+    await check_each(STRICT, check)
 
 
-def test_route_requires_token_if_configured() -> None:
+async def test_route_requires_token_if_configured() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         body = b"{}" if route.body else None
         for header in ({}, {"authorization": "Bearer wrong"}, {"authorization": "Basic right"}):
@@ -132,10 +131,10 @@ def test_route_requires_token_if_configured() -> None:
             accepted = await client(route.method, path(route), body, authorization=f"Bearer {token}")
             assert accepted.status_code != 401
 
-    check_each(FINITE, check, tokens=("right", "old"))
+    await check_each(FINITE, check, tokens=("right", "old"))
 
 
-def test_no_answer_or_log_line_shows_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_answer_or_log_line_shows_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(telemetry, "REPEATED_MAX", 1_000_000)
     right, wrong = "right-" + "x" * 40, "wrong-" + "y" * 40
 
@@ -152,10 +151,10 @@ def test_no_answer_or_log_line_shows_a_token(monkeypatch: pytest.MonkeyPatch) ->
         assert wrong not in logged
         assert route.open_to_all or "token:" in logged
 
-    check_each(FINITE, check, tokens=(right,))
+    await check_each(FINITE, check, tokens=(right,))
 
 
-def test_unsupported_method_is_refused_with_allowed_ones() -> None:
+async def test_unsupported_method_is_refused_with_allowed_ones() -> None:
     async def check(client: ApiClient, route: Route) -> None:
         answer = await client("PATCH", path(route))
         assert (answer.status_code, answer.json()["code"]) == (405, "METHOD_NOT_ALLOWED")
@@ -164,58 +163,43 @@ def test_unsupported_method_is_refused_with_allowed_ones() -> None:
         family = route.family if len(families) == 1 else Family.WEFT
         assert set(answer.json()) - {"node_id"} == KEYS[family], "in the format of the routes with this path"
 
-    check_each(ROUTES, check)
+    await check_each(ROUTES, check)
 
 
 @pytest.mark.parametrize(
     ("target", "family"),
     [("/v2/nothing", Family.POOLS), ("/v2", Family.POOLS), ("/v2x", Family.WEFT), ("/nothing/v2", Family.WEFT)],
 )
-def test_unknown_v2_path_has_v2_error_format(target: str, family: Family) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", target)
-        assert (answer.status_code, answer.json()["code"]) == (404, "ROUTE_NOT_FOUND")
-        assert set(answer.json()) - {"node_id"} == KEYS[family]
-
-    run_with_coordinator(scenario)
+async def test_unknown_v2_path_has_v2_error_format(client: ApiClient, target: str, family: Family) -> None:
+    answer = await client("GET", target)
+    assert (answer.status_code, answer.json()["code"]) == (404, "ROUTE_NOT_FOUND")
+    assert set(answer.json()) - {"node_id"} == KEYS[family]
 
 
 @pytest.mark.parametrize("wrong", ["/", "/nope", "/cluster/", "/nodes/a/b/c", "/regions/a/attachments"])
-def test_unknown_path_is_not_found(wrong: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", wrong)
-        assert answer.json()["code"] in ("ROUTE_NOT_FOUND", "METHOD_NOT_ALLOWED")
-
-    run_with_coordinator(scenario)
+async def test_unknown_path_is_not_found(client: ApiClient, wrong: str) -> None:
+    answer = await client("GET", wrong)
+    assert answer.json()["code"] in ("ROUTE_NOT_FOUND", "METHOD_NOT_ALLOWED")
 
 
 @pytest.mark.parametrize("wrong", ["", "a b", "x" * 129, "a~b"])
-def test_invalid_request_id_is_refused(wrong: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", "/health", weft_request_id=wrong)
-        assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
-
-    run_with_coordinator(scenario)
+async def test_invalid_request_id_is_refused(client: ApiClient, wrong: str) -> None:
+    answer = await client("GET", "/health", weft_request_id=wrong)
+    assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
 
 
 @pytest.mark.parametrize("name", ["a b", "a%2F", "%00", "x" * 300, "ü"])
-def test_invalid_id_in_path_is_refused(name: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body(0)]})
-        for wrong in (f"/nodes/{name}/endpoint", f"/regions/{name}"):
-            assert (await client("GET", wrong)).status_code in (404, 422)
-            assert (await client("GET", wrong)).json()["code"] in ("INVALID_FIELD", "ROUTE_NOT_FOUND")
-
-    run_with_coordinator(scenario)
+async def test_invalid_id_in_path_is_refused(client: ApiClient, name: str) -> None:
+    await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body(0)]})
+    for wrong in (f"/nodes/{name}/endpoint", f"/regions/{name}"):
+        assert (await client("GET", wrong)).status_code in (404, 422)
+        assert (await client("GET", wrong)).json()["code"] in ("INVALID_FIELD", "ROUTE_NOT_FOUND")
 
 
 @pytest.mark.parametrize("query", ["wait_ms=-1", "wait_ms=30001", "wait_ms=soon", "patience=1"])
-def test_invalid_query_is_refused(query: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", f"/regions/r?{query}")
-        assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
-
-    run_with_coordinator(scenario)
+async def test_invalid_query_is_refused(client: ApiClient, query: str) -> None:
+    answer = await client("GET", f"/regions/r?{query}")
+    assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
 
 
 @pytest.mark.parametrize(
@@ -234,45 +218,33 @@ def test_invalid_query_is_refused(query: str) -> None:
         ({**node_body(0), "lend_bytes": -1}, "lend_bytes"),
     ],
 )
-def test_invalid_field_is_named(body: dict[str, Any], field: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        await client.ok("POST", "/cluster", {"name": "c"})
-        answer = await client("POST", "/nodes", body)
-        assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
-        assert answer.json()["detail"].startswith(f"{field}:")
-        nested = await client("POST", "/cluster", {"name": "c", "nodes": [node_body(1), body]})
-        assert f"nodes[...].{field}" in nested.json()["detail"] or f"nodes[1].{field}" in nested.json()["detail"]
-
-    run_with_coordinator(scenario)
+async def test_invalid_field_is_named(client: ApiClient, body: dict[str, Any], field: str) -> None:
+    await client.ok("POST", "/cluster", {"name": "c"})
+    answer = await client("POST", "/nodes", body)
+    assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
+    assert answer.json()["detail"].startswith(f"{field}:")
+    nested = await client("POST", "/cluster", {"name": "c", "nodes": [node_body(1), body]})
+    assert f"nodes[...].{field}" in nested.json()["detail"] or f"nodes[1].{field}" in nested.json()["detail"]
 
 
-def test_lone_surrogate_is_malformed_json() -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("POST", "/cluster", b'{"name": "\\ud800"}')
-        assert answer.status_code == 400
-
-    run_with_coordinator(scenario)
+async def test_lone_surrogate_is_malformed_json(client: ApiClient) -> None:
+    answer = await client("POST", "/cluster", b'{"name": "\\ud800"}')
+    assert answer.status_code == 400
 
 
-def test_head_is_answered_like_get() -> None:
-    async def scenario(client: ApiClient) -> None:
-        assert (await client("HEAD", "/health")).status_code == 200
-
-    run_with_coordinator(scenario)
+async def test_head_is_answered_like_get(client: ApiClient) -> None:
+    assert (await client("HEAD", "/health")).status_code == 200
 
 
-def test_openapi_describes_every_route_and_status() -> None:
-    async def scenario(client: ApiClient) -> None:
-        document = await client.ok("GET", "/openapi.json")
-        assert document == json.loads(json.dumps(describe(ROUTES, __version__)))
-        for route in ROUTES:
-            responses = document["paths"][route.path][route.method.lower()]["responses"]
-            expected = {str(status_of_class(kind, route.family)) for kind in route.outcomes}
-            assert set(responses) == {str(route.status), *expected}
-        named = set(re.findall(r'"#/components/schemas/(\w+)"', json.dumps(document)))
-        assert named <= set(document["components"]["schemas"])
-
-    run_with_coordinator(scenario)
+async def test_openapi_describes_every_route_and_status(client: ApiClient) -> None:
+    document = await client.ok("GET", "/openapi.json")
+    assert document == json.loads(json.dumps(describe(ROUTES, __version__)))
+    for route in ROUTES:
+        responses = document["paths"][route.path][route.method.lower()]["responses"]
+        expected = {str(status_of_class(kind, route.family)) for kind in route.outcomes}
+        assert set(responses) == {str(route.status), *expected}
+    named = set(re.findall(r'"#/components/schemas/(\w+)"', json.dumps(document)))
+    assert named <= set(document["components"]["schemas"])
 
 
 def lines_of(document: Any) -> str:
@@ -293,25 +265,19 @@ def test_openapi_document_is_pinned(request: pytest.FixtureRequest) -> None:
     assert described == GOLDEN.read_text(), "run pytest with --rewrite, and justify the difference"
 
 
-def test_endless_body_times_out() -> None:
-    async def scenario() -> None:
-        async def never_receive() -> Any:
-            await asyncio.Event().wait()
+async def test_endless_body_times_out() -> None:
+    async def never_receive() -> Any:
+        await asyncio.Event().wait()
 
-        with pytest.raises(TimedOut):
-            await read_body(never_receive, 10, 1)
-
-    asyncio.run(scenario())
+    with pytest.raises(TimedOut):
+        await read_body(never_receive, 10, 1)
 
 
-def test_documentation_page_loads_nothing_external() -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", "/docs")
-        assert answer.headers["content-type"].startswith("text/html")
-        assert re.findall(r"(?:src|href)=\"?(\S+?)[\">]", answer.text) == ["/openapi.json"]
-        assert "//" not in re.sub(r"</?\w+>", "", answer.text)
-
-    run_with_coordinator(scenario)
+async def test_documentation_page_loads_nothing_external(client: ApiClient) -> None:
+    answer = await client("GET", "/docs")
+    assert answer.headers["content-type"].startswith("text/html")
+    assert re.findall(r"(?:src|href)=\"?(\S+?)[\">]", answer.text) == ["/openapi.json"]
+    assert "//" not in re.sub(r"</?\w+>", "", answer.text)
 
 
 def test_new_error_class_inherits_status() -> None:
@@ -334,20 +300,17 @@ def test_error_formats_are_pinned() -> None:
     assert status_of(Unavailable("x")) == 503
 
 
-def test_internal_error_hides_details_but_logs_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(client: ApiClient) -> None:
-        def broken(_: object) -> None:
-            raise RuntimeError("a secret detail")
+async def test_internal_error_hides_details_but_logs_them(client: ApiClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(_: object) -> None:
+        raise RuntimeError("a secret detail")
 
-        monkeypatch.setattr(client.coordinator._beats, "silence_ms", broken)
-        await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body(0)]})
-        answer = await client("GET", "/cluster", weft_request_id="find-me")
-        assert (answer.status_code, answer.json()["code"]) == (500, "INTERNAL")
-        assert "secret detail" not in answer.text
-        assert "secret detail" in client.log.getvalue()
-        assert "find-me" in client.log.getvalue()
-
-    run_with_coordinator(scenario)
+    monkeypatch.setattr(client.coordinator._beats, "silence_ms", broken)
+    await client.ok("POST", "/cluster", {"name": "c", "nodes": [node_body(0)]})
+    answer = await client("GET", "/cluster", weft_request_id="find-me")
+    assert (answer.status_code, answer.json()["code"]) == (500, "INTERNAL")
+    assert "secret detail" not in answer.text
+    assert "secret detail" in client.log.getvalue()
+    assert "find-me" in client.log.getvalue()
 
 
 @pytest.mark.parametrize(
@@ -370,14 +333,13 @@ def test_internal_error_hides_details_but_logs_them(monkeypatch: pytest.MonkeyPa
         ),
     ],
 )
-def test_error_names_field_and_expected_value(target: str, body: dict[str, Any], field: str, message: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = (await client("POST", target, body)).json()
-        assert message in answer.get("error", answer.get("detail"))
-        assert "fields" not in answer or answer["fields"]["field"] == field
-        assert "fields" in answer or field in answer["detail"]
-
-    run_with_coordinator(scenario)
+async def test_error_names_field_and_expected_value(
+    client: ApiClient, target: str, body: dict[str, Any], field: str, message: str
+) -> None:
+    answer = (await client("POST", target, body)).json()
+    assert message in answer.get("error", answer.get("detail"))
+    assert "fields" not in answer or answer["fields"]["field"] == field
+    assert "fields" in answer or field in answer["detail"]
 
 
 def test_every_pattern_has_readable_description() -> None:

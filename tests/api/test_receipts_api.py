@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from nacl.signing import VerifyKey
 
-from tests.api.test_availability_api import COMMITMENT, HELLO, run_with_layers
-from tests.api_client import ApiClient, run_with_coordinator
+from tests.api.test_availability_api import COMMITMENT, HELLO, with_layers
+from tests.api_client import ApiClient
 from tests.coordinator.committees import Committees
 from tests.core.test_receipts import committee
 from weft.client import AsyncClient, ReceiptsOverview
@@ -93,25 +93,22 @@ def test_overview_shows_committee_and_newest_receipts() -> None:
     assert [receipt.number for receipt in found.newest] == list(range(3, count + 1))
 
 
-def test_without_peers_there_is_no_committee() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await client("POST", "/register", {"id": "n", "zone": "a", "addr": "n:1", "capacity_gb": 1})
-        for method, path, body in [
-            ("GET", "/committee", None),
-            ("POST", "/committee", {}),
-            ("POST", "/receipts", {"workload": "w"}),
-            ("POST", "/peer/message", {"envelope": ""}),
-        ]:
-            answer = await client(method, path, body)
-            assert (answer.status_code, answer.json()["code"]) == (404, "COMMITTEE_NOT_FOUND"), path
-        assert (await client.ok("GET", "/receipts"))["receipts"] == []
-        assert "receipts" not in await client.ok("GET", "/overview")
-
-    run_with_coordinator(scenario)
+async def test_without_peers_there_is_no_committee(client: ApiClient) -> None:
+    await client("POST", "/register", {"id": "n", "zone": "a", "addr": "n:1", "capacity_gb": 1})
+    for method, path, body in [
+        ("GET", "/committee", None),
+        ("POST", "/committee", {}),
+        ("POST", "/receipts", {"workload": "w"}),
+        ("POST", "/peer/message", {"envelope": ""}),
+    ]:
+        answer = await client(method, path, body)
+        assert (answer.status_code, answer.json()["code"]) == (404, "COMMITTEE_NOT_FOUND"), path
+    assert (await client.ok("GET", "/receipts"))["receipts"] == []
+    assert "receipts" not in await client.ok("GET", "/overview")
 
 
-def test_posted_blob_can_have_receipt() -> None:
-    async def scenario(setup: Any) -> None:
+async def test_posted_blob_can_have_receipt() -> None:
+    async with with_layers() as setup:
         refused = await setup.client("POST", "/da/post", {"data_hex": HELLO, "receipt": True})
         assert refused.json()["code"] == "COMMITTEE_NOT_FOUND"
         await setup.client.coordinator.writer.submit(committee(), internal_cause("test"))
@@ -121,5 +118,3 @@ def test_posted_blob_can_have_receipt() -> None:
         assert [(line["workload_id"], line["nodes"]) for line in listed["receipts"]] == [(COMMITMENT, ["primary"])]
         pending = await setup.client("GET", f"/receipts/{COMMITMENT}")
         assert (pending.status_code, pending.json()["code"]) == (409, "RECEIPT_PENDING")
-
-    run_with_layers(scenario)

@@ -56,14 +56,13 @@ class Lab:
 
     def __init__(
         self,
-        loop: SimulatedLoop | None,
         *,
         roles: Sequence[Role] = ALL,
         directory: Path | None = None,
-        seed: object = 0,
+        seed: int = 0,
         is_shared: bool = False,
     ) -> None:
-        self.loop = loop or SimulatedLoop()
+        self.loop = SimulatedLoop(seed)
         self.clock = ProcessClock(self.loop, started_s=500.0)
         self.layers = {role: MemoryLayer(self.clock, Chance((seed, role))) for role in roles}
         self.journal = KeptJournal()
@@ -164,29 +163,31 @@ class Lab:
     def digest(self) -> str:
         return state_digest(self.coordinator.writer.state).hex()
 
+    def run(self, scenario: Awaitable[Any], limit_s: float = 36_000.0) -> None:
+        """Run a scenario in virtual time, then stop what it has started."""
+        task = self.loop.create_task(self._run_and_stop(scenario))
+        try:
+            assert self.loop.run_until(task.done, limit_s), f"the scenario did not end within {limit_s:.0f} s"
+            task.result()
+        finally:
+            self.loop.close()
+        assert not self.loop.mishaps, self.loop.mishaps
 
-def live(scenario: Callable[[Lab], Awaitable[Any]], *, limit_s: float = 36_000.0, **settings: Any) -> Lab:
-    """Run a scenario in virtual time."""
-    loop = SimulatedLoop(settings.get("seed", 0))
-    lab = Lab(loop, **settings)
-    task = loop.create_task(_run(scenario, lab))
-    try:
-        assert loop.run_until(task.done, limit_s), f"the scenario did not end within {limit_s:.0f} s"
-        task.result()
-    finally:
-        loop.close()
-    assert not loop.mishaps, loop.mishaps
+    async def _run_and_stop(self, scenario: Awaitable[Any]) -> None:
+        try:
+            await scenario
+        finally:
+            if self.coordinator is not None:
+                await self.coordinator.stop()
+            elif self.availability is not None:
+                await self.availability.stop()
+
+
+def live(scenario: Callable[[Lab], Awaitable[Any]], **settings: Any) -> Lab:
+    """Run a scenario in a lab of its own. Most tests take the fixture `lab` instead."""
+    lab = Lab(**settings)
+    lab.run(scenario(lab))
     return lab
-
-
-async def _run(scenario: Callable[[Lab], Awaitable[Any]], lab: Lab) -> None:
-    try:
-        await scenario(lab)
-    finally:
-        if lab.coordinator is not None:
-            await lab.coordinator.stop()
-        elif lab.availability is not None:
-            await lab.availability.stop()
 
 
 async def list_as_earlier_version(directory: Path, batches: Mapping[int, str], shipped: str = "") -> None:

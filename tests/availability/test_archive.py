@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -10,18 +10,22 @@ import pytest
 from weft.availability.archive import INDEX_NAME, Archive, Place
 from weft.availability.layer import commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed
+from weft.runtime.closing import closing
 
 BLOB = b"a blob"
 COMMITMENT = commit_to(BLOB)
 
 
+@pytest.fixture
+async def archive(tmp_path: Path) -> AsyncIterator[Archive]:
+    async with closing(Archive(tmp_path, layer="celestia")) as made:
+        yield made
+
+
 def run(directory: Path, scenario: Callable[[Archive], Awaitable[None]]) -> None:
     async def main() -> None:
-        archive = Archive(directory, layer="celestia")
-        try:
+        async with closing(Archive(directory, layer="celestia")) as archive:
             await scenario(archive)
-        finally:
-            await archive.close()
 
     asyncio.run(main())
 
@@ -44,18 +48,15 @@ def test_blob_survives_reopening(tmp_path: Path) -> None:
     assert file_of(tmp_path).read_bytes() == BLOB
 
 
-def test_keeping_damaged_blob_again_repairs_it(tmp_path: Path) -> None:
-    async def scenario(archive: Archive) -> None:
-        await archive.keep([(COMMITMENT, BLOB)])
-        file_of(tmp_path).write_bytes(b"a blab")
-        with pytest.raises(BlobDamaged):
-            await archive.read(COMMITMENT)
-        await archive.keep([(COMMITMENT, BLOB)])
-        assert await archive.read(COMMITMENT) == BLOB
-        with pytest.raises(BlobMissing):
-            await archive.read(commit_to(b"another"))
-
-    run(tmp_path, scenario)
+async def test_keeping_damaged_blob_again_repairs_it(archive: Archive, tmp_path: Path) -> None:
+    await archive.keep([(COMMITMENT, BLOB)])
+    file_of(tmp_path).write_bytes(b"a blab")
+    with pytest.raises(BlobDamaged):
+        await archive.read(COMMITMENT)
+    await archive.keep([(COMMITMENT, BLOB)])
+    assert await archive.read(COMMITMENT) == BLOB
+    with pytest.raises(BlobMissing):
+        await archive.read(commit_to(b"another"))
 
 
 def test_unsynced_name_is_synced_when_blob_is_kept_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,19 +95,16 @@ def test_blob_is_synced_before_and_after_rename(tmp_path: Path, monkeypatch: pyt
     assert sorted(done[2:]) == sorted([f"sync {COMMITMENT[:2]}", "sync blobs"])
 
 
-def test_places_are_listed_in_order(tmp_path: Path) -> None:
-    async def scenario(archive: Archive) -> None:
-        places = [
-            Place(height, ordinal, commit_to(b"%d %d" % (height, ordinal)), b"%d %d" % (height, ordinal))
-            for height in (1, 2, 4)
-            for ordinal in (0, 1)
-        ]
-        await archive.note(places[::-1])
-        assert await archive.places(0, 0, 10, 10) == places
-        assert await archive.places(1, 1, 4, 10) == places[1:4]
-        assert await archive.places(2, 0, 10, 2) == places[2:4]
-
-    run(tmp_path, scenario)
+async def test_places_are_listed_in_order(archive: Archive) -> None:
+    places = [
+        Place(height, ordinal, commit_to(b"%d %d" % (height, ordinal)), b"%d %d" % (height, ordinal))
+        for height in (1, 2, 4)
+        for ordinal in (0, 1)
+    ]
+    await archive.note(places[::-1])
+    assert await archive.places(0, 0, 10, 10) == places
+    assert await archive.places(1, 1, 4, 10) == places[1:4]
+    assert await archive.places(2, 0, 10, 2) == places[2:4]
 
 
 def test_sent_blobs_are_remembered_until_settled(tmp_path: Path) -> None:
@@ -124,19 +122,16 @@ def test_sent_blobs_are_remembered_until_settled(tmp_path: Path) -> None:
     run(tmp_path, later)
 
 
-def test_adjacent_heights_join_covered_range(tmp_path: Path) -> None:
-    async def scenario(archive: Archive) -> None:
-        assert not (await archive.covered()).holds(1, 1)
-        await archive.cover(5, 9)
-        await archive.cover(10, 12)
-        await archive.cover(4, 4)
-        assert tuple(await archive.covered()) == (4, 12)
-        assert (await archive.covered()).holds(5, 12)
-        await archive.cover(20, 21)
-        assert tuple(await archive.covered()) == (20, 21), "heights that were never read count as covered"
-        assert not (await archive.covered()).holds(12, 20)
-
-    run(tmp_path, scenario)
+async def test_adjacent_heights_join_covered_range(archive: Archive) -> None:
+    assert not (await archive.covered()).holds(1, 1)
+    await archive.cover(5, 9)
+    await archive.cover(10, 12)
+    await archive.cover(4, 4)
+    assert tuple(await archive.covered()) == (4, 12)
+    assert (await archive.covered()).holds(5, 12)
+    await archive.cover(20, 21)
+    assert tuple(await archive.covered()) == (20, 21), "heights that were never read count as covered"
+    assert not (await archive.covered()).holds(12, 20)
 
 
 def test_invalid_index_is_not_overwritten(tmp_path: Path) -> None:

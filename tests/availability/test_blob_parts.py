@@ -154,116 +154,101 @@ async def layers_match_state(lab: Lab, *roles: Role) -> bool:
     return state_digest(target.state).hex() == lab.digest()
 
 
-def test_large_batch_is_shipped_in_parts(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        large = await write_large_batch(lab, LIMIT_BYTES)
-        await lab.serve()
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_large_batch_is_shipped_in_parts(lab: Lab) -> None:
+    large = await write_large_batch(lab, LIMIT_BYTES)
+    await lab.serve()
+    await lab.register(100)
+    kinds = [unwrap(blob, [KEY.public]) for _, blob in lab.primary._blobs]
+    parts = [one for one in kinds if one.kind is Kind.PART]
+    assert len(parts) > 2
+    assert {one.sequence for one in parts} == {large}
+    assert lab.positions(P) == [position for position in range(1, await lab.journal.tail() + 1) if position != large]
+    assert await layers_match_state(lab, P)
+    assert (await lab.availability.compare()).details == ()
+    kept = lab.kept(P)
+    await lab.kill()
+    await lab.serve()
+    await lab.register(101)
+    assert lab.kept(P)[: len(kept)] == kept
+    assert len(lab.kept(P)) == len(kept) + 2, "more was shipped than the new term and the write"
+
+
+@pytest.mark.lab(roles=[P, S], on_disk=True)
+async def test_parts_on_fallback_are_reconciled(lab: Lab) -> None:
+    large = await write_large_batch(lab, LIMIT_BYTES)
+    lab.primary.is_down = True
+    await lab.serve()
+    await lab.availability.state.until(lambda now: now.unshipped == 0)
+    (listed,) = await lab.availability.pending(large - 1, 1)
+    assert listed.size_bytes > 2 * LIMIT_BYTES
+    lab.primary.is_down = False
+    await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
+    await lab.register(100)
+    assert await layers_match_state(lab, P)
+    assert (await lab.availability.compare()).details == ()
+
+
+@pytest.mark.lab(roles=[P, S], on_disk=True)
+async def test_whole_batch_on_fallback_is_reconciled_in_parts(lab: Lab) -> None:
+    await lab.serve(POLICY)
+    await lab.create_cluster()
+    lab.primary.is_down = True
+    await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
+    await asyncio.gather(*(lab.register(number) for number in range(40)))
+    lab.primary.is_down, lab.primary.blob_bytes_max = False, LIMIT_BYTES  # type: ignore[misc]
+    await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
+    assert (lab.availability.state.now.pending, lab.availability.state.now.stuck) == (0, 0)
+    assert await layers_match_state(lab, P)
+
+
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_batch_no_layer_accepts_stops_writes(lab: Lab) -> None:
+    large = await write_large_batch(lab, PARTED_BYTES_MIN - 1)
+    await lab.serve()
+    with pytest.raises((NoLayer, NotAvailableYet)):
         await lab.register(100)
-        kinds = [unwrap(blob, [KEY.public]) for _, blob in lab.primary._blobs]
-        parts = [one for one in kinds if one.kind is Kind.PART]
-        assert len(parts) > 2
-        assert {one.sequence for one in parts} == {large}
-        assert lab.positions(P) == [
-            position for position in range(1, await lab.journal.tail() + 1) if position != large
-        ]
-        assert await layers_match_state(lab, P)
-        assert (await lab.availability.compare()).details == ()
-        kept = lab.kept(P)
-        await lab.kill()
-        await lab.serve()
-        await lab.register(101)
-        assert lab.kept(P)[: len(kept)] == kept
-        assert len(lab.kept(P)) == len(kept) + 2, "more was shipped than the new term and the write"
-
-    live(scenario, roles=[P], directory=tmp_path)
+    assert lab.positions(P) == list(range(1, large)), "a layer never has a gap"
+    assert "at most" in lab.log.getvalue()
+    lab.primary.blob_bytes_max = 2**20  # type: ignore[misc]
+    await lab.register(102)
+    assert await layers_match_state(lab, P)
 
 
-def test_parts_on_fallback_are_reconciled(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        large = await write_large_batch(lab, LIMIT_BYTES)
-        lab.primary.is_down = True
-        await lab.serve()
-        await lab.availability.state.until(lambda now: now.unshipped == 0)
-        (listed,) = await lab.availability.pending(large - 1, 1)
-        assert listed.size_bytes > 2 * LIMIT_BYTES
-        lab.primary.is_down = False
-        await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
-        await lab.register(100)
-        assert await layers_match_state(lab, P)
-        assert (await lab.availability.compare()).details == ()
-
-    live(scenario, roles=[P, S], directory=tmp_path)
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_comparison_accepts_any_split(lab: Lab) -> None:
+    await write_large_batch(lab, CELESTIA_BLOB_BYTES_MIN, count=600)
+    await lab.serve()
+    await lab.register(1_000)
+    # As after a restart: the limit is assumed to be larger until the layer refuses a blob.
+    lab.primary.blob_bytes_max = LAYER_BLOB_BYTES_MAX  # type: ignore[misc]
+    report = await lab.availability.compare()
+    assert (report.details, report.verified) == ((), await lab.journal.tail())
+    part = next(blob for blob in lab.primary._blobs if unwrap(blob[1], [KEY.public]).kind is Kind.PART)
+    lab.primary.damage(part[0], b"something else")
+    assert (await lab.availability.compare()).details != ()
 
 
-def test_whole_batch_on_fallback_is_reconciled_in_parts(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        await lab.serve(POLICY)
-        await lab.create_cluster()
-        lab.primary.is_down = True
-        await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
-        await asyncio.gather(*(lab.register(number) for number in range(40)))
-        lab.primary.is_down, lab.primary.blob_bytes_max = False, LIMIT_BYTES  # type: ignore[misc]
-        await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
-        assert (lab.availability.state.now.pending, lab.availability.state.now.stuck) == (0, 0)
-        assert await layers_match_state(lab, P)
-
-    live(scenario, roles=[P, S], directory=tmp_path)
-
-
-def test_batch_no_layer_accepts_stops_writes(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        large = await write_large_batch(lab, PARTED_BYTES_MIN - 1)
-        await lab.serve()
-        with pytest.raises((NoLayer, NotAvailableYet)):
-            await lab.register(100)
-        assert lab.positions(P) == list(range(1, large)), "a layer never has a gap"
-        assert "at most" in lab.log.getvalue()
-        lab.primary.blob_bytes_max = 2**20  # type: ignore[misc]
-        await lab.register(102)
-        assert await layers_match_state(lab, P)
-
-    live(scenario, roles=[P], directory=tmp_path)
-
-
-def test_comparison_accepts_any_split(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        await write_large_batch(lab, CELESTIA_BLOB_BYTES_MIN, count=600)
-        await lab.serve()
-        await lab.register(1_000)
-        # As after a restart: the limit is assumed to be larger until the layer refuses a blob.
-        lab.primary.blob_bytes_max = LAYER_BLOB_BYTES_MAX  # type: ignore[misc]
-        report = await lab.availability.compare()
-        assert (report.details, report.verified) == ((), await lab.journal.tail())
-        part = next(blob for blob in lab.primary._blobs if unwrap(blob[1], [KEY.public]).kind is Kind.PART)
-        lab.primary.damage(part[0], b"something else")
-        assert (await lab.availability.compare()).details != ()
-
-    live(scenario, roles=[P], directory=tmp_path)
-
-
-def test_node_with_smaller_limit_stays_healthy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_with_smaller_limit_stays_healthy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     limit_bytes = 300_000
     monkeypatch.setattr(methods, "TRANSACTION_BYTES_MAX", limit_bytes)
-
-    async def scenario() -> None:
-        async with open_stage("celestia", tmp_path) as stage:
-            assert isinstance(stage, CelestiaStage)
-            with pytest.raises(BlobTooLarge):
-                await stage.layer.put(bytes(2 * limit_bytes))
-            assert limit_bytes < stage.layer.blob_bytes_max < 2 * limit_bytes
-            with pytest.raises(BlobTooLarge):
-                await stage.layer.put(bytes(stage.layer.blob_bytes_max - 1_000))
-            assert stage.layer.blob_bytes_max <= limit_bytes
-            assert await check_health(stage.layer) is not LayerHealth.UNAVAILABLE
-            # Blobs put together share a transaction, which may be too large although no blob is.
-            blobs = [bytes([number]) * 100_000 for number in range(8)]
-            receipts = await asyncio.gather(*(stage.layer.put(blob) for blob in blobs))
-            assert [await stage.layer.get(receipt.commitment) for receipt in receipts] == blobs
-
-    asyncio.run(scenario())
+    async with open_stage("celestia", tmp_path) as stage:
+        assert isinstance(stage, CelestiaStage)
+        with pytest.raises(BlobTooLarge):
+            await stage.layer.put(bytes(2 * limit_bytes))
+        assert limit_bytes < stage.layer.blob_bytes_max < 2 * limit_bytes
+        with pytest.raises(BlobTooLarge):
+            await stage.layer.put(bytes(stage.layer.blob_bytes_max - 1_000))
+        assert stage.layer.blob_bytes_max <= limit_bytes
+        assert await check_health(stage.layer) is not LayerHealth.UNAVAILABLE
+        # Blobs put together share a transaction, which may be too large although no blob is.
+        blobs = [bytes([number]) * 100_000 for number in range(8)]
+        receipts = await asyncio.gather(*(stage.layer.put(blob) for blob in blobs))
+        assert [await stage.layer.get(receipt.commitment) for receipt in receipts] == blobs
 
 
-def test_batch_is_split_again_after_refusal(tmp_path: Path) -> None:
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_batch_is_split_again_after_refusal(lab: Lab) -> None:
     class OptimisticLayer(MemoryLayer):
         """Accepts less than its limit says, until it has refused a blob."""
 
@@ -273,18 +258,15 @@ def test_batch_is_split_again_after_refusal(tmp_path: Path) -> None:
                 raise BlobTooLarge("over size limit", layer=self.name, size_bytes=len(blob))
             return await super().put(blob)
 
-    async def scenario(lab: Lab) -> None:
-        large = await write_large_batch(lab, LIMIT_BYTES)
-        lab.primary.blob_bytes_max = 10**6  # type: ignore[misc]
-        lab.primary.__class__ = OptimisticLayer
-        await lab.serve()
-        await lab.register(100)
-        held = {unwrap(blob, [KEY.public]).sequence for _, blob in lab.primary._blobs}
-        assert large in held
-        assert lab.availability.state.now.stuck == 0
-        assert await layers_match_state(lab, P)
-
-    live(scenario, roles=[P], directory=tmp_path)
+    large = await write_large_batch(lab, LIMIT_BYTES)
+    lab.primary.blob_bytes_max = 10**6  # type: ignore[misc]
+    lab.primary.__class__ = OptimisticLayer
+    await lab.serve()
+    await lab.register(100)
+    held = {unwrap(blob, [KEY.public]).sequence for _, blob in lab.primary._blobs}
+    assert large in held
+    assert lab.availability.state.now.stuck == 0
+    assert await layers_match_state(lab, P)
 
 
 def test_batch_is_split_again_into_as_many_parts(tmp_path: Path) -> None:

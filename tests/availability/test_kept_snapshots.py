@@ -1,10 +1,12 @@
 """The chain alone always holds enough to restore the log: snapshots reach it in time, and damage on it is mended."""
 
 import base64
-from functools import partial
+from collections.abc import AsyncIterator
 from pathlib import Path
 
-from tests.availability.stages import CelestiaStage, run_on_stage
+import pytest
+
+from tests.availability.stages import CelestiaStage
 from tests.core_harness import CoreHarness, register_node
 from weft.availability.layer import Cursor, commit_to, without_archive
 from weft.availability.notes import Notes
@@ -15,9 +17,16 @@ from weft.model.batch import SealedBatch
 from weft.model.errors import BlobMissing
 from weft.model.ids import Position
 from weft.receipts import Domain, SigningKey
+from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(b"the cluster of these tests", Domain.PUBLISHER)
-run = partial(run_on_stage, CelestiaStage, 30.0)
+
+
+@pytest.fixture
+async def stage(tmp_path: Path) -> AsyncIterator[CelestiaStage]:
+    async with closing(CelestiaStage(tmp_path)) as made:
+        await made.open()
+        yield made
 
 
 class ShiftedClock:
@@ -49,46 +58,37 @@ async def ship_log(stage: CelestiaStage) -> tuple[LayerSnapshots, ShiftedClock, 
     return LayerSnapshots(stage.layer, stage.layer.put, Notes(None), journal, envelopes, clock), clock, blobs
 
 
-def test_old_snapshot_is_replaced(tmp_path: Path) -> None:
-    async def scenario(stage: CelestiaStage) -> None:
-        snapshots, clock, _ = await ship_log(stage)
-        assert not await snapshots.is_due()
-        clock.at_ms += SNAPSHOT_AGE_MS
-        assert await snapshots.is_due()
-        await snapshots.put(Position(1), [b"a snapshot"])
-        assert not await snapshots.is_due()
-
-    run(tmp_path, scenario)
+async def test_old_snapshot_is_replaced(stage: CelestiaStage) -> None:
+    snapshots, clock, _ = await ship_log(stage)
+    assert not await snapshots.is_due()
+    clock.at_ms += SNAPSHOT_AGE_MS
+    assert await snapshots.is_due()
+    await snapshots.put(Position(1), [b"a snapshot"])
+    assert not await snapshots.is_due()
 
 
-def test_pruned_log_needs_snapshot_at_once(tmp_path: Path) -> None:
-    async def scenario(stage: CelestiaStage) -> None:
-        snapshots, _, blobs = await ship_log(stage)
-        await stage.prune_through((await stage.layer.put(blobs[-1])).height)
-        assert await snapshots.is_due()
-        await snapshots.put(Position(len(blobs)), [b"a snapshot"])
-        assert not await snapshots.is_due()
-        # Nothing changes in the cluster, and the same snapshot must reach the chain again.
-        await stage.prune_through((await stage.layer.put(b"a snapshot")).height)
-        assert await snapshots.is_due()
-        await snapshots.put(Position(len(blobs)), [b"a snapshot"])
-        assert await without_archive(stage.layer).get(commit_to(b"a snapshot")) == b"a snapshot"
-
-    run(tmp_path, scenario)
+async def test_pruned_log_needs_snapshot_at_once(stage: CelestiaStage) -> None:
+    snapshots, _, blobs = await ship_log(stage)
+    await stage.prune_through((await stage.layer.put(blobs[-1])).height)
+    assert await snapshots.is_due()
+    await snapshots.put(Position(len(blobs)), [b"a snapshot"])
+    assert not await snapshots.is_due()
+    # Nothing changes in the cluster, and the same snapshot must reach the chain again.
+    await stage.prune_through((await stage.layer.put(b"a snapshot")).height)
+    assert await snapshots.is_due()
+    await snapshots.put(Position(len(blobs)), [b"a snapshot"])
+    assert await without_archive(stage.layer).get(commit_to(b"a snapshot")) == b"a snapshot"
 
 
-def test_check_of_chain_does_not_read_archive(tmp_path: Path) -> None:
-    async def scenario(stage: CelestiaStage) -> None:
-        receipt = await stage.layer.put(b"a blob")
-        (blob,) = stage.chain.blobs(receipt.height)
-        blob["data"] = base64.b64encode(b"something else").decode()
-        assert await stage.layer.get(receipt.commitment) == b"a blob", "the archive replaces it"
-        direct = without_archive(stage.layer)
-        assert (await direct.scan(Cursor(""), 100)).damaged == [receipt.commitment]
-        try:
-            await direct.get(receipt.commitment)
-        except BlobMissing:
-            return
-        raise AssertionError("the damaged blob was returned")
-
-    run(tmp_path, scenario)
+async def test_check_of_chain_does_not_read_archive(stage: CelestiaStage) -> None:
+    receipt = await stage.layer.put(b"a blob")
+    (blob,) = stage.chain.blobs(receipt.height)
+    blob["data"] = base64.b64encode(b"something else").decode()
+    assert await stage.layer.get(receipt.commitment) == b"a blob", "the archive replaces it"
+    direct = without_archive(stage.layer)
+    assert (await direct.scan(Cursor(""), 100)).damaged == [receipt.commitment]
+    try:
+        await direct.get(receipt.commitment)
+    except BlobMissing:
+        return
+    raise AssertionError("the damaged blob was returned")

@@ -35,16 +35,13 @@ def test_slow_memory_layer_is_degraded(took_ms: int, health: LayerHealth) -> Non
     assert asyncio.run(layer.probe()) is health
 
 
-def test_memory_layer_fails_once_on_demand() -> None:
-    async def scenario() -> None:
-        layer = MemoryLayer(SystemClock(), SystemRandom())
-        layer.fails_before = Fault.after(1)
-        await layer.put(b"first")
-        with pytest.raises(LayerFailed):
-            await layer.put(b"second")
+async def test_memory_layer_fails_once_on_demand() -> None:
+    layer = MemoryLayer(SystemClock(), SystemRandom())
+    layer.fails_before = Fault.after(1)
+    await layer.put(b"first")
+    with pytest.raises(LayerFailed):
         await layer.put(b"second")
-
-    asyncio.run(scenario())
+    await layer.put(b"second")
 
 
 class Canned:
@@ -173,33 +170,30 @@ def test_slow_answer_times_out() -> None:
         request(slow, timeout_ms=20)
 
 
-def test_hanging_server_leaves_connections_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hanging_server_leaves_connections_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.runtime.http.LAYER_CONNECTIONS_MAX", 4)
 
     async def respond(_: Scope, __: Receive, send: Send) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": b"ok"})
 
-    async def main() -> None:
-        running, http = LocalServer(), HttpxHttp()
-        await running.start(respond)
+    running, http = LocalServer(), HttpxHttp()
+    await running.start(respond)
 
-        async def ask_for(url: str, timeout_ms: int) -> Answer:
-            return await http.send("GET", url, headers={}, body=b"", timeout_ms=timeout_ms, answer_bytes_max=10)
+    async def ask_for(url: str, timeout_ms: int) -> Answer:
+        return await http.send("GET", url, headers={}, body=b"", timeout_ms=timeout_ms, answer_bytes_max=10)
 
-        # The kernel accepts these connections but no process does, as when the server is stopped.
-        with socket.create_server(("127.0.0.1", 0), backlog=64) as hung:
-            url = f"http://127.0.0.1:{hung.getsockname()[1]}/"
-            waiting = [asyncio.ensure_future(ask_for(url, 5_000)) for _ in range(12)]
-            await asyncio.sleep(0.1)
-            assert (await ask_for(running.url, 1_000)).body == b"ok"
-            for task in waiting:
-                task.cancel()
-            await asyncio.gather(*waiting, return_exceptions=True)
-        await http.close()
-        await running.stop()
-
-    asyncio.run(main())
+    # The kernel accepts these connections but no process does, as when the server is stopped.
+    with socket.create_server(("127.0.0.1", 0), backlog=64) as hung:
+        url = f"http://127.0.0.1:{hung.getsockname()[1]}/"
+        waiting = [asyncio.ensure_future(ask_for(url, 5_000)) for _ in range(12)]
+        await asyncio.sleep(0.1)
+        assert (await ask_for(running.url, 1_000)).body == b"ok"
+        for task in waiting:
+            task.cancel()
+        await asyncio.gather(*waiting, return_exceptions=True)
+    await http.close()
+    await running.stop()
 
 
 @pytest.mark.parametrize(

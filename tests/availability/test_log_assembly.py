@@ -157,25 +157,22 @@ def test_snapshot_of_abandoned_branch_is_ignored(restarts: int) -> None:
         assert state_digest(target.state) == state_digest(continued.state)
 
 
-def test_passed_snapshots_are_not_kept_in_memory() -> None:
-    async def main() -> None:
-        target = Target()
-        assembly = _Assembly(target, None, {}, Position(0))
-        catalogue, layer = Catalogue((KEY.public,)), MemoryLayer(FakeClock(), CountingRandom())
-        pieces = [catalogue.enter(layer, Kept("", 0, blob)) for blob in seal_snapshot(describe(HALF.state), KEY)]
-        for piece in pieces:
-            assembly.offer(piece)
-        assert assembly._pieces
-        for sealed in LOG:
-            assembly.offer(catalogue.enter(layer, Kept("", 0, envelope(sealed))))
-        await assembly.go_on()
-        for piece in pieces:
-            assembly.offer(piece)
-        assert not assembly._pieces
-        await assembly.finish("memory")
-        assert state_digest(target.state) == state_digest(CORE.state)
-
-    asyncio.run(main())
+async def test_passed_snapshots_are_not_kept_in_memory() -> None:
+    target = Target()
+    assembly = _Assembly(target, None, {}, Position(0))
+    catalogue, layer = Catalogue((KEY.public,)), MemoryLayer(FakeClock(), CountingRandom())
+    pieces = [catalogue.enter(layer, Kept("", 0, blob)) for blob in seal_snapshot(describe(HALF.state), KEY)]
+    for piece in pieces:
+        assembly.offer(piece)
+    assert assembly._pieces
+    for sealed in LOG:
+        assembly.offer(catalogue.enter(layer, Kept("", 0, envelope(sealed))))
+    await assembly.go_on()
+    for piece in pieces:
+        assembly.offer(piece)
+    assert not assembly._pieces
+    await assembly.finish("memory")
+    assert state_digest(target.state) == state_digest(CORE.state)
 
 
 def test_rebuild_from_snapshot_alone() -> None:
@@ -291,65 +288,56 @@ def test_twice_forked_log_follows_last_branch() -> None:
     assert state_digest(target.state) == state_digest(third.state)
 
 
-def test_journal_of_abandoned_branch_is_replaced() -> None:
+async def test_journal_of_abandoned_branch_is_replaced() -> None:
     _, abandoned, continued = forked(5, 2)
     emptied: list[MemoryJournal] = []
 
-    async def main() -> None:
-        async def empty() -> MemoryJournal:
-            emptied.append(MemoryJournal())
-            return emptied[-1]
+    async def empty() -> MemoryJournal:
+        emptied.append(MemoryJournal())
+        return emptied[-1]
 
-        layers = [MemoryLayer(FakeClock(), CountingRandom()) for _ in range(2)]
-        for layer, core in zip(layers, (abandoned, continued), strict=True):
-            for blob in blobs_of(core.log):
-                await layer.put(blob)
-        target = JournalTarget(MemoryJournal(), empty)
-        chosen = await rebuild_from_layers(layers, (KEY.public,), target, lambda _: None)
-        assert list(await target.journal.read(Position(0), 100)) == continued.log
-        assert len(emptied) == 1
-        again = JournalTarget(MemoryJournal(), empty)
-        await rebuild_from_layers(layers, (KEY.public,), again, lambda _: None, chosen=chosen)
-        assert list(await again.journal.read(Position(0), 100)) == continued.log
-        assert len(emptied) == 1, "a journal was replaced although the branch was known"
-
-    asyncio.run(main())
-
-
-def test_journal_is_rebuilt_batch_by_batch() -> None:
-    async def main() -> None:
-        async def never() -> MemoryJournal:
-            raise AssertionError("the journal was replaced")
-
-        target = JournalTarget(MemoryJournal(), never)
-        layer = MemoryLayer(FakeClock(), CountingRandom())
-        for sealed in reversed(LOG):
-            await layer.put(envelope(sealed))
-        await rebuild_from_layers([layer], (KEY.public,), target, lambda _: None)
-        assert list(await target.journal.read(Position(0), 100)) == LOG
-
-    asyncio.run(main())
-
-
-def test_rebuilt_journal_begins_after_snapshot() -> None:
-    async def main() -> None:
-        async def empty() -> MemoryJournal:
-            return MemoryJournal()
-
-        target = JournalTarget(MemoryJournal(), empty)
-        layer = MemoryLayer(FakeClock(), CountingRandom())
-        first = HALF.state.marks.position
-        for blob in [
-            *(envelope(sealed) for sealed in LOG[:4]),
-            *seal_snapshot(describe(HALF.state), KEY),
-            *(envelope(sealed) for sealed in LOG[first:]),
-        ]:
+    layers = [MemoryLayer(FakeClock(), CountingRandom()) for _ in range(2)]
+    for layer, core in zip(layers, (abandoned, continued), strict=True):
+        for blob in blobs_of(core.log):
             await layer.put(blob)
-        await rebuild_from_layers([layer], (KEY.public,), target, lambda _: None)
-        assert await target.journal.oldest() == first + 1
-        assert list(await target.journal.read(first, 100)) == LOG[first:]
+    target = JournalTarget(MemoryJournal(), empty)
+    chosen = await rebuild_from_layers(layers, (KEY.public,), target, lambda _: None)
+    assert list(await target.journal.read(Position(0), 100)) == continued.log
+    assert len(emptied) == 1
+    again = JournalTarget(MemoryJournal(), empty)
+    await rebuild_from_layers(layers, (KEY.public,), again, lambda _: None, chosen=chosen)
+    assert list(await again.journal.read(Position(0), 100)) == continued.log
+    assert len(emptied) == 1, "a journal was replaced although the branch was known"
 
-    asyncio.run(main())
+
+async def test_journal_is_rebuilt_batch_by_batch() -> None:
+    async def never() -> MemoryJournal:
+        raise AssertionError("the journal was replaced")
+
+    target = JournalTarget(MemoryJournal(), never)
+    layer = MemoryLayer(FakeClock(), CountingRandom())
+    for sealed in reversed(LOG):
+        await layer.put(envelope(sealed))
+    await rebuild_from_layers([layer], (KEY.public,), target, lambda _: None)
+    assert list(await target.journal.read(Position(0), 100)) == LOG
+
+
+async def test_rebuilt_journal_begins_after_snapshot() -> None:
+    async def empty() -> MemoryJournal:
+        return MemoryJournal()
+
+    target = JournalTarget(MemoryJournal(), empty)
+    layer = MemoryLayer(FakeClock(), CountingRandom())
+    first = HALF.state.marks.position
+    for blob in [
+        *(envelope(sealed) for sealed in LOG[:4]),
+        *seal_snapshot(describe(HALF.state), KEY),
+        *(envelope(sealed) for sealed in LOG[first:]),
+    ]:
+        await layer.put(blob)
+    await rebuild_from_layers([layer], (KEY.public,), target, lambda _: None)
+    assert await target.journal.oldest() == first + 1
+    assert list(await target.journal.read(first, 100)) == LOG[first:]
 
 
 def run_on_journal(scenario: Callable[[MemoryJournal], object]) -> None:

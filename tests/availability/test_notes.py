@@ -41,15 +41,12 @@ def test_torn_end_is_cut_off(tmp_path: Path, torn_bytes: int, last: str) -> None
     assert last_note(log.parent) == last
 
 
-def test_failed_change_leaves_nothing() -> None:
-    async def scenario() -> None:
-        notes = Notes(None)
-        with pytest.raises(PendingFailed, match="cannot be written"):
-            await notes.put({"a": "1"}, ("DELETE FROM nowhere", ()))
-        assert (notes.get("a"), await notes.ask("SELECT * FROM notes")) == ("", [])
-        await notes.close()
-
-    asyncio.run(scenario())
+async def test_failed_change_leaves_nothing() -> None:
+    notes = Notes(None)
+    with pytest.raises(PendingFailed, match="cannot be written"):
+        await notes.put({"a": "1"}, ("DELETE FROM nowhere", ()))
+    assert (notes.get("a"), await notes.ask("SELECT * FROM notes")) == ("", [])
+    await notes.close()
 
 
 def test_foreign_file_is_refused_by_name(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 In an earlier implementation they did.
 """
 
-import asyncio
 import random
 from pathlib import Path
 
@@ -48,17 +47,14 @@ def test_redelivered_batch_changes_nothing(position: int) -> None:
 
 
 @pytest.mark.parametrize("name", STAGES)
-def test_rebuild_from_unordered_duplicates(name: str, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        async with open_stage(name, tmp_path) as stage:
-            blobs = [envelope(sealed) for sealed in CORE.log]
-            mixed = [*blobs, *blobs[:4]]
-            random.Random(name).shuffle(mixed)
-            for blob in mixed:
-                await stage.layer.put(blob)
-            target = Target()
-            await rebuild_from_layers([stage.layer], (PUBLISHER.public,), target, lambda _: None)
-            assert state_digest(target.state) == state_digest(CORE.state)
-            assert "n2" not in [one.node_id for one in target.state.nodes.values()]
-
-    asyncio.run(scenario())
+async def test_rebuild_from_unordered_duplicates(name: str, tmp_path: Path) -> None:
+    async with open_stage(name, tmp_path) as stage:
+        blobs = [envelope(sealed) for sealed in CORE.log]
+        mixed = [*blobs, *blobs[:4]]
+        random.Random(name).shuffle(mixed)
+        for blob in mixed:
+            await stage.layer.put(blob)
+        target = Target()
+        await rebuild_from_layers([stage.layer], (PUBLISHER.public,), target, lambda _: None)
+        assert state_digest(target.state) == state_digest(CORE.state)
+        assert "n2" not in [one.node_id for one in target.state.nodes.values()]

@@ -1,6 +1,5 @@
 """Restoring a shared journal from layers: it is filled once and completely, and never emptied."""
 
-import asyncio
 import io
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,6 +29,7 @@ from weft.model.batch import SealedBatch
 from weft.model.errors import JournalDamaged, JournalFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
+from weft.runtime.closing import closing
 from weft.telemetry import Log
 
 _names = iter(f"restored{number}" for number in range(1_000))
@@ -52,32 +52,18 @@ async def restore(place: JournalPlace, directory: Path, *contents: Sequence[byte
 
 
 async def kept(place: JournalPlace, directory: Path, after: int = 0) -> list[SealedBatch]:
-    journal = await open_journal(place, directory)
-    try:
+    async with closing(await open_journal(place, directory)) as journal:
         return list(await journal.read(Position(after), 1_000))
-    finally:
-        await journal.close()
 
 
-def main(scenario: Any) -> None:
-    async def within_a_minute() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(within_a_minute())
-
-
-def test_only_empty_journal_is_filled(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        restored = await restore(place, tmp_path, blobs_of(LOG))
-        assert (restored.position, restored.state_digest) == (len(LOG), state_digest(CORE.state))
-        assert await kept(place, tmp_path) == LOG
-        with pytest.raises(JournalFailed, match="holds a log"):
-            await restore(place, tmp_path, blobs_of(LOG))
-        again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
-        assert (again.position, again.state_digest) == (restored.position, restored.state_digest)
-
-    main(scenario)
+async def test_only_empty_journal_is_filled(place: JournalPlace, tmp_path: Path) -> None:
+    restored = await restore(place, tmp_path, blobs_of(LOG))
+    assert (restored.position, restored.state_digest) == (len(LOG), state_digest(CORE.state))
+    assert await kept(place, tmp_path) == LOG
+    with pytest.raises(JournalFailed, match="holds a log"):
+        await restore(place, tmp_path, blobs_of(LOG))
+    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
+    assert (again.position, again.state_digest) == (restored.position, restored.state_digest)
 
 
 def write_later_snapshots(directory: Path) -> SnapshotFolder:
@@ -90,153 +76,121 @@ def write_later_snapshots(directory: Path) -> SnapshotFolder:
     return snapshots
 
 
-def test_snapshots_of_earlier_journal_are_put_aside(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        snapshots = write_later_snapshots(tmp_path)
-        earlier = snapshots.positions()
-        await restore(place, tmp_path, blobs_of(LOG))
-        assert snapshots.positions() == [len(LOG)]
-        assert SnapshotFolder(tmp_path / "snapshots.before-1", KEY).positions() == earlier
-
-    main(scenario)
+async def test_snapshots_of_earlier_journal_are_put_aside(place: JournalPlace, tmp_path: Path) -> None:
+    snapshots = write_later_snapshots(tmp_path)
+    earlier = snapshots.positions()
+    await restore(place, tmp_path, blobs_of(LOG))
+    assert snapshots.positions() == [len(LOG)]
+    assert SnapshotFolder(tmp_path / "snapshots.before-1", KEY).positions() == earlier
 
 
-def test_new_shared_log_starts_on_disk_of_earlier_journal(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        snapshots = write_later_snapshots(tmp_path)
-        await list_as_earlier_version(tmp_path, {}, f"{LOG[0].batch.cluster_id.hex()} {len(LOG)}")
-        env = {"WEFT_SECRET": SECRET.decode(), "WEFT_JOURNAL": "postgres://host/elsewhere"}
-        settings = msgspec.structs.replace(read_coordinator_settings(env, data_dir=str(tmp_path)), journal=place)
-        clock = FakeClock()
-        log = Log(io.StringIO(), clock.now_ms)
-        await OfflineLedger(settings, snapshots, {}, clock, CountingRandom(), log).begin()
-        shared = await open_shared_journal(place)
-        layers = {Role.PRIMARY: MemoryLayer(clock, CountingRandom())}
-        async with running_coordinator(
-            shared, shared=shared, snapshots=snapshots, directory=tmp_path, layers=layers
-        ) as client:
-            assert (await client.ok("GET", "/state"))["position"] == 1, "it continues the new log"
-
-    main(scenario)
+async def test_new_shared_log_starts_on_disk_of_earlier_journal(place: JournalPlace, tmp_path: Path) -> None:
+    snapshots = write_later_snapshots(tmp_path)
+    await list_as_earlier_version(tmp_path, {}, f"{LOG[0].batch.cluster_id.hex()} {len(LOG)}")
+    env = {"WEFT_SECRET": SECRET.decode(), "WEFT_JOURNAL": "postgres://host/elsewhere"}
+    settings = msgspec.structs.replace(read_coordinator_settings(env, data_dir=str(tmp_path)), journal=place)
+    clock = FakeClock()
+    log = Log(io.StringIO(), clock.now_ms)
+    await OfflineLedger(settings, snapshots, {}, clock, CountingRandom(), log).begin()
+    shared = await open_shared_journal(place)
+    layers = {Role.PRIMARY: MemoryLayer(clock, CountingRandom())}
+    async with running_coordinator(
+        shared, shared=shared, snapshots=snapshots, directory=tmp_path, layers=layers
+    ) as client:
+        assert (await client.ok("GET", "/state"))["position"] == 1, "it continues the new log"
 
 
-def test_incomplete_layers_leave_journal_empty(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        with pytest.raises(JournalDamaged):
-            await restore(place, tmp_path, blobs_of([*LOG[:7], *LOG[8:]]))
-        assert await kept(place, tmp_path) == []
-
-    main(scenario)
+async def test_incomplete_layers_leave_journal_empty(place: JournalPlace, tmp_path: Path) -> None:
+    with pytest.raises(JournalDamaged):
+        await restore(place, tmp_path, blobs_of([*LOG[:7], *LOG[8:]]))
+    assert await kept(place, tmp_path) == []
 
 
-def test_journal_gets_only_winning_branch(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        _, abandoned, continued = forked(5, 2)
-        restored = await restore(place, tmp_path, blobs_of(abandoned.log), blobs_of(continued.log))
-        assert restored.state_digest == state_digest(continued.state)
-        assert await kept(place, tmp_path) == continued.log
-
-    main(scenario)
+async def test_journal_gets_only_winning_branch(place: JournalPlace, tmp_path: Path) -> None:
+    _, abandoned, continued = forked(5, 2)
+    restored = await restore(place, tmp_path, blobs_of(abandoned.log), blobs_of(continued.log))
+    assert restored.state_digest == state_digest(continued.state)
+    assert await kept(place, tmp_path) == continued.log
 
 
-def test_journal_begins_after_snapshot_behind_gap(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        first = HALF.state.marks.position
-        pieces = seal_snapshot(describe(HALF.state), KEY)
-        restored = await restore(place, tmp_path, [*blobs_of(LOG[:4]), *pieces, *blobs_of(LOG[first:])])
-        assert restored.state_digest == state_digest(CORE.state)
-        assert await kept(place, tmp_path, first) == LOG[first:]
-
-    main(scenario)
+async def test_journal_begins_after_snapshot_behind_gap(place: JournalPlace, tmp_path: Path) -> None:
+    first = HALF.state.marks.position
+    pieces = seal_snapshot(describe(HALF.state), KEY)
+    restored = await restore(place, tmp_path, [*blobs_of(LOG[:4]), *pieces, *blobs_of(LOG[first:])])
+    assert restored.state_digest == state_digest(CORE.state)
+    assert await kept(place, tmp_path, first) == LOG[first:]
 
 
-def test_partly_filled_journal_is_refused(place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_partly_filled_journal_is_refused(
+    place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def start() -> None:
-        shared = await open_shared_journal(place)
-        try:
-            async with running_coordinator(shared, shared=shared):
-                pass
-        finally:
-            await shared.close()
+        async with closing(await open_shared_journal(place)) as shared, running_coordinator(shared, shared=shared):
+            pass
 
-    async def scenario() -> None:
-        await fill_in_part(place, tmp_path, monkeypatch, 7, blobs_of(LOG))
-        assert await kept(place, tmp_path) == LOG[:7]
-        for use in (
-            start,
-            lambda: restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None),
-        ):
-            with pytest.raises(JournalFailed, match=f"filled up to position 7 of {len(LOG)}"):
-                await use()
-        # Whatever fills the journal to the end makes it usable.
-        journal = await open_journal(place, tmp_path)
-        for sealed in LOG[7:]:
-            await journal.append(sealed, Position(sealed.batch.position - 1))
-        await journal.close()
-        await start()
-
-    main(scenario)
+    await fill_in_part(place, tmp_path, monkeypatch, 7, blobs_of(LOG))
+    assert await kept(place, tmp_path) == LOG[:7]
+    for use in (
+        start,
+        lambda: restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None),
+    ):
+        with pytest.raises(JournalFailed, match=f"filled up to position 7 of {len(LOG)}"):
+            await use()
+    # Whatever fills the journal to the end makes it usable.
+    journal = await open_journal(place, tmp_path)
+    for sealed in LOG[7:]:
+        await journal.append(sealed, Position(sealed.batch.position - 1))
+    await journal.close()
+    await start()
 
 
 @pytest.mark.parametrize("given", [0, 1, 7, len(LOG) - 1])
-def test_interrupted_rebuild_continues(
+async def test_interrupted_rebuild_continues(
     place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, given: int
 ) -> None:
-    async def scenario() -> None:
-        await fill_in_part(place, tmp_path, monkeypatch, given, blobs_of(LOG))
-        restored = await restore(place, tmp_path, blobs_of(LOG))
-        assert (restored.position, restored.state_digest) == (len(LOG), state_digest(CORE.state))
-        assert await kept(place, tmp_path) == LOG
-        with pytest.raises(JournalFailed, match="holds a log"):
-            await restore(place, tmp_path, blobs_of(LOG))
-
-    main(scenario)
+    await fill_in_part(place, tmp_path, monkeypatch, given, blobs_of(LOG))
+    restored = await restore(place, tmp_path, blobs_of(LOG))
+    assert (restored.position, restored.state_digest) == (len(LOG), state_digest(CORE.state))
+    assert await kept(place, tmp_path) == LOG
+    with pytest.raises(JournalFailed, match="holds a log"):
+        await restore(place, tmp_path, blobs_of(LOG))
 
 
 @pytest.mark.parametrize("given", [0, 3])
-def test_interrupted_rebuild_continues_after_snapshot(
+async def test_interrupted_rebuild_continues_after_snapshot(
     place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, given: int
 ) -> None:
-    async def scenario() -> None:
-        first = HALF.state.marks.position
-        blobs = [*blobs_of(LOG[:4]), *seal_snapshot(describe(HALF.state), KEY), *blobs_of(LOG[first:])]
-        await fill_in_part(place, tmp_path, monkeypatch, given, blobs)
-        restored = await restore(place, tmp_path, blobs)
-        assert restored.state_digest == state_digest(CORE.state)
-        assert await kept(place, tmp_path, first) == LOG[first:]
-
-    main(scenario)
+    first = HALF.state.marks.position
+    blobs = [*blobs_of(LOG[:4]), *seal_snapshot(describe(HALF.state), KEY), *blobs_of(LOG[first:])]
+    await fill_in_part(place, tmp_path, monkeypatch, given, blobs)
+    restored = await restore(place, tmp_path, blobs)
+    assert restored.state_digest == state_digest(CORE.state)
+    assert await kept(place, tmp_path, first) == LOG[first:]
 
 
-def test_partly_filled_journal_rejects_other_log(
+async def test_partly_filled_journal_rejects_other_log(
     place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        fork, abandoned, continued = forked(9, 12)
-        await fill_in_part(place, tmp_path, monkeypatch, fork + 3, blobs_of(abandoned.log))
-        with pytest.raises(JournalFailed, match=f"position {fork + 1} differs from the one in the layers"):
-            await restore(place, tmp_path, blobs_of(continued.log))
-        for count, what in ((fork + 2, "same layers"), (fork + 5, "--force")):
-            with pytest.raises(JournalFailed, match=what):
-                await restore(place, tmp_path, blobs_of(abandoned.log[:count]))
-        assert await kept(place, tmp_path) == abandoned.log[: fork + 3]
-        restored = await restore(place, tmp_path, blobs_of(abandoned.log))
-        assert restored.state_digest == state_digest(abandoned.state)
-
-    main(scenario)
+    fork, abandoned, continued = forked(9, 12)
+    await fill_in_part(place, tmp_path, monkeypatch, fork + 3, blobs_of(abandoned.log))
+    with pytest.raises(JournalFailed, match=f"position {fork + 1} differs from the one in the layers"):
+        await restore(place, tmp_path, blobs_of(continued.log))
+    for count, what in ((fork + 2, "same layers"), (fork + 5, "--force")):
+        with pytest.raises(JournalFailed, match=what):
+            await restore(place, tmp_path, blobs_of(abandoned.log[:count]))
+    assert await kept(place, tmp_path) == abandoned.log[: fork + 3]
+    restored = await restore(place, tmp_path, blobs_of(abandoned.log))
+    assert restored.state_digest == state_digest(abandoned.state)
 
 
-def test_partly_filled_journal_can_be_completed_by_force(
+async def test_partly_filled_journal_can_be_completed_by_force(
     place: JournalPlace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario() -> None:
-        await fill_in_part(place, tmp_path, monkeypatch, 7, blobs_of(LOG))
-        restored = await restore(place, tmp_path, blobs_of(LOG[:7]), forced=True)
-        assert restored.position == 7
-        again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
-        assert again.position == 7, "the journal is still incomplete"
-
-    main(scenario)
+    await fill_in_part(place, tmp_path, monkeypatch, 7, blobs_of(LOG))
+    restored = await restore(place, tmp_path, blobs_of(LOG[:7]), forced=True)
+    assert restored.position == 7
+    again = await restore_from_journal(place, tmp_path, SnapshotFolder(tmp_path / "s", KEY), lambda _: None)
+    assert again.position == 7, "the journal is still incomplete"
 
 
 async def fill_in_part(
@@ -267,19 +221,16 @@ def interrupt_after(take: Any, count: int) -> Any:
     return take_some
 
 
-def test_coordinator_restores_empty_shared_journal(place: JournalPlace, tmp_path: Path) -> None:
-    async def scenario() -> None:
-        clock = FakeClock()
-        server = Server(clock)
-        for blob in blobs_of(LOG):
-            await server.put(blob)
-        env = {"WEFT_SECRET": SECRET.decode(), "WEFT_JOURNAL": "postgres://host/elsewhere"}
-        settings = msgspec.structs.replace(read_coordinator_settings(env, data_dir=str(tmp_path)), journal=place)
-        shared = await open_shared_journal(place)
-        snapshots, log = SnapshotFolder(tmp_path / "snapshots", KEY), Log(io.StringIO(), clock.now_ms)
-        for _ in range(2):
-            await recover_log(settings, shared, [server], snapshots, KEY, clock, log)
-            assert await shared.tail() == len(LOG)
-        await shared.close()
-
-    main(scenario)
+async def test_coordinator_restores_empty_shared_journal(place: JournalPlace, tmp_path: Path) -> None:
+    clock = FakeClock()
+    server = Server(clock)
+    for blob in blobs_of(LOG):
+        await server.put(blob)
+    env = {"WEFT_SECRET": SECRET.decode(), "WEFT_JOURNAL": "postgres://host/elsewhere"}
+    settings = msgspec.structs.replace(read_coordinator_settings(env, data_dir=str(tmp_path)), journal=place)
+    shared = await open_shared_journal(place)
+    snapshots, log = SnapshotFolder(tmp_path / "snapshots", KEY), Log(io.StringIO(), clock.now_ms)
+    for _ in range(2):
+        await recover_log(settings, shared, [server], snapshots, KEY, clock, log)
+        assert await shared.tail() == len(LOG)
+    await shared.close()

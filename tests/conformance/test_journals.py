@@ -7,7 +7,7 @@ import os
 import sqlite3
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +15,6 @@ import pytest
 
 from tests.core_harness import CoreHarness, register_node
 from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
-from weft.journal.interface import SharedJournal
 from weft.journal.sqlite import FILE_NAME
 from weft.model.batch import SealedBatch
 from weft.model.digest_encoding import log_digest
@@ -29,6 +28,7 @@ from weft.model.errors import (
 )
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
+from weft.runtime.closing import closing
 
 Opener = Callable[[], Awaitable[Journal]]
 LOG = CoreHarness.with_cluster(*(register_node(str(number)) for number in range(3))).log
@@ -50,6 +50,12 @@ def opener(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
 @pytest.fixture(params=SHARED)
 def shared_opener(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
     return opener_of(request, request.param, tmp_path)
+
+
+@pytest.fixture
+async def journal(opener: Opener) -> AsyncIterator[Journal]:
+    async with closing(await opener()) as made:
+        yield made
 
 
 def opener_of(request: pytest.FixtureRequest, kind: str, directory: Path) -> Opener:
@@ -74,11 +80,8 @@ def coroutine(make: Callable[[], Journal]) -> Opener:
 def use(opener: Opener | Callable[[], Journal], scenario: Callable[[Any], Awaitable[object]]) -> None:
     async def main() -> None:
         made = opener()
-        journal = await made if inspect.isawaitable(made) else made
-        try:
+        async with closing(await made if inspect.isawaitable(made) else made) as journal:
             await scenario(journal)
-        finally:
-            await journal.close()
 
     asyncio.run(main())
 
@@ -88,23 +91,17 @@ async def append_all(journal: Journal, log: Sequence[SealedBatch], first: int = 
         await journal.append(sealed, Position(position))
 
 
-def test_empty_journal_has_tail_zero(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
-        assert await journal.tail() == 0
-        assert list(await journal.read(Position(0), 10)) == []
-
-    use(opener, scenario)
+async def test_empty_journal_has_tail_zero(journal: Journal) -> None:
+    assert await journal.tail() == 0
+    assert list(await journal.read(Position(0), 10)) == []
 
 
-def test_appended_batches_are_read_in_order(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
-        await append_all(journal, LONG.log)
-        assert await journal.tail() == len(LONG.log)
-        assert list(await journal.read(Position(0), 100)) == LONG.log
-        assert list(await journal.read(Position(3), 4)) == LONG.log[3:7]
-        assert list(await journal.read(Position(len(LONG.log)), 4)) == []
-
-    use(opener, scenario)
+async def test_appended_batches_are_read_in_order(journal: Journal) -> None:
+    await append_all(journal, LONG.log)
+    assert await journal.tail() == len(LONG.log)
+    assert list(await journal.read(Position(0), 100)) == LONG.log
+    assert list(await journal.read(Position(3), 4)) == LONG.log[3:7]
+    assert list(await journal.read(Position(len(LONG.log)), 4)) == []
 
 
 def test_sqlite_returns_a_long_log_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,27 +116,19 @@ def test_sqlite_returns_a_long_log_in_parts(tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("expected", [0, 2])
-def test_append_elsewhere_than_tail_is_refused(opener: Opener, expected: int) -> None:
-    async def scenario(journal: Journal) -> None:
-        await journal.append(LOG[0], Position(0))
-        with pytest.raises(PositionTaken) as refusal:
-            await journal.append(LOG[1], Position(expected))
-        assert refusal.value.position == 1
-        assert list(await journal.read(Position(0), 10)) == LOG[:1]
-        await journal.append(LOG[1], Position(1))
-
-    use(opener, scenario)
+async def test_append_elsewhere_than_tail_is_refused(journal: Journal, expected: int) -> None:
+    await journal.append(LOG[0], Position(0))
+    with pytest.raises(PositionTaken) as refusal:
+        await journal.append(LOG[1], Position(expected))
+    assert refusal.value.position == 1
+    assert list(await journal.read(Position(0), 10)) == LOG[:1]
+    await journal.append(LOG[1], Position(1))
 
 
-def test_one_of_two_simultaneous_appends_wins(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
-        await journal.append(LOG[0], Position(0))
-        outcomes = await asyncio.gather(
-            *(journal.append(LOG[1], Position(1)) for _ in range(2)), return_exceptions=True
-        )
-        assert sorted(type(outcome).__name__ for outcome in outcomes) == ["NoneType", "PositionTaken"]
-
-    use(opener, scenario)
+async def test_one_of_two_simultaneous_appends_wins(journal: Journal) -> None:
+    await journal.append(LOG[0], Position(0))
+    outcomes = await asyncio.gather(*(journal.append(LOG[1], Position(1)) for _ in range(2)), return_exceptions=True)
+    assert sorted(type(outcome).__name__ for outcome in outcomes) == ["NoneType", "PositionTaken"]
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "nats", "postgres"])
@@ -157,36 +146,30 @@ def test_durable_journal_survives_reopening(request: pytest.FixtureRequest, tmp_
     use(opener, read)
 
 
-def test_reading_trimmed_batches_is_refused(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
-        await append_all(journal, LONG.log[:9])
-        await journal.trim(Position(5))
-        assert (await journal.oldest(), await journal.tail()) == (5, 9)
-        for after in (0, 3):
-            with pytest.raises(JournalTrimmed) as gone:
-                await journal.read(Position(after), 10)
-            assert gone.value.oldest == 5
-        assert list(await journal.read(Position(4), 10)) == LONG.log[4:9]
-        assert list(await journal.read(Position(5), 10)) == LONG.log[5:9]
-        await journal.append(LONG.log[9], Position(9))
-        await journal.trim(Position(3))
-        assert (await journal.oldest(), await journal.tail()) == (5, 10)
-        await journal.trim(Position(99))
-        assert (await journal.oldest(), await journal.tail()) == (10, 10)
-        assert list(await journal.read(Position(9), 10)) == LONG.log[9:10]
-
-    use(opener, scenario)
+async def test_reading_trimmed_batches_is_refused(journal: Journal) -> None:
+    await append_all(journal, LONG.log[:9])
+    await journal.trim(Position(5))
+    assert (await journal.oldest(), await journal.tail()) == (5, 9)
+    for after in (0, 3):
+        with pytest.raises(JournalTrimmed) as gone:
+            await journal.read(Position(after), 10)
+        assert gone.value.oldest == 5
+    assert list(await journal.read(Position(4), 10)) == LONG.log[4:9]
+    assert list(await journal.read(Position(5), 10)) == LONG.log[5:9]
+    await journal.append(LONG.log[9], Position(9))
+    await journal.trim(Position(3))
+    assert (await journal.oldest(), await journal.tail()) == (5, 10)
+    await journal.trim(Position(99))
+    assert (await journal.oldest(), await journal.tail()) == (10, 10)
+    assert list(await journal.read(Position(9), 10)) == LONG.log[9:10]
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_trimming_before_first_batch_does_nothing(opener: Opener, before: int) -> None:
-    async def scenario(journal: Journal) -> None:
-        await append_all(journal, LONG.log[:3])
-        await journal.trim(Position(before))
-        assert (await journal.oldest(), await journal.tail()) == (1, 3)
-        assert list(await journal.read(Position(0), 10)) == LONG.log[:3]
-
-    use(opener, scenario)
+async def test_trimming_before_first_batch_does_nothing(journal: Journal, before: int) -> None:
+    await append_all(journal, LONG.log[:3])
+    await journal.trim(Position(before))
+    assert (await journal.oldest(), await journal.tail()) == (1, 3)
+    assert list(await journal.read(Position(0), 10)) == LONG.log[:3]
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "nats", "postgres"])
@@ -205,40 +188,34 @@ def test_trimming_survives_reopening(request: pytest.FixtureRequest, tmp_path: P
     use(opener, read)
 
 
-def test_empty_journal_begins_after_snapshot(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
+async def test_empty_journal_begins_after_snapshot(journal: Journal) -> None:
+    await journal.begin(Position(6), LONG.log[5].digest)
+    assert (await journal.oldest(), await journal.tail()) == (0, 6)
+    assert list(await journal.read(Position(6), 10)) == []
+    with pytest.raises(PositionTaken):
+        await journal.append(LONG.log[0], Position(0))
+    await append_all(journal, LONG.log[6:9], first=6)
+    assert (await journal.oldest(), await journal.tail()) == (7, 9)
+    assert list(await journal.read(Position(6), 10)) == LONG.log[6:9]
+    with pytest.raises(JournalTrimmed):
+        await journal.read(Position(5), 10)
+    with pytest.raises(PositionTaken):
         await journal.begin(Position(6), LONG.log[5].digest)
-        assert (await journal.oldest(), await journal.tail()) == (0, 6)
-        assert list(await journal.read(Position(6), 10)) == []
-        with pytest.raises(PositionTaken):
-            await journal.append(LONG.log[0], Position(0))
-        await append_all(journal, LONG.log[6:9], first=6)
-        assert (await journal.oldest(), await journal.tail()) == (7, 9)
-        assert list(await journal.read(Position(6), 10)) == LONG.log[6:9]
-        with pytest.raises(JournalTrimmed):
-            await journal.read(Position(5), 10)
-        with pytest.raises(PositionTaken):
-            await journal.begin(Position(6), LONG.log[5].digest)
-
-    use(opener, scenario)
 
 
-def test_too_large_batch_is_refused(opener: Opener) -> None:
-    async def scenario(journal: Journal) -> None:
-        limit_bytes = journal.batch_bytes_max
-        body = bytes(limit_bytes + 1)
-        large = SealedBatch(batch=LOG[0].batch, body=body, digest=log_digest(body))
-        with pytest.raises(BatchTooLarge) as refusal:
-            await journal.append(large, Position(0))
-        assert refusal.value.limit_bytes == limit_bytes
-        assert await journal.tail() == 0
-        await journal.append(LOG[0], Position(0))
-
-    use(opener, scenario)
+async def test_too_large_batch_is_refused(journal: Journal) -> None:
+    limit_bytes = journal.batch_bytes_max
+    body = bytes(limit_bytes + 1)
+    large = SealedBatch(batch=LOG[0].batch, body=body, digest=log_digest(body))
+    with pytest.raises(BatchTooLarge) as refusal:
+        await journal.append(large, Position(0))
+    assert refusal.value.limit_bytes == limit_bytes
+    assert await journal.tail() == 0
+    await journal.append(LOG[0], Position(0))
 
 
-def test_follower_is_woken_by_append(shared_opener: Opener) -> None:
-    async def scenario(journal: SharedJournal) -> None:
+async def test_follower_is_woken_by_append(shared_opener: Opener) -> None:
+    async with closing(await shared_opener()) as journal:
         await journal.append(LOG[0], Position(0))
         waiting = asyncio.ensure_future(journal.wait(Position(1), 10_000))
         await asyncio.sleep(0.05)
@@ -247,15 +224,13 @@ def test_follower_is_woken_by_append(shared_opener: Opener) -> None:
         assert list(await journal.read(Position(1), 10)) == LOG[1:2]
         await asyncio.wait_for(journal.wait(Position(1), 10_000), 5)
 
-    use(shared_opener, scenario)
-
 
 def test_wait_for_append_times_out(shared_opener: Opener) -> None:
     use(shared_opener, lambda journal: asyncio.wait_for(journal.wait(Position(0), 20), 5))
 
 
-def test_only_last_pulse_is_kept(shared_opener: Opener) -> None:
-    async def scenario(journal: SharedJournal) -> None:
+async def test_only_last_pulse_is_kept(shared_opener: Opener) -> None:
+    async with closing(await shared_opener()) as journal:
         assert await journal.last_pulse() == b""
         for sign in (b"one", b"two", b"three"):
             await journal.pulse(sign)
@@ -264,19 +239,15 @@ def test_only_last_pulse_is_kept(shared_opener: Opener) -> None:
         assert await journal.last_pulse() == b""
         assert await journal.tail() == 0
 
-    use(shared_opener, scenario)
 
-
-def test_only_last_note_is_kept(shared_opener: Opener) -> None:
-    async def scenario(journal: SharedJournal) -> None:
+async def test_only_last_note_is_kept(shared_opener: Opener) -> None:
+    async with closing(await shared_opener()) as journal:
         assert await journal.last_note() == b""
         for text in (b"one", b"two", b"three"):
             await journal.note(text)
         await journal.pulse(b"alive")
         assert await journal.last_note() == b"three"
         assert await journal.tail() == 0
-
-    use(shared_opener, scenario)
 
 
 def open_written_journal(directory: Path) -> sqlite3.Connection:

@@ -14,6 +14,7 @@ import pytest
 from tests.availability.stages import STAGES, Stage, check_health, open_stage
 from weft.availability.layer import Commitment, Cursor, Kept, Layer, LayerHealth, commit_to
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, LayerRefused, LayerUnknown
+from weft.runtime.closing import closing
 
 Scenario = Callable[[Stage], Awaitable[None]]
 Opener = Callable[[], AbstractAsyncContextManager[Stage]]
@@ -24,16 +25,9 @@ HELLO_COMMITMENT = "644bcc7e564373040999aac89e7622f3ca71fba1d972fd94a31c3bfbf24e
 
 
 @pytest.fixture(params=STAGES)
-def opener(request: pytest.FixtureRequest, tmp_path: Path) -> Opener:
-    return lambda: open_stage(request.param, tmp_path)
-
-
-def run(opener: Opener, scenario: Scenario) -> None:
-    async def main() -> None:
-        async with asyncio.timeout(DEADLINE_S), opener() as stage:
-            await scenario(stage)
-
-    asyncio.run(main())
+async def stage(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Stage]:
+    async with open_stage(request.param, tmp_path) as made:
+        yield made
 
 
 async def read_all(
@@ -57,220 +51,154 @@ async def commitments(layer: Layer, count_max: int = 100) -> list[Commitment]:
     return [kept.commitment async for kept in read_all(layer, count_max=count_max)]
 
 
-def test_all_layers_use_same_commitment(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        assert (await stage.layer.put(HELLO)).commitment == HELLO_COMMITMENT
-
-    run(opener, scenario)
+async def test_all_layers_use_same_commitment(stage: Stage) -> None:
+    assert (await stage.layer.put(HELLO)).commitment == HELLO_COMMITMENT
 
 
-def test_stored_blob_is_returned(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        receipt = await stage.layer.put(HELLO)
-        assert receipt.height >= 1
-        assert await stage.layer.get(receipt.commitment) == HELLO
-
-    run(opener, scenario)
+async def test_stored_blob_is_returned(stage: Stage) -> None:
+    receipt = await stage.layer.put(HELLO)
+    assert receipt.height >= 1
+    assert await stage.layer.get(receipt.commitment) == HELLO
 
 
-def test_unknown_blob_is_missing(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        with pytest.raises(BlobMissing) as missing:
-            await stage.layer.get(commit_to(b"never"))
-        assert missing.value.layer == stage.layer.name
-
-    run(opener, scenario)
+async def test_unknown_blob_is_missing(stage: Stage) -> None:
+    with pytest.raises(BlobMissing) as missing:
+        await stage.layer.get(commit_to(b"never"))
+    assert missing.value.layer == stage.layer.name
 
 
-def test_layer_identity_survives_restart(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        again = stage.reopen()
-        try:
-            identity = stage.layer.identity
-            assert identity.partition(":")[0] == stage.layer.name
-            assert again.identity == identity
-            await stage.layer.put(HELLO)
-            assert stage.layer.identity == identity
-        finally:
-            await again.close()
-
-    run(opener, scenario)
+async def test_layer_identity_survives_restart(stage: Stage) -> None:
+    async with closing(stage.reopen()) as again:
+        identity = stage.layer.identity
+        assert identity.partition(":")[0] == stage.layer.name
+        assert again.identity == identity
+        await stage.layer.put(HELLO)
+        assert stage.layer.identity == identity
 
 
-def test_layer_at_other_address_has_other_identity(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        elsewhere = stage.open_elsewhere()
-        if elsewhere is None:
-            assert stage.layer.name == "memory", "only the memory layer has no address"
-            return
-        try:
-            assert elsewhere.name == stage.layer.name
-            assert elsewhere.identity != stage.layer.identity
-        finally:
-            await elsewhere.close()
-
-    run(opener, scenario)
+async def test_layer_at_other_address_has_other_identity(stage: Stage) -> None:
+    elsewhere = stage.open_elsewhere()
+    if elsewhere is None:
+        assert stage.layer.name == "memory", "only the memory layer has no address"
+        return
+    try:
+        assert elsewhere.name == stage.layer.name
+        assert elsewhere.identity != stage.layer.identity
+    finally:
+        await elsewhere.close()
 
 
-def test_scan_of_empty_layer_is_empty(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        assert await commitments(stage.layer) == []
-
-    run(opener, scenario)
+async def test_scan_of_empty_layer_is_empty(stage: Stage) -> None:
+    assert await commitments(stage.layer) == []
 
 
-def test_scan_returns_blobs_in_height_order(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        receipts = [await stage.layer.put(b"blob %d" % number) for number in range(7)]
-        found = [kept async for kept in read_all(stage.layer)]
-        assert [kept.commitment for kept in found] == [receipt.commitment for receipt in receipts]
-        assert [kept.blob for kept in found] == [b"blob %d" % number for number in range(7)]
-        heights = [kept.height for kept in found]
-        assert heights == sorted(heights)
-
-    run(opener, scenario)
+async def test_scan_returns_blobs_in_height_order(stage: Stage) -> None:
+    receipts = [await stage.layer.put(b"blob %d" % number) for number in range(7)]
+    found = [kept async for kept in read_all(stage.layer)]
+    assert [kept.commitment for kept in found] == [receipt.commitment for receipt in receipts]
+    assert [kept.blob for kept in found] == [b"blob %d" % number for number in range(7)]
+    heights = [kept.height for kept in found]
+    assert heights == sorted(heights)
 
 
 @pytest.mark.parametrize("count_max", [1, 2, 3])
-def test_scan_in_small_steps_finds_everything(opener: Opener, count_max: int) -> None:
-    async def scenario(stage: Stage) -> None:
-        put = [(await stage.layer.put(b"blob %d" % number)).commitment for number in range(5)]
-        assert await commitments(stage.layer, count_max) == put
-
-    run(opener, scenario)
+async def test_scan_in_small_steps_finds_everything(stage: Stage, count_max: int) -> None:
+    put = [(await stage.layer.put(b"blob %d" % number)).commitment for number in range(5)]
+    assert await commitments(stage.layer, count_max) == put
 
 
-def test_scan_continues_after_cursor(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        before = (await stage.layer.put(b"before")).commitment
-        cursor = START
-        while True:
-            scan = await stage.layer.scan(cursor, 100)
-            cursor = scan.after
-            if scan.is_end:
-                break
-        put = (await stage.layer.put(b"since")).commitment
-        assert [kept.commitment async for kept in read_all(stage.layer, cursor, seen=[before])] == [put]
-
-    run(opener, scenario)
+async def test_scan_continues_after_cursor(stage: Stage) -> None:
+    before = (await stage.layer.put(b"before")).commitment
+    cursor = START
+    while True:
+        scan = await stage.layer.scan(cursor, 100)
+        cursor = scan.after
+        if scan.is_end:
+            break
+    put = (await stage.layer.put(b"since")).commitment
+    assert [kept.commitment async for kept in read_all(stage.layer, cursor, seen=[before])] == [put]
 
 
-def test_repeated_put_keeps_first_height(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        first = await stage.layer.put(HELLO)
-        await stage.layer.put(b"between")
-        assert await stage.layer.put(HELLO) == first
-        assert len(set(await commitments(stage.layer))) == 2
-
-    run(opener, scenario)
+async def test_repeated_put_keeps_first_height(stage: Stage) -> None:
+    first = await stage.layer.put(HELLO)
+    await stage.layer.put(b"between")
+    assert await stage.layer.put(HELLO) == first
+    assert len(set(await commitments(stage.layer))) == 2
 
 
-def test_heights_increase(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        heights = [(await stage.layer.put(b"blob %d" % number)).height for number in range(4)]
-        assert heights == sorted(set(heights))
-
-    run(opener, scenario)
+async def test_heights_increase(stage: Stage) -> None:
+    heights = [(await stage.layer.put(b"blob %d" % number)).height for number in range(4)]
+    assert heights == sorted(set(heights))
 
 
-def test_simultaneous_puts_are_all_stored(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        receipts = await asyncio.gather(*(stage.layer.put(b"blob %d" % number) for number in range(12)))
-        assert sorted(await commitments(stage.layer)) == sorted(receipt.commitment for receipt in receipts)
-
-    run(opener, scenario)
+async def test_simultaneous_puts_are_all_stored(stage: Stage) -> None:
+    receipts = await asyncio.gather(*(stage.layer.put(b"blob %d" % number) for number in range(12)))
+    assert sorted(await commitments(stage.layer)) == sorted(receipt.commitment for receipt in receipts)
 
 
-def test_only_too_large_blob_is_refused(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        largest = bytes(range(256)) * (stage.layer.blob_bytes_max // 256)
-        assert await stage.layer.get((await stage.layer.put(largest)).commitment) == largest
-        with pytest.raises(LayerRefused, match=str(stage.layer.blob_bytes_max)) as refusal:
-            await stage.layer.put(largest + b"!")
-        assert not refusal.value.temporary
-
-    run(opener, scenario)
+async def test_only_too_large_blob_is_refused(stage: Stage) -> None:
+    largest = bytes(range(256)) * (stage.layer.blob_bytes_max // 256)
+    assert await stage.layer.get((await stage.layer.put(largest)).commitment) == largest
+    with pytest.raises(LayerRefused, match=str(stage.layer.blob_bytes_max)) as refusal:
+        await stage.layer.put(largest + b"!")
+    assert not refusal.value.temporary
 
 
-def test_all_layers_accept_same_blob_size(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        assert stage.layer.blob_bytes_max == 2 * 1024 * 1024
-
-    run(opener, scenario)
+async def test_all_layers_accept_same_blob_size(stage: Stage) -> None:
+    assert stage.layer.blob_bytes_max == 2 * 1024 * 1024
 
 
-def test_running_layer_is_healthy(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        assert await stage.layer.probe() is LayerHealth.HEALTHY
-
-    run(opener, scenario)
+async def test_running_layer_is_healthy(stage: Stage) -> None:
+    assert await stage.layer.probe() is LayerHealth.HEALTHY
 
 
-def test_unreachable_layer_fails_puts(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        await stage.take_down()
-        assert await check_health(stage.layer) is LayerHealth.UNAVAILABLE
-        with pytest.raises(LayerFailed) as failure:
-            await stage.layer.put(HELLO)
-        assert failure.value.temporary
-        assert failure.value.layer == stage.layer.name
-
-    run(opener, scenario)
-
-
-def test_scan_of_unreachable_layer_fails(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
+async def test_unreachable_layer_fails_puts(stage: Stage) -> None:
+    await stage.take_down()
+    assert await check_health(stage.layer) is LayerHealth.UNAVAILABLE
+    with pytest.raises(LayerFailed) as failure:
         await stage.layer.put(HELLO)
-        await stage.take_down()
-        with pytest.raises(LayerFailed):
-            await stage.layer.scan(START, 100)
-
-    run(opener, scenario)
+    assert failure.value.temporary
+    assert failure.value.layer == stage.layer.name
 
 
-def test_restarted_layer_keeps_blobs(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        receipt = await stage.layer.put(HELLO)
-        await stage.take_down()
-        await stage.bring_up()
-        assert await stage.layer.get(receipt.commitment) == HELLO
-        assert await commitments(stage.layer) == [receipt.commitment]
-        assert await stage.layer.probe() is LayerHealth.HEALTHY
-
-    run(opener, scenario)
+async def test_scan_of_unreachable_layer_fails(stage: Stage) -> None:
+    await stage.layer.put(HELLO)
+    await stage.take_down()
+    with pytest.raises(LayerFailed):
+        await stage.layer.scan(START, 100)
 
 
-def test_damaged_blob_is_not_returned(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        receipt = await stage.layer.put(HELLO)
-        other = await stage.layer.put(b"another")
-        await stage.damage(receipt.commitment)
-        with pytest.raises((BlobDamaged, BlobMissing)):
-            await stage.layer.get(receipt.commitment)
-        scan = await stage.layer.scan(START, 100)
-        assert [kept.commitment for kept in scan.kept] == [other.commitment]
-        assert list(scan.damaged) == [receipt.commitment]
-
-    run(opener, scenario)
+async def test_restarted_layer_keeps_blobs(stage: Stage) -> None:
+    receipt = await stage.layer.put(HELLO)
+    await stage.take_down()
+    await stage.bring_up()
+    assert await stage.layer.get(receipt.commitment) == HELLO
+    assert await commitments(stage.layer) == [receipt.commitment]
+    assert await stage.layer.probe() is LayerHealth.HEALTHY
 
 
-def test_put_with_lost_answer_can_be_repeated(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        await stage.lose_next_answer()
-        with pytest.raises(LayerFailed) as failure:
-            await stage.layer.put(HELLO)
-        assert isinstance(failure.value, LayerUnknown) is stage.scan_proves_storage
-        assert failure.value.commitment == HELLO_COMMITMENT
-        await stage.restore_answers()
-        receipt = await stage.layer.put(HELLO)
-        assert await commitments(stage.layer) == [receipt.commitment], "the blob is stored twice"
-
-    run(opener, scenario)
+async def test_damaged_blob_is_not_returned(stage: Stage) -> None:
+    receipt = await stage.layer.put(HELLO)
+    other = await stage.layer.put(b"another")
+    await stage.damage(receipt.commitment)
+    with pytest.raises((BlobDamaged, BlobMissing)):
+        await stage.layer.get(receipt.commitment)
+    scan = await stage.layer.scan(START, 100)
+    assert [kept.commitment for kept in scan.kept] == [other.commitment]
+    assert list(scan.damaged) == [receipt.commitment]
 
 
-def test_cursor_of_other_layer_is_refused(opener: Opener) -> None:
-    async def scenario(stage: Stage) -> None:
-        with pytest.raises(LayerRefused, match="cursor"):
-            await stage.layer.scan(Cursor("no such place"), 10)
+async def test_put_with_lost_answer_can_be_repeated(stage: Stage) -> None:
+    await stage.lose_next_answer()
+    with pytest.raises(LayerFailed) as failure:
+        await stage.layer.put(HELLO)
+    assert isinstance(failure.value, LayerUnknown) is stage.scan_proves_storage
+    assert failure.value.commitment == HELLO_COMMITMENT
+    await stage.restore_answers()
+    receipt = await stage.layer.put(HELLO)
+    assert await commitments(stage.layer) == [receipt.commitment], "the blob is stored twice"
 
-    run(opener, scenario)
+
+async def test_cursor_of_other_layer_is_refused(stage: Stage) -> None:
+    with pytest.raises(LayerRefused, match="cursor"):
+        await stage.layer.scan(Cursor("no such place"), 10)

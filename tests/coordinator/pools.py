@@ -2,15 +2,7 @@
 
 from typing import Any
 
-from tests.api_client import ApiClient, run_with_coordinator
-from weft.coordinator.app import Limits
-
-LIMITS = Limits(sweep_ms=3_600_000)
-
-
-def cloud(scenario: Any, **settings: Any) -> None:
-    """Run a scenario against a coordinator with the cloud profile."""
-    run_with_coordinator(scenario, home=False, limits=LIMITS, **settings)
+from tests.api_client import ApiClient
 
 
 async def register(client: ApiClient, node_id: str, *pools: str) -> None:

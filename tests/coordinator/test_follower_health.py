@@ -49,37 +49,31 @@ def start_coordinator(journal: SharedJournal, name: str, **settings: Any) -> Any
     return running_coordinator(journal, limits, shared=journal, address=f"http://{name}", **settings)
 
 
-def test_follower_reports_leader_and_position() -> None:
-    async def scenario() -> None:
-        journal = SharedJournal()
-        async with start_coordinator(journal, "one") as writer, start_coordinator(journal, "other") as follower:
-            await writer.ok("POST", "/cluster", {"name": "c"})
-            health = await writer.ok("GET", "/health")
-            assert (health["status"], health["role"], health["writer"]) == ("healthy", "writer", "http://one")
-            health = await follower.ok("GET", f"/health?at_least={health['position']}")
-            assert (health["status"], health["role"], health["writer"]) == (
-                "healthy (following)",
-                "follower",
-                "http://one",
-            )
-            assert (health["position"], health["cluster_active"]) == (await journal.tail(), True)
-            assert (await follower("GET", "/ready")).status_code == 503, "a follower takes no commands"
-
-    asyncio.run(scenario())
+async def test_follower_reports_leader_and_position() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one") as writer, start_coordinator(journal, "other") as follower:
+        await writer.ok("POST", "/cluster", {"name": "c"})
+        health = await writer.ok("GET", "/health")
+        assert (health["status"], health["role"], health["writer"]) == ("healthy", "writer", "http://one")
+        health = await follower.ok("GET", f"/health?at_least={health['position']}")
+        assert (health["status"], health["role"], health["writer"]) == (
+            "healthy (following)",
+            "follower",
+            "http://one",
+        )
+        assert (health["position"], health["cluster_active"]) == (await journal.tail(), True)
+        assert (await follower("GET", "/ready")).status_code == 503, "a follower takes no commands"
 
 
-def test_follower_is_degraded_after_silent_lease() -> None:
-    async def scenario() -> None:
-        journal = SharedJournal()
-        async with start_coordinator(journal, "one") as writer, start_coordinator(journal, "other") as follower:
-            await writer.ok("POST", "/cluster", {"name": "c"})
-            assert (await follower.ok("GET", "/health"))["status"] == "healthy (following)"
-            journal.is_down = True
-            follower.clock.advance(LEASE_MS + 1)
-            health = await follower.ok("GET", "/health")
-            assert (health["status"], health["role"]) == ("degraded (following)", "follower")
-
-    asyncio.run(scenario())
+async def test_follower_is_degraded_after_silent_lease() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one") as writer, start_coordinator(journal, "other") as follower:
+        await writer.ok("POST", "/cluster", {"name": "c"})
+        assert (await follower.ok("GET", "/health"))["status"] == "healthy (following)"
+        journal.is_down = True
+        follower.clock.advance(LEASE_MS + 1)
+        health = await follower.ok("GET", "/health")
+        assert (health["status"], health["role"]) == ("degraded (following)", "follower")
 
 
 def test_writer_without_lease_is_not_ready_and_places_no_jobs() -> None:
@@ -126,26 +120,20 @@ def test_follower_explains_why_it_cannot_lead() -> None:
     asyncio.run(asyncio.wait_for(scenario(), 30))
 
 
-def test_follower_reports_no_layer_status() -> None:
-    async def scenario() -> None:
-        journal = SharedJournal()
-        async with start_coordinator(journal, "one") as writer:
-            layers = {Role.PRIMARY: MemoryLayer(writer.clock, CountingRandom())}
-            async with start_coordinator(journal, "other", layers=layers) as follower:
-                health = await follower.ok("GET", "/health")
-                assert health["status"] == "healthy (following)"
-                assert (health["da_available"], health["da_health"], health["da_state"]) == (False, None, None)
-                info = await follower.ok("GET", "/system/info")
-                assert (info["da_status"], info["da_state"]) == ("NotWatched", None)
-
-    asyncio.run(scenario())
+async def test_follower_reports_no_layer_status() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one") as writer:
+        layers = {Role.PRIMARY: MemoryLayer(writer.clock, CountingRandom())}
+        async with start_coordinator(journal, "other", layers=layers) as follower:
+            health = await follower.ok("GET", "/health")
+            assert health["status"] == "healthy (following)"
+            assert (health["da_available"], health["da_health"], health["da_state"]) == (False, None, None)
+            info = await follower.ok("GET", "/system/info")
+            assert (info["da_status"], info["da_state"]) == ("NotWatched", None)
 
 
-def test_stopping_coordinator_reports_unavailable() -> None:
-    async def scenario() -> None:
-        async with start_coordinator(SharedJournal(), "one") as writer:
-            writer.coordinator.writer.close()
-            health = await writer.ok("GET", "/health")
-            assert (health["status"], health["role"]) == ("unavailable", "stopping")
-
-    asyncio.run(scenario())
+async def test_stopping_coordinator_reports_unavailable() -> None:
+    async with start_coordinator(SharedJournal(), "one") as writer:
+        writer.coordinator.writer.close()
+        health = await writer.ok("GET", "/health")
+        assert (health["status"], health["role"]) == ("unavailable", "stopping")

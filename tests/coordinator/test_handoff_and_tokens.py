@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient, run_with_coordinator
+from tests.api_client import ApiClient
 from weft.config import Profile, check_tokens
 from weft.config.credentials import TOKEN_LENGTH_MIN
 from weft.coordinator.scheduling.local_engines import HandoffWatch
@@ -20,23 +20,20 @@ from weft.serve.auth import fingerprint
 from weft.telemetry import Log
 
 
-def test_handoff_file_binds_its_pool(tmp_path: Path) -> None:
-    async def scenario(client: ApiClient) -> None:
-        watch = HandoffWatch(HandoffDirectory(tmp_path), client.coordinator.bindings, lambda pid: True, 1_000)
-        watch.check()
-        assert (await client.ok("GET", "/engines"))["engines"] == []
-        path = write_handoff(tmp_path, Handoff(url="http://127.0.0.1:8081", pool_id="default"))
-        watch.check()
-        (bound,) = (await client.ok("GET", "/engines"))["engines"]
-        assert (bound["node_id"], bound["pool"], bound["replica"]) == (None, "default", "r0")
-        client.clock.advance(1_000)
-        watch.check()
-        assert (await client.ok("GET", "/engines"))["engines"] == [bound]
-        path.unlink()
-        watch.check()
-        assert (await client.ok("GET", "/engines"))["engines"] == []
-
-    run_with_coordinator(scenario)
+async def test_handoff_file_binds_its_pool(client: ApiClient, tmp_path: Path) -> None:
+    watch = HandoffWatch(HandoffDirectory(tmp_path), client.coordinator.bindings, lambda pid: True, 1_000)
+    watch.check()
+    assert (await client.ok("GET", "/engines"))["engines"] == []
+    path = write_handoff(tmp_path, Handoff(url="http://127.0.0.1:8081", pool_id="default"))
+    watch.check()
+    (bound,) = (await client.ok("GET", "/engines"))["engines"]
+    assert (bound["node_id"], bound["pool"], bound["replica"]) == (None, "default", "r0")
+    client.clock.advance(1_000)
+    watch.check()
+    assert (await client.ok("GET", "/engines"))["engines"] == [bound]
+    path.unlink()
+    watch.check()
+    assert (await client.ok("GET", "/engines"))["engines"] == []
 
 
 class TokenSetup:
@@ -220,46 +217,39 @@ def test_loopback_exemption_covers_only_this_machine() -> None:
             gate.check(None, client_host=other)
 
 
-def test_cloud_requires_token_except_for_health_and_metrics() -> None:
-    async def scenario(client: ApiClient) -> None:
-        assert (await client("GET", "/health")).status_code == 200
-        assert (await client("GET", "/metrics", accept="text/plain")).status_code == 200
-        for path in ("/v2/nodes", "/cluster", "/nodes"):
-            answer = await client("GET", path, x_correlation_id="wish-9")
-            assert answer.status_code == 401
-            assert answer.headers["x-correlation-id"] == "wish-9"
-            assert answer.headers["www-authenticate"] == "Bearer"
-        refused = (await client("GET", "/v2/nodes", authorization="Bearer wrong-token")).json()
-        assert refused["code"] == "BAD_TOKEN"
-        assert "wrong-token" not in str(refused)
-        assert "wrong-token" not in client.log.getvalue()
-        assert "token:" in client.log.getvalue()
-
-    run_with_coordinator(scenario, home=False, tokens=("right",))
+@pytest.mark.coordinator(home=False, tokens=("right",))
+async def test_cloud_requires_token_except_for_health_and_metrics(client: ApiClient) -> None:
+    assert (await client("GET", "/health")).status_code == 200
+    assert (await client("GET", "/metrics", accept="text/plain")).status_code == 200
+    for path in ("/v2/nodes", "/cluster", "/nodes"):
+        answer = await client("GET", path, x_correlation_id="wish-9")
+        assert answer.status_code == 401
+        assert answer.headers["x-correlation-id"] == "wish-9"
+        assert answer.headers["www-authenticate"] == "Bearer"
+    refused = (await client("GET", "/v2/nodes", authorization="Bearer wrong-token")).json()
+    assert refused["code"] == "BAD_TOKEN"
+    assert "wrong-token" not in str(refused)
+    assert "wrong-token" not in client.log.getvalue()
+    assert "token:" in client.log.getvalue()
 
 
-def test_caller_is_logged_by_token_fingerprint() -> None:
-    async def scenario(client: ApiClient) -> None:
-        body = {"node_id": "a", "machine_id": "m", "address": "a:1"}
-        await client.ok("POST", "/v2/nodes/register", body, authorization="Bearer test")
-        assert '"by": "token:9f86d0"' in client.log.getvalue()
-
-    run_with_coordinator(scenario, home=False, tokens=("test",))
+@pytest.mark.coordinator(home=False, tokens=("test",))
+async def test_caller_is_logged_by_token_fingerprint(client: ApiClient) -> None:
+    body = {"node_id": "a", "machine_id": "m", "address": "a:1"}
+    await client.ok("POST", "/v2/nodes/register", body, authorization="Bearer test")
+    assert '"by": "token:9f86d0"' in client.log.getvalue()
 
 
-def test_every_response_has_correlation_id() -> None:
-    async def scenario(client: ApiClient) -> None:
-        made: set[Any] = set()
-        for method, path in [("GET", "/health"), ("GET", "/nope"), ("GET", "/v2/nodes"), ("POST", "/register")]:
-            answer = await client(method, path, b"{" if method == "POST" else None)
-            made.add(answer.headers["x-correlation-id"])
-            echoed = await client(method, path, x_correlation_id="mine")
-            assert echoed.headers["x-correlation-id"] == "mine"
-            unsafe = await client(method, path, x_correlation_id="x" * 200)
-            assert unsafe.headers["x-correlation-id"] != "x" * 200
-        assert len(made) == 4
-        for one in made:
-            assert [len(part) for part in one.split("-")] == [8, 4, 4, 4, 12]
-            assert one.split("-")[2][0] == "4"
-
-    run_with_coordinator(scenario)
+async def test_every_response_has_correlation_id(client: ApiClient) -> None:
+    made: set[Any] = set()
+    for method, path in [("GET", "/health"), ("GET", "/nope"), ("GET", "/v2/nodes"), ("POST", "/register")]:
+        answer = await client(method, path, b"{" if method == "POST" else None)
+        made.add(answer.headers["x-correlation-id"])
+        echoed = await client(method, path, x_correlation_id="mine")
+        assert echoed.headers["x-correlation-id"] == "mine"
+        unsafe = await client(method, path, x_correlation_id="x" * 200)
+        assert unsafe.headers["x-correlation-id"] != "x" * 200
+    assert len(made) == 4
+    for one in made:
+        assert [len(part) for part in one.split("-")] == [8, 4, 4, 4, 12]
+        assert one.split("-")[2][0] == "4"

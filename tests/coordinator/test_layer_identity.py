@@ -2,14 +2,14 @@
 
 import asyncio
 import io
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.api_client import ApiClient, node_body, running_coordinator
-from tests.availability.lab import KEY, Lab, live
+from tests.availability.lab import KEY, Lab
 from tests.availability.stages import NAMESPACE, NODE_SECRET, OTHER_NAMESPACE, CelestiaStage, SystemClock, SystemRandom
 from weft.availability.cursors import SYNCED_BATCHES, Cursors
 from weft.availability.layer import Layer
@@ -29,6 +29,7 @@ from weft.model.celestia_namespace import Namespace
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
+from weft.runtime.closing import closing
 from weft.telemetry import Log
 from weft.testing.celestia import mint_token
 
@@ -78,105 +79,82 @@ async def digest_of(stage: CelestiaStage, directory: Path, namespace: Namespace)
         await layer.close()
 
 
-def run_with_chain(directory: Path, scenario: Callable[[CelestiaStage], Awaitable[None]]) -> None:
-    async def with_chain() -> None:
-        stage = CelestiaStage(directory / "chain", block_ms=10)
-        async with asyncio.timeout(DEADLINE_S):
-            await stage.open()
-            try:
-                await scenario(stage)
-            finally:
-                await stage.close()
-
-    asyncio.run(with_chain())
+@pytest.fixture
+async def stage(tmp_path: Path) -> AsyncIterator[CelestiaStage]:
+    async with closing(CelestiaStage(tmp_path / "chain", block_ms=10)) as made:
+        await made.open()
+        yield made
 
 
-def test_new_namespace_gets_whole_log(tmp_path: Path) -> None:
+async def test_new_namespace_gets_whole_log(stage: CelestiaStage, tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     disk.mkdir()
-
-    async def scenario(stage: CelestiaStage) -> None:
-        async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
-            await client.ok("POST", "/cluster", {"name": "c"})
-            for number in range(3):
-                await client.ok("POST", "/nodes", node_body(number))
-        async with coordinator_until_shipped(stage, disk, OTHER_NAMESPACE) as client:
-            assert "the log is shipped to the new one from the start" in client.log.getvalue()
-            await client.ok("POST", "/nodes", node_body("since"))
-            state = state_digest(client.coordinator.writer.state)
-        assert await digest_of(stage, tmp_path / "new-machine", OTHER_NAMESPACE) == state
-        with pytest.raises((JournalFailed, AssertionError)):
-            assert await digest_of(stage, tmp_path / "another", NAMESPACE) == state
-        # Back in the first namespace, only the missing part is shipped.
-        async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
-            state = state_digest(client.coordinator.writer.state)
-        assert await digest_of(stage, tmp_path / "third", NAMESPACE) == state
-
-    run_with_chain(tmp_path, scenario)
+    async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
+        await client.ok("POST", "/cluster", {"name": "c"})
+        for number in range(3):
+            await client.ok("POST", "/nodes", node_body(number))
+    async with coordinator_until_shipped(stage, disk, OTHER_NAMESPACE) as client:
+        assert "the log is shipped to the new one from the start" in client.log.getvalue()
+        await client.ok("POST", "/nodes", node_body("since"))
+        state = state_digest(client.coordinator.writer.state)
+    assert await digest_of(stage, tmp_path / "new-machine", OTHER_NAMESPACE) == state
+    with pytest.raises((JournalFailed, AssertionError)):
+        assert await digest_of(stage, tmp_path / "another", NAMESPACE) == state
+    # Back in the first namespace, only the missing part is shipped.
+    async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
+        state = state_digest(client.coordinator.writer.state)
+    assert await digest_of(stage, tmp_path / "third", NAMESPACE) == state
 
 
-def test_unchanged_namespace_gets_nothing_twice(tmp_path: Path) -> None:
+async def test_unchanged_namespace_gets_nothing_twice(stage: CelestiaStage, tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     disk.mkdir()
-
-    async def scenario(stage: CelestiaStage) -> None:
-        async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
-            await client.ok("POST", "/cluster", {"name": "c"})
-        async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
-            assert "another place" not in client.log.getvalue()
-        count = sum(len(stage.chain.blobs(height)) for height in range(1, stage.chain.head + 1))
-        async with coordinator_until_shipped(stage, disk, NAMESPACE):
-            pass
-        assert sum(len(stage.chain.blobs(height)) for height in range(1, stage.chain.head + 1)) == count + 1
-
-    run_with_chain(tmp_path, scenario)
+    async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
+        await client.ok("POST", "/cluster", {"name": "c"})
+    async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
+        assert "was replaced" not in client.log.getvalue()
+    count = sum(len(stage.chain.blobs(height)) for height in range(1, stage.chain.head + 1))
+    async with coordinator_until_shipped(stage, disk, NAMESPACE):
+        pass
+    assert sum(len(stage.chain.blobs(height)) for height in range(1, stage.chain.head + 1)) == count + 1
 
 
-def test_mock_layer_gets_log_again_after_restart(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        for start in range(2):
-            clock, chance = SystemClock(), SystemRandom()
-            layers = open_layers(LayerSettings(primary=MockSettings()), clock, chance, KEY, tmp_path)
-            async with running_coordinator(
-                SqliteJournal(tmp_path), layers=layers, availability=POLICY, directory=tmp_path
-            ) as client:
-                for number in range(5):
-                    await client.ok("POST", "/register", {"id": f"{start}-{number}", "zone": "z", "addr": "a:1"})
-                await client.coordinator.availability.state.until(lambda now: now.unshipped == 0)
-                report = await client.ok("GET", "/fallback/consistency")
-                assert (report["is_consistent"], report["details"]) == (True, [])
-                rebuilt = await client.ok("POST", "/state/rebuild", {"from": "primary"})
-                assert rebuilt["same"]
-
-    asyncio.run(scenario())
+async def test_mock_layer_gets_log_again_after_restart(tmp_path: Path) -> None:
+    for start in range(2):
+        clock, chance = SystemClock(), SystemRandom()
+        layers = open_layers(LayerSettings(primary=MockSettings()), clock, chance, KEY, tmp_path)
+        async with running_coordinator(
+            SqliteJournal(tmp_path), layers=layers, availability=POLICY, directory=tmp_path
+        ) as client:
+            for number in range(5):
+                await client.ok("POST", "/register", {"id": f"{start}-{number}", "zone": "z", "addr": "a:1"})
+            await client.coordinator.availability.state.until(lambda now: now.unshipped == 0)
+            report = await client.ok("GET", "/fallback/consistency")
+            assert (report["is_consistent"], report["details"]) == (True, [])
+            rebuilt = await client.ok("POST", "/state/rebuild", {"from": "primary"})
+            assert rebuilt["same"]
 
 
-def test_rebuild_from_new_store_detects_missing_acknowledged_writes(
-    tmp_path: Path,
-) -> None:
+async def test_rebuild_from_new_store_detects_missing_acknowledged_writes(stage: CelestiaStage, tmp_path: Path) -> None:
     disk = tmp_path / "disk"
     disk.mkdir()
-
-    async def scenario(stage: CelestiaStage) -> None:
-        async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
-            await client.ok("POST", "/cluster", {"name": "c"})
-            await client.ok("POST", "/nodes", node_body(0))
-        # The next process is killed after it has noted the new store and shipped one batch there.
-        layers = layers_of(stage, disk, OTHER_NAMESPACE)
-        journal = SqliteJournal(disk)
-        (first,) = await journal.read(Position(0), 1)
-        notes = Notes(disk)
-        assert await Cursors(notes).begin(first.batch.cluster_id, journal, KEY, layers, Log(io.StringIO(), lambda: 0))
-        await notes.close()
-        await journal.close()
-        await layers[P].put(wrap(KEY, first.batch.cluster_id, Kind.BATCH, first.batch.position, first.body))
-        snapshots = SnapshotFolder(disk / "snapshots", KEY)
-        place = JournalPlace(kind=JournalKind.SQLITE)
-        with pytest.raises(JournalFailed, match="acknowledged"):
-            await restore_from_layers([layers[P]], place, disk, snapshots, KEY, lambda _: None)
-        await layers[P].close()
-
-    run_with_chain(tmp_path, scenario)
+    async with coordinator_until_shipped(stage, disk, NAMESPACE) as client:
+        await client.ok("POST", "/cluster", {"name": "c"})
+        await client.ok("POST", "/nodes", node_body(0))
+    # The next process is killed after it has noted the new store and shipped one batch there.
+    layers = layers_of(stage, disk, OTHER_NAMESPACE)
+    journal = SqliteJournal(disk)
+    (first,) = await journal.read(Position(0), 1)
+    notes = Notes(disk)
+    assert await Cursors(notes).begin(first.batch.cluster_id, journal, KEY, layers, Log(io.StringIO(), lambda: 0))
+    await notes.close()
+    await journal.close()
+    await layers[P].put(wrap(KEY, first.batch.cluster_id, Kind.BATCH, first.batch.position, first.body))
+    snapshots = SnapshotFolder(disk / "snapshots", KEY)
+    place = JournalPlace(kind=JournalKind.SQLITE)
+    with pytest.raises(JournalFailed, match="acknowledged"):
+        await restore_from_layers([layers[P]], place, disk, snapshots, KEY, lambda _: None)
+    await layers[P].close()
 
 
 async def fill_and_lose_machine(lab: Lab, directory: Path) -> int:
@@ -203,75 +181,67 @@ def replace_primary(lab: Lab, identity: str) -> None:
 
 
 @pytest.mark.parametrize("keeps_disk", [True, False])
-def test_old_checkpoint_does_not_apply_to_new_store(tmp_path: Path, keeps_disk: bool) -> None:
-    async def scenario(lab: Lab) -> None:
-        await fill_and_lose_machine(lab, tmp_path)
-        if keeps_disk:
-            lab.directory = tmp_path / "first"
-        replace_primary(lab, "memory:elsewhere")
-        await lab.serve()
-        await lab.coordinator._became_leader.wait()
-        await lab.availability.state.until(lambda now: now.unshipped == 0)
-        await lab.register(COUNT + 1)
-        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
-
-    live(scenario, roles=[P], is_shared=True)
+@pytest.mark.lab(roles=[P], is_shared=True)
+async def test_old_checkpoint_does_not_apply_to_new_store(lab: Lab, tmp_path: Path, keeps_disk: bool) -> None:
+    await fill_and_lose_machine(lab, tmp_path)
+    if keeps_disk:
+        lab.directory = tmp_path / "first"
+    replace_primary(lab, "memory:elsewhere")
+    await lab.serve()
+    await lab.coordinator._became_leader.wait()
+    await lab.availability.state.until(lambda now: now.unshipped == 0)
+    await lab.register(COUNT + 1)
+    assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
 
-def test_reconciled_batches_are_shipped_to_new_store(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        lab.directory = tmp_path
-        await lab.serve()
-        await lab.create_cluster()
-        lab.primary.is_down = True
-        for number in range(3):
-            await lab.register(number)
-        lab.primary.is_down = False
-        await lab.availability.state.until(lambda now: now.is_healthy(P) and now.pending == 0)
-        await lab.kill()
-        replace_primary(lab, "memory:elsewhere")
-        await lab.serve()
-        await lab.availability.state.until(lambda now: now.unshipped == 0 and now.pending == 0)
-        assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
-
-    live(scenario, roles=[P, S])
+@pytest.mark.lab(roles=[P, S])
+async def test_reconciled_batches_are_shipped_to_new_store(lab: Lab, tmp_path: Path) -> None:
+    lab.directory = tmp_path
+    await lab.serve()
+    await lab.create_cluster()
+    lab.primary.is_down = True
+    for number in range(3):
+        await lab.register(number)
+    lab.primary.is_down = False
+    await lab.availability.state.until(lambda now: now.is_healthy(P) and now.pending == 0)
+    await lab.kill()
+    replace_primary(lab, "memory:elsewhere")
+    await lab.serve()
+    await lab.availability.state.until(lambda now: now.unshipped == 0 and now.pending == 0)
+    assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
 
-def test_replaced_fallback_gets_pending_batches(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        await lab.serve()
-        await lab.create_cluster()
-        lab.primary.is_down = True
-        await lab.register(1)
-        await lab.kill()
-        lab.layers[S] = MemoryLayer(lab.clock, SystemRandom())
-        lab.layers[S].identity = "memory:elsewhere"  # type: ignore[misc]
-        await lab.serve()
-        await lab.register(2)
-        assert lab.positions(P) + lab.positions(S) == list(range(1, await lab.journal.tail() + 1))
-
-    live(scenario, roles=[P, S], directory=tmp_path)
+@pytest.mark.lab(roles=[P, S], on_disk=True)
+async def test_replaced_fallback_gets_pending_batches(lab: Lab) -> None:
+    await lab.serve()
+    await lab.create_cluster()
+    lab.primary.is_down = True
+    await lab.register(1)
+    await lab.kill()
+    lab.layers[S] = MemoryLayer(lab.clock, SystemRandom())
+    lab.layers[S].identity = "memory:elsewhere"  # type: ignore[misc]
+    await lab.serve()
+    await lab.register(2)
+    assert lab.positions(P) + lab.positions(S) == list(range(1, await lab.journal.tail() + 1))
 
 
-def test_note_without_store_identity_applies_to_current_store(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        lab.directory = tmp_path
-        await lab.serve()
-        await lab.create_cluster()
-        await lab.register(0)
+@pytest.mark.lab(roles=[P])
+async def test_note_without_store_identity_applies_to_current_store(lab: Lab, tmp_path: Path) -> None:
+    lab.directory = tmp_path
+    await lab.serve()
+    await lab.create_cluster()
+    await lab.register(0)
 
-        count = len(lab.kept(P))
-        lab.availability.notes._connection.execute("DELETE FROM notes WHERE name LIKE 'place %'")
-        await lab.kill()
-        replace_primary(lab, "memory:since-named")
-        await lab.serve()
-        await lab.availability.state.until(lambda now: now.unshipped == 0)
-        assert len(lab.kept(P)) < count, "shipped batches are not shipped again"
-
-    live(scenario, roles=[P])
+    count = len(lab.kept(P))
+    lab.availability.notes._connection.execute("DELETE FROM notes WHERE name LIKE 'place %'")
+    await lab.kill()
+    replace_primary(lab, "memory:since-named")
+    await lab.serve()
+    await lab.availability.state.until(lambda now: now.unshipped == 0)
+    assert len(lab.kept(P)) < count, "shipped batches are not shipped again"
 
 
-def test_new_store_of_trimmed_log_gets_snapshot(tmp_path: Path) -> None:
+async def test_new_store_of_trimmed_log_gets_snapshot(tmp_path: Path) -> None:
     snapshots = SnapshotFolder(tmp_path / "snapshots", KEY)
 
     @asynccontextmanager
@@ -302,8 +272,5 @@ def test_new_store_of_trimmed_log_gets_snapshot(tmp_path: Path) -> None:
             assert target.doubts == []
             assert state_digest(target.state) == state_digest(client.coordinator.writer.state)
 
-    async def with_timeout() -> None:
-        async with asyncio.timeout(DEADLINE_S):
-            await scenario()
-
-    asyncio.run(with_timeout())
+    async with asyncio.timeout(DEADLINE_S):
+        await scenario()

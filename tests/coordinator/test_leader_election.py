@@ -2,7 +2,6 @@
 
 import asyncio
 import io
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
@@ -93,12 +92,15 @@ class Candidate:
             running.cancel()
 
 
-def run_scenario(scenario: Callable[[MemoryJournal], Awaitable[None]], monkeypatch: Any) -> None:
+@pytest.fixture
+def journal(monkeypatch: pytest.MonkeyPatch) -> MemoryJournal:
+    """A shared journal, whose candidates do not pause."""
+
     async def skip_sleep(_: float) -> None:
         return
 
     monkeypatch.setattr("weft.coordinator.writer.leader_election.asyncio.sleep", skip_sleep)
-    asyncio.run(scenario(SharedJournal()))
+    return SharedJournal()
 
 
 async def leader_and_follower(journal: MemoryJournal) -> tuple[Candidate, Candidate]:
@@ -110,221 +112,175 @@ async def leader_and_follower(journal: MemoryJournal) -> tuple[Candidate, Candid
     return first, second
 
 
-def test_first_coordinator_leads_and_second_follows(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        assert (first.writer.is_leader, second.writer.is_leader) == (True, False)
-        with pytest.raises(NotTheWriter, match="http://first") as refusal:
-            await second.writer.submit(register_node("n"), Cause(RequestId("r")))
-        assert refusal.value.writer == "http://first"
-
-    run_scenario(scenario, monkeypatch)
+async def test_first_coordinator_leads_and_second_follows(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    assert (first.writer.is_leader, second.writer.is_leader) == (True, False)
+    with pytest.raises(NotTheWriter, match="http://first") as refusal:
+        await second.writer.submit(register_node("n"), Cause(RequestId("r")))
+    assert refusal.value.writer == "http://first"
 
 
-def test_pulses_renew_lease_of_idle_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        for _ in range(20):
-            await first.step(1_000)
-            await second.step(1_000)
-        assert not second.writer.is_leader
-        assert await journal.tail() == 1
-
-    run_scenario(scenario, monkeypatch)
+async def test_pulses_renew_lease_of_idle_leader(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    for _ in range(20):
+        await first.step(1_000)
+        await second.step(1_000)
+    assert not second.writer.is_leader
+    assert await journal.tail() == 1
 
 
-def test_follower_takes_over_after_exactly_one_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        await second.step(LEASE_MS - 1)
-        assert not second.writer.is_leader
-        await second.step(1)
-        assert second.writer.is_leader
-        assert (second.begun, second.writer.term) == (1, 2)
-        assert first.writer.is_leader, "it does not know yet"
-        first.clock.advance(LEASE_MS)
-        with pytest.raises(NotTheWriter, match="http://second"):
-            await first.write()
-        assert not first.writer.is_leader
-
-    run_scenario(scenario, monkeypatch)
-
-
-def test_batch_renews_lease_like_pulse(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        await second.step(LEASE_MS - 1)
+async def test_follower_takes_over_after_exactly_one_lease(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    await second.step(LEASE_MS - 1)
+    assert not second.writer.is_leader
+    await second.step(1)
+    assert second.writer.is_leader
+    assert (second.begun, second.writer.term) == (1, 2)
+    assert first.writer.is_leader, "it does not know yet"
+    first.clock.advance(LEASE_MS)
+    with pytest.raises(NotTheWriter, match="http://second"):
         await first.write()
-        await second.step(1)
-        assert not second.writer.is_leader
-        assert second.writer.state.cluster is not None
-        await second.step(LEASE_MS)
-        assert second.writer.is_leader
-
-    run_scenario(scenario, monkeypatch)
+    assert not first.writer.is_leader
 
 
-def test_failed_append_to_shared_journal_may_still_be_carried_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_batch_renews_lease_like_pulse(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    await second.step(LEASE_MS - 1)
+    await first.write()
+    await second.step(1)
+    assert not second.writer.is_leader
+    assert second.writer.state.cluster is not None
+    await second.step(LEASE_MS)
+    assert second.writer.is_leader
+
+
+async def test_failed_append_to_shared_journal_may_still_be_carried_out(
+    journal: MemoryJournal, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def time_out(*_: object) -> None:
         raise JournalFailed("no answer in time")
 
-    async def scenario(journal: MemoryJournal) -> None:
-        first, _ = await leader_and_follower(journal)
-        with monkeypatch.context() as patch:
-            patch.setattr(journal, "append", time_out)
-            with pytest.raises(Unavailable, match=r"may still do so; repeating it .* is safe: no answer in time"):
-                await first.write()
-        await first.write()
-
-    run_scenario(scenario, monkeypatch)
+    first, _ = await leader_and_follower(journal)
+    with monkeypatch.context() as patch:
+        patch.setattr(journal, "append", time_out)
+        with pytest.raises(Unavailable, match=r"may still do so; repeating it .* is safe: no answer in time"):
+            await first.write()
+    await first.write()
 
 
-def test_paused_follower_reads_journal_before_takeover(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        await first.step(1_000)
-        await second.step(3_600_000)
-        assert not second.writer.is_leader, "the leader has sent a pulse during the pause"
-
-    run_scenario(scenario, monkeypatch)
+async def test_paused_follower_reads_journal_before_takeover(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    await first.step(1_000)
+    await second.step(3_600_000)
+    assert not second.writer.is_leader, "the leader has sent a pulse during the pause"
 
 
-def test_unreachable_journal_does_not_count_as_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        assert isinstance(journal, SharedJournal)
-        _, second = await leader_and_follower(journal)
-        journal.is_down = True
-        for _ in range(10):
-            await second.step(LEASE_MS)
-        journal.is_down = False
+async def test_unreachable_journal_does_not_count_as_silence(journal: MemoryJournal) -> None:
+    assert isinstance(journal, SharedJournal)
+    _, second = await leader_and_follower(journal)
+    journal.is_down = True
+    for _ in range(10):
         await second.step(LEASE_MS)
-        assert not second.writer.is_leader, "the lease starts anew with the first successful read"
-        await second.step(LEASE_MS)
-        assert second.writer.is_leader
+    journal.is_down = False
+    await second.step(LEASE_MS)
+    assert not second.writer.is_leader, "the lease starts anew with the first successful read"
+    await second.step(LEASE_MS)
+    assert second.writer.is_leader
 
-    run_scenario(scenario, monkeypatch)
+
+async def test_concurrent_takeover_has_one_winner(journal: MemoryJournal) -> None:
+    _, second = await leader_and_follower(journal)
+    third = Candidate("third", journal)
+    await third.election.start()
+    for each in (second, third):
+        each.clock.advance(LEASE_MS)
+    await asyncio.gather(second.step(), third.step())
+    assert sorted([second.writer.is_leader, third.writer.is_leader]) == [False, True]
+    assert await journal.tail() == 2
+    follower = third if second.writer.is_leader else second
+    for _ in range(3):
+        await (second if follower is third else third).step(1_000)
+        await follower.step(1_000)
+    assert not follower.writer.is_leader
 
 
-def test_concurrent_takeover_has_one_winner(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        _, second = await leader_and_follower(journal)
-        third = Candidate("third", journal)
-        await third.election.start()
-        for each in (second, third):
-            each.clock.advance(LEASE_MS)
-        await asyncio.gather(second.step(), third.step())
-        assert sorted([second.writer.is_leader, third.writer.is_leader]) == [False, True]
-        assert await journal.tail() == 2
-        follower = third if second.writer.is_leader else second
+async def test_resigned_leader_is_replaced_once_without_delay(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    third = Candidate("third", journal)
+    await third.election.start()
+    await first.election.leave()
+    await second.step()
+    assert second.writer.is_leader
+    await third.step()
+    await third.step()
+    assert not third.writer.is_leader, "the first leader resigned from an earlier term"
+
+
+async def test_deposed_leader_steps_down_on_newer_pulse(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    await second.step(LEASE_MS)
+    await second.step()
+    await first.step()
+    assert first.writer._doubted
+    running = asyncio.ensure_future(first.writer.run())
+    for _ in range(5):
+        await asyncio.wait({running}, timeout=0.001)
+    running.cancel()
+    assert not first.writer.is_leader
+    await first.step()
+    assert first.followed == 1
+
+
+async def test_only_election_reads_log_of_follower(journal: MemoryJournal) -> None:
+    first, second = await leader_and_follower(journal)
+    await first.write()
+    # The doubt of a writer may only be noticed after it has stepped down.
+    second.writer.doubt()
+    running = asyncio.ensure_future(second.writer.run())
+    while second.writer._doubted:
+        await asyncio.wait({running}, timeout=0)
+    running.cancel()
+    assert second.writer.state.marks.position == 1
+    await second.step()
+    assert second.writer.state.marks.position == 2
+
+
+async def test_no_takeover_while_log_may_be_incomplete(journal: Any) -> None:
+    first, second = await leader_and_follower(journal)
+    await first.election.leave()
+    journal.hides_note = True
+    third = Candidate("third", journal)
+    await third.election.start()
+    for one in (second, third):
         for _ in range(3):
-            await (second if follower is third else third).step(1_000)
-            await follower.step(1_000)
-        assert not follower.writer.is_leader
-
-    run_scenario(scenario, monkeypatch)
-
-
-def test_resigned_leader_is_replaced_once_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        third = Candidate("third", journal)
-        await third.election.start()
-        await first.election.leave()
-        await second.step()
-        assert second.writer.is_leader
-        await third.step()
-        await third.step()
-        assert not third.writer.is_leader, "the first leader resigned from an earlier term"
-
-    run_scenario(scenario, monkeypatch)
+            await one.step(LEASE_MS)
+        assert not one.writer.is_leader
+        assert one.writer.state.ledger is not None, "it still follows"
+        with pytest.raises(NotTheWriter, match=r"cannot rule out .* the note is out of reach") as refusal:
+            await one.writer.submit(register_node("n"), Cause(RequestId("r")))
+        assert refusal.value.writer == ""
+    journal.hides_note = False
+    await second.step(1)
+    assert second.writer.is_leader, "the note is read again at the next pulse"
+    await second.step()
+    await third.step()
+    with pytest.raises(NotTheWriter, match="ask the writer, http://second"):
+        await third.writer.submit(register_node("n"), Cause(RequestId("r")))
 
 
-def test_deposed_leader_steps_down_on_newer_pulse(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
+async def test_no_takeover_while_rebuild_fills_log(journal: MemoryJournal) -> None:
+    _, second = await leader_and_follower(journal)
+    await announce_filling(journal, Position(5))  # type: ignore[arg-type]
+    for _ in range(3):
         await second.step(LEASE_MS)
-        await second.step()
-        await first.step()
-        assert first.writer._doubted
-        running = asyncio.ensure_future(first.writer.run())
-        for _ in range(5):
-            await asyncio.wait({running}, timeout=0.001)
-        running.cancel()
-        assert not first.writer.is_leader
-        await first.step()
-        assert first.followed == 1
-
-    run_scenario(scenario, monkeypatch)
+    assert not second.writer.is_leader
+    with pytest.raises(NotTheWriter, match="filled up to position 1 of 5"):
+        await second.writer.submit(register_node("n"), Cause(RequestId("r")))
 
 
-def test_only_election_reads_log_of_follower(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        first, second = await leader_and_follower(journal)
-        await first.write()
-        # The doubt of a writer may only be noticed after it has stepped down.
-        second.writer.doubt()
-        running = asyncio.ensure_future(second.writer.run())
-        while second.writer._doubted:
-            await asyncio.wait({running}, timeout=0)
-        running.cancel()
-        assert second.writer.state.marks.position == 1
-        await second.step()
-        assert second.writer.state.marks.position == 2
-
-    run_scenario(scenario, monkeypatch)
-
-
-def test_no_takeover_while_log_may_be_incomplete(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(journal: Any) -> None:
-        first, second = await leader_and_follower(journal)
-        await first.election.leave()
-        journal.hides_note = True
-        third = Candidate("third", journal)
-        await third.election.start()
-        for one in (second, third):
-            for _ in range(3):
-                await one.step(LEASE_MS)
-            assert not one.writer.is_leader
-            assert one.writer.state.ledger is not None, "it still follows"
-            with pytest.raises(NotTheWriter, match=r"cannot rule out .* the note is out of reach") as refusal:
-                await one.writer.submit(register_node("n"), Cause(RequestId("r")))
-            assert refusal.value.writer == ""
-        journal.hides_note = False
-        await second.step(1)
-        assert second.writer.is_leader, "the note is read again at the next pulse"
-        await second.step()
-        await third.step()
-        with pytest.raises(NotTheWriter, match="ask the writer, http://second"):
-            await third.writer.submit(register_node("n"), Cause(RequestId("r")))
-
-    run_scenario(scenario, monkeypatch)
-
-
-def test_no_takeover_while_rebuild_fills_log(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        _, second = await leader_and_follower(journal)
-        await announce_filling(journal, Position(5))  # type: ignore[arg-type]
-        for _ in range(3):
-            await second.step(LEASE_MS)
-        assert not second.writer.is_leader
-        with pytest.raises(NotTheWriter, match="filled up to position 1 of 5"):
-            await second.writer.submit(register_node("n"), Cause(RequestId("r")))
-
-    run_scenario(scenario, monkeypatch)
-
-
-def test_no_first_term_while_note_is_unreadable(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: Any) -> None:
-        journal.hides_note = True
-        one = Candidate("one", journal)
-        with pytest.raises(JournalFailed, match="the note is out of reach"):
-            await one.election.start()
-        assert await journal.tail() == 0
-
-    run_scenario(scenario, monkeypatch)
+async def test_no_first_term_while_note_is_unreadable(journal: Any) -> None:
+    journal.hides_note = True
+    one = Candidate("one", journal)
+    with pytest.raises(JournalFailed, match="the note is out of reach"):
+        await one.election.start()
+    assert await journal.tail() == 0

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient, run_with_coordinator
+from tests.api_client import ApiClient
 from tests.coordinator.test_watch import Watcher, found_cluster, watching
 from weft.coordinator.handlers import overview
 
@@ -34,68 +34,56 @@ async def part_with(viewer: Watcher, name: str, after: int) -> dict[str, Any]:
             await asyncio.sleep(0.001)
 
 
-def test_later_parts_have_only_changes() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 1, 2)
-        async with (
-            watching(client, "/overview", accept="text/event-stream") as viewer,
-            watching(client, "/overview", accept="text/event-stream") as other,
-        ):
-            first = (await parts(viewer, 1))[0]
-            assert set(first) == {"cluster", "nodes", "busy", "loads", "history", "regions", "caches", "log", "ledger"}
-            assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
-            assert [line["kind"] for line in first["log"]][-3:] == [
-                "cluster founded",
-                "node registered",
-                "node registered",
-            ]
-            assert (await parts(viewer, 3))[1:3] == [{}, {}], "nothing happened"
+async def test_later_parts_have_only_changes(client: ApiClient) -> None:
+    await found_cluster(client, 1, 2)
+    async with (
+        watching(client, "/overview", accept="text/event-stream") as viewer,
+        watching(client, "/overview", accept="text/event-stream") as other,
+    ):
+        first = (await parts(viewer, 1))[0]
+        assert set(first) == {"cluster", "nodes", "busy", "loads", "history", "regions", "caches", "log", "ledger"}
+        assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
+        assert [line["kind"] for line in first["log"]][-3:] == [
+            "cluster founded",
+            "node registered",
+            "node registered",
+        ]
+        assert (await parts(viewer, 3))[1:3] == [{}, {}], "nothing happened"
 
-            seen = len(viewer.events)
-            await client.ok(
-                "POST", "/nodes", {"node_id": 3, "hostname": "c", "ip_address": "x", "cpu_count": 1, "memory_mb": 1}
-            )
-            changed = await part_with(viewer, "nodes", seen)
-            assert [node["id"] for node in changed["nodes"]] == ["3", "1", "2"], "nodes that are not online come first"
-            assert "regions" not in changed
-            assert changed["log"][-1]["about"] == "3"
-            assert (await part_with(other, "nodes", 1)) == changed, "all viewers get the same"
-
-    run_with_coordinator(scenario)
+        seen = len(viewer.events)
+        await client.ok(
+            "POST", "/nodes", {"node_id": 3, "hostname": "c", "ip_address": "x", "cpu_count": 1, "memory_mb": 1}
+        )
+        changed = await part_with(viewer, "nodes", seen)
+        assert [node["id"] for node in changed["nodes"]] == ["3", "1", "2"], "nodes that are not online come first"
+        assert "regions" not in changed
+        assert changed["log"][-1]["about"] == "3"
+        assert (await part_with(other, "nodes", 1)) == changed, "all viewers get the same"
 
 
-def test_slow_viewer_gets_whole_summary_again() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 1)
-        async with watching(client, "/overview", accept="text/event-stream") as viewer:
-            await parts(viewer, 1)
-            viewer.receiving.clear()
-            await asyncio.sleep(0.05)
-            seen = len(viewer.events)
-            viewer.receiving.set()
-            assert "nodes" in (await part_with(viewer, "nodes", seen))
-
-    run_with_coordinator(scenario)
+async def test_slow_viewer_gets_whole_summary_again(client: ApiClient) -> None:
+    await found_cluster(client, 1)
+    async with watching(client, "/overview", accept="text/event-stream") as viewer:
+        await parts(viewer, 1)
+        viewer.receiving.clear()
+        await asyncio.sleep(0.05)
+        seen = len(viewer.events)
+        viewer.receiving.set()
+        assert "nodes" in (await part_with(viewer, "nodes", seen))
 
 
-def test_shutdown_ends_streams() -> None:
-    async def scenario(client: ApiClient) -> None:
-        async with watching(client, "/overview", accept="text/event-stream") as viewer:
-            await parts(viewer, 1)
-            client.coordinator.drain()
-            async with asyncio.timeout(5):
-                while True:
-                    if viewer.ended:
-                        return
-                    await asyncio.sleep(0.001)
-
-    run_with_coordinator(scenario)
+async def test_shutdown_ends_streams(client: ApiClient) -> None:
+    async with watching(client, "/overview", accept="text/event-stream") as viewer:
+        await parts(viewer, 1)
+        client.coordinator.drain()
+        async with asyncio.timeout(5):
+            while True:
+                if viewer.ended:
+                    return
+                await asyncio.sleep(0.001)
 
 
-def test_summary_is_available_without_stream() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 1)
-        only = await client.ok("GET", "/overview")
-        assert (only["cluster"]["nodes"], only["nodes"][0]["id"]) == (1, "1")
-
-    run_with_coordinator(scenario)
+async def test_summary_is_available_without_stream(client: ApiClient) -> None:
+    await found_cluster(client, 1)
+    only = await client.ok("GET", "/overview")
+    assert (only["cluster"]["nodes"], only["nodes"][0]["id"]) == (1, "1")

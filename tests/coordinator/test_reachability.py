@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from tests.api_client import ApiClient, FakeLender, run_with_coordinator, tcp_endpoint
+from tests.api_client import ApiClient, FakeLender, tcp_endpoint
 from weft.config import join_address
 from weft.model.stripes import STRIPE_BYTES
 
@@ -28,72 +28,60 @@ async def lenders_of_new_region(client: ApiClient, name: str) -> set[str]:
     }
 
 
-def test_region_avoids_node_behind_closed_port_until_it_answers() -> None:
-    async def scenario(client: ApiClient) -> None:
-        first, second = FakeLender(client, "a"), FakeLender(client, "b")
-        await client.create_cluster(first, second)
-        before = await client.create_ready_region("before", 4, first, second)
-        assert "silent" not in before
-        first.unreachable = [refused("b")]
-        await first.send_heartbeat()
+async def test_region_avoids_node_behind_closed_port_until_it_answers(client: ApiClient) -> None:
+    first, second = FakeLender(client, "a"), FakeLender(client, "b")
+    await client.create_cluster(first, second)
+    before = await client.create_ready_region("before", 4, first, second)
+    assert "silent" not in before
+    first.unreachable = [refused("b")]
+    await first.send_heartbeat()
 
-        assert await lenders_of_new_region(client, "closed") == {"a"}
-        said = await troubles(client)
-        assert said["a"] == ""
-        assert said["b"].startswith("a cannot reach b at ")
-        assert "(connection refused), so nothing new is placed on b. Open this port" in said["b"]
-        assert (await client.ok("GET", "/regions/before"))["silent"] == ["b"]
-        listed = await client.ok("GET", "/regions")
-        assert listed["lent_bytes"] == first.lend_stripes * STRIPE_BYTES
-        [shown] = [node for node in (await client.ok("GET", "/overview"))["nodes"] if node["id"] == "b"]
-        assert shown["trouble"] == said["b"]
-        too_large = {"name": "large", "size_bytes": 100 * STRIPE_BYTES}
-        refusal = await client("POST", "/regions", too_large)
-        assert "Other machines cannot reach b; `weft status` says why" in refusal.text
+    assert await lenders_of_new_region(client, "closed") == {"a"}
+    said = await troubles(client)
+    assert said["a"] == ""
+    assert said["b"].startswith("a cannot reach b at ")
+    assert "(connection refused), so nothing new is placed on b. Open this port" in said["b"]
+    assert (await client.ok("GET", "/regions/before"))["silent"] == ["b"]
+    listed = await client.ok("GET", "/regions")
+    assert listed["lent_bytes"] == first.lend_stripes * STRIPE_BYTES
+    [shown] = [node for node in (await client.ok("GET", "/overview"))["nodes"] if node["id"] == "b"]
+    assert shown["trouble"] == said["b"]
+    too_large = {"name": "large", "size_bytes": 100 * STRIPE_BYTES}
+    refusal = await client("POST", "/regions", too_large)
+    assert "Other machines cannot reach b; `weft status` says why" in refusal.text
 
-        first.unreachable = []
-        await first.send_heartbeat()
-        assert await lenders_of_new_region(client, "open") == {"a", "b"}
-        assert await troubles(client) == {"a": "", "b": ""}
-
-    run_with_coordinator(scenario)
+    first.unreachable = []
+    await first.send_heartbeat()
+    assert await lenders_of_new_region(client, "open") == {"a", "b"}
+    assert await troubles(client) == {"a": "", "b": ""}
 
 
-def test_report_about_an_earlier_address_does_not_count() -> None:
-    async def scenario(client: ApiClient) -> None:
-        first, second = FakeLender(client, "a"), FakeLender(client, "b")
-        await client.create_cluster(first, second)
-        first.unreachable = [refused("b", "10.9.9.9:1")]
-        await first.send_heartbeat()
-        assert await lenders_of_new_region(client, "r") == {"a", "b"}
-
-    run_with_coordinator(scenario)
+async def test_report_about_an_earlier_address_does_not_count(client: ApiClient) -> None:
+    first, second = FakeLender(client, "a"), FakeLender(client, "b")
+    await client.create_cluster(first, second)
+    first.unreachable = [refused("b", "10.9.9.9:1")]
+    await first.send_heartbeat()
+    assert await lenders_of_new_region(client, "r") == {"a", "b"}
 
 
-def test_report_from_before_a_restart_does_not_count() -> None:
-    async def scenario(client: ApiClient) -> None:
-        first, second = FakeLender(client, "a"), FakeLender(client, "b")
-        await client.create_cluster(first, second)
-        first.unreachable = [refused("b")]
-        await first.send_heartbeat()
-        assert (await troubles(client))["b"]
-        second.restart()
-        await second.send_heartbeat()
-        assert await troubles(client) == {"a": "", "b": ""}
-
-    run_with_coordinator(scenario)
+async def test_report_from_before_a_restart_does_not_count(client: ApiClient) -> None:
+    first, second = FakeLender(client, "a"), FakeLender(client, "b")
+    await client.create_cluster(first, second)
+    first.unreachable = [refused("b")]
+    await first.send_heartbeat()
+    assert (await troubles(client))["b"]
+    second.restart()
+    await second.send_heartbeat()
+    assert await troubles(client) == {"a": "", "b": ""}
 
 
-def test_region_waits_until_a_neighbour_has_tried_a_new_node() -> None:
-    async def scenario(client: ApiClient) -> None:
-        first, second = FakeLender(client, "a"), FakeLender(client, "b")
-        first.unreachable = []
-        await client.create_cluster(first, second)
-        planned: asyncio.Future[Any] = asyncio.ensure_future(lenders_of_new_region(client, "r"))
-        await client.settle()
-        assert not planned.done()
-        first.unreachable = [refused("b")]
-        await first.send_heartbeat()
-        assert await planned == {"a"}
-
-    run_with_coordinator(scenario)
+async def test_region_waits_until_a_neighbour_has_tried_a_new_node(client: ApiClient) -> None:
+    first, second = FakeLender(client, "a"), FakeLender(client, "b")
+    first.unreachable = []
+    await client.create_cluster(first, second)
+    planned: asyncio.Future[Any] = asyncio.ensure_future(lenders_of_new_region(client, "r"))
+    await client.settle()
+    assert not planned.done()
+    first.unreachable = [refused("b")]
+    await first.send_heartbeat()
+    assert await planned == {"a"}

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.api_client import ApiClient, node_body, run_with_coordinator, running_coordinator
+from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
@@ -41,97 +41,76 @@ async def layer_of(client: ApiClient, upto: int | None = None) -> MemoryLayer:
     return layer
 
 
-def test_state_reports_digests_and_counts() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client)
-        shown = await client.ok("GET", "/state")
-        state = client.coordinator.writer.state
-        assert shown["position"] == state.marks.position == 32
-        assert shown["state_digest"] == state_digest(state).hex()
-        assert shown["log_digest"] == state.marks.log_digest.hex()
-        assert shown["counts"]["nodes"] == 30
-        assert (shown["term"], shown["writes"], shown["oldest"], shown["snapshot"]) == (1, True, 1, 0)
-
-    run_with_coordinator(scenario)
+async def test_state_reports_digests_and_counts(client: ApiClient) -> None:
+    await populate(client)
+    shown = await client.ok("GET", "/state")
+    state = client.coordinator.writer.state
+    assert shown["position"] == state.marks.position == 32
+    assert shown["state_digest"] == state_digest(state).hex()
+    assert shown["log_digest"] == state.marks.log_digest.hex()
+    assert shown["counts"]["nodes"] == 30
+    assert (shown["term"], shown["writes"], shown["oldest"], shown["snapshot"]) == (1, True, 1, 0)
 
 
-def test_rebuild_from_journal_matches_current_state() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client)
-        report = await client.ok("POST", "/state/rebuild", {})
-        shown = await client.ok("GET", "/state")
-        assert (report["source"], report["same"], report["behind"]) == ("journal", True, 0)
-        assert [report[name] for name in ("position", "state_digest")] == [shown["position"], shown["state_digest"]]
-
-    run_with_coordinator(scenario)
+async def test_rebuild_from_journal_matches_current_state(client: ApiClient) -> None:
+    await populate(client)
+    report = await client.ok("POST", "/state/rebuild", {})
+    shown = await client.ok("GET", "/state")
+    assert (report["source"], report["same"], report["behind"]) == ("journal", True, 0)
+    assert [report[name] for name in ("position", "state_digest")] == [shown["position"], shown["state_digest"]]
 
 
-def test_rebuild_from_layer_reports_missing_batches() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client)
-        client.coordinator.rebuilding.layers = {
-            Role.PRIMARY: await layer_of(client),
-            Role.SECONDARY: await layer_of(client, 20),
-        }
-        whole = await client.ok("POST", "/state/rebuild", {"from": "primary"})
-        assert (whole["same"], whole["behind"], whole["blobs"]) == (True, 0, 32)
-        part = await client.ok("POST", "/state/rebuild", {"from": "secondary"})
-        assert (part["same"], part["behind"], part["position"]) == (True, 12, 20)
-
-    run_with_coordinator(scenario)
+async def test_rebuild_from_layer_reports_missing_batches(client: ApiClient) -> None:
+    await populate(client)
+    client.coordinator.rebuilding.layers = {
+        Role.PRIMARY: await layer_of(client),
+        Role.SECONDARY: await layer_of(client, 20),
+    }
+    whole = await client.ok("POST", "/state/rebuild", {"from": "primary"})
+    assert (whole["same"], whole["behind"], whole["blobs"]) == (True, 0, 32)
+    part = await client.ok("POST", "/state/rebuild", {"from": "secondary"})
+    assert (part["same"], part["behind"], part["position"]) == (True, 12, 20)
 
 
 @pytest.mark.parametrize(
     ("source", "status", "code"), [("moon", 503, "DA_UNAVAILABLE"), ("layers", 503, "DA_UNAVAILABLE")]
 )
-def test_rebuild_from_layers_requires_layers(source: str, status: int, code: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client, 1)
-        answer = await client("POST", "/state/rebuild", {"from": source})
-        assert (answer.status_code, answer.json()["code"]) == (status, code)
-
-    run_with_coordinator(scenario)
+async def test_rebuild_from_layers_requires_layers(client: ApiClient, source: str, status: int, code: str) -> None:
+    await populate(client, 1)
+    answer = await client("POST", "/state/rebuild", {"from": source})
+    assert (answer.status_code, answer.json()["code"]) == (status, code)
 
 
-def test_unknown_layer_is_refused() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client, 1)
-        client.coordinator.rebuilding.layers = {Role.PRIMARY: await layer_of(client)}
-        answer = await client("POST", "/state/rebuild", {"from": "primary,moon"})
-        assert (answer.status_code, answer.json()["fields"]["field"]) == (422, "from")
-        assert "moon" in answer.json()["error"]
-
-    run_with_coordinator(scenario)
+async def test_unknown_layer_is_refused(client: ApiClient) -> None:
+    await populate(client, 1)
+    client.coordinator.rebuilding.layers = {Role.PRIMARY: await layer_of(client)}
+    answer = await client("POST", "/state/rebuild", {"from": "primary,moon"})
+    assert (answer.status_code, answer.json()["fields"]["field"]) == (422, "from")
+    assert "moon" in answer.json()["error"]
 
 
-def test_gap_in_layer_is_refused_with_position() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client)
-        layer = await layer_of(client)
-        del layer._blobs[6]
+async def test_gap_in_layer_is_refused_with_position(client: ApiClient) -> None:
+    await populate(client)
+    layer = await layer_of(client)
+    del layer._blobs[6]
+    client.coordinator.rebuilding.layers = {Role.PRIMARY: layer}
+    answer = await client("POST", "/state/rebuild", {"from": "primary"})
+    assert (answer.status_code, answer.json()["code"]) == (503, "journal_damaged")
+    assert answer.json()["fields"]["position"] == 7
+
+
+async def test_rebuild_uses_unverified_snapshot_and_reports_doubt(client: ApiClient) -> None:
+    await populate(client)
+    snapshot = describe(client.coordinator.writer.state)
+    for terms, count in ((snapshot.terms, 0), ((), 1)):
+        layer = await layer_of(client, 5)
+        for piece in seal_snapshot(msgspec.structs.replace(snapshot, terms=terms), KEY):
+            await layer.put(piece)
         client.coordinator.rebuilding.layers = {Role.PRIMARY: layer}
-        answer = await client("POST", "/state/rebuild", {"from": "primary"})
-        assert (answer.status_code, answer.json()["code"]) == (503, "journal_damaged")
-        assert answer.json()["fields"]["position"] == 7
-
-    run_with_coordinator(scenario)
-
-
-def test_rebuild_uses_unverified_snapshot_and_reports_doubt() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await populate(client)
-        snapshot = describe(client.coordinator.writer.state)
-        for terms, count in ((snapshot.terms, 0), ((), 1)):
-            layer = await layer_of(client, 5)
-            for piece in seal_snapshot(msgspec.structs.replace(snapshot, terms=terms), KEY):
-                await layer.put(piece)
-            client.coordinator.rebuilding.layers = {Role.PRIMARY: layer}
-            report = await client.ok("POST", "/state/rebuild", {"from": "primary"})
-            assert (report["same"], report["began_at"], len(report["doubts"])) == (True, 32, count)
-        assert snapshot.log_digest.hex() in report["doubts"][0]
-        assert "whether it continues the log up to position 5" in report["doubts"][0]
-
-    run_with_coordinator(scenario)
+        report = await client.ok("POST", "/state/rebuild", {"from": "primary"})
+        assert (report["same"], report["began_at"], len(report["doubts"])) == (True, 32, count)
+    assert snapshot.log_digest.hex() in report["doubts"][0]
+    assert "whether it continues the log up to position 5" in report["doubts"][0]
 
 
 def settings(directory: Path, **limits: Any) -> dict[str, Any]:
@@ -276,26 +255,20 @@ def test_snapshot_of_another_log_is_ignored(tmp_path: Path) -> None:
     run_on_disk(tmp_path / "one", second)
 
 
-def test_memory_journal_has_no_snapshots() -> None:
-    async def scenario() -> None:
-        async with running_coordinator(MemoryJournal()) as client:
-            assert client.coordinator.snapshots.newest == 0
-
-    asyncio.run(scenario())
+async def test_memory_journal_has_no_snapshots() -> None:
+    async with running_coordinator(MemoryJournal()) as client:
+        assert client.coordinator.snapshots.newest == 0
 
 
-def test_rebuild_from_layer_starts_at_its_snapshot() -> None:
-    async def scenario() -> None:
-        clock, random = FakeClock(), CountingRandom()
-        layer = MemoryLayer(clock, random)
-        with tempfile.TemporaryDirectory() as folder:
-            made = settings(Path(folder))
-            async with running_coordinator(SqliteJournal(Path(folder)), layers={Role.PRIMARY: layer}, **made) as client:
-                await populate(client)
-                position = await client.coordinator.snapshots.take()
-                await client.ok("POST", "/nodes", node_body("after"))
-                layer._blobs = layer._blobs[position:]
-                report = await client.ok("POST", "/state/rebuild", {"from": "primary"})
-                assert (report["same"], report["behind"], report["began_at"]) == (True, 0, position)
-
-    asyncio.run(scenario())
+async def test_rebuild_from_layer_starts_at_its_snapshot() -> None:
+    clock, random = FakeClock(), CountingRandom()
+    layer = MemoryLayer(clock, random)
+    with tempfile.TemporaryDirectory() as folder:
+        made = settings(Path(folder))
+        async with running_coordinator(SqliteJournal(Path(folder)), layers={Role.PRIMARY: layer}, **made) as client:
+            await populate(client)
+            position = await client.coordinator.snapshots.take()
+            await client.ok("POST", "/nodes", node_body("after"))
+            layer._blobs = layer._blobs[position:]
+            report = await client.ok("POST", "/state/rebuild", {"from": "primary"})
+            assert (report["same"], report["behind"], report["began_at"]) == (True, 0, position)

@@ -1,10 +1,10 @@
 """A coordinator without a log restores it from the layers or refuses to start; it never begins a new log by itself."""
 
-import asyncio
 import contextlib
 import io
 import sqlite3
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +26,7 @@ from weft.model.batch import SealedBatch
 from weft.model.errors import InvalidField, JournalFailed, LayerFailed
 from weft.model.ids import Position
 from weft.receipts import Domain, SigningKey
+from weft.runtime.closing import closing
 from weft.telemetry import Log
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
@@ -72,44 +73,30 @@ async def start(settings: CoordinatorSettings, server: Server) -> Position:
     clock, key = server._clock, SigningKey.from_secret(settings.secret, Domain.PUBLISHER)
     log = Log(io.StringIO(), clock.now_ms)
     await recover_log(settings, None, [server], SnapshotFolder(settings.data_dir / "snapshots", key), key, clock, log)
-    journal = SqliteJournal(settings.data_dir)
-    try:
+    async with closing(SqliteJournal(settings.data_dir)) as journal:
         return await journal.tail()
-    finally:
-        await journal.close()
 
 
-def test_empty_disk_restores_log_from_layer(tmp_path: Path) -> None:
+async def test_empty_disk_restores_log_from_layer(tmp_path: Path) -> None:
     core = core_with_nodes("1", "2")
-
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        await server.hold(core.log)
-        server.away_count = 1
-        assert await start(settings_of(tmp_path), server) == len(core.log)
-
-    asyncio.run(scenario())
+    server = Server(FakeClock())
+    await server.hold(core.log)
+    server.away_count = 1
+    assert await start(settings_of(tmp_path), server) == len(core.log)
 
 
-def test_layers_without_own_log_allow_new_log(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        await server.put(b"a blob that was posted")
-        await server.hold(core_with_nodes("1").log, OTHER_KEY)
-        assert await start(settings_of(tmp_path), server) == 0
-
-    asyncio.run(scenario())
+async def test_layers_without_own_log_allow_new_log(tmp_path: Path) -> None:
+    server = Server(FakeClock())
+    await server.put(b"a blob that was posted")
+    await server.hold(core_with_nodes("1").log, OTHER_KEY)
+    assert await start(settings_of(tmp_path), server) == 0
 
 
-def test_restore_is_repeated_after_crash(tmp_path: Path) -> None:
+async def test_restore_is_repeated_after_crash(tmp_path: Path) -> None:
     (tmp_path / UNFINISHED).mkdir()
-
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        await server.hold(core_with_nodes("1").log)
-        assert await start(settings_of(tmp_path), server) == len(core_with_nodes("1").log)
-
-    asyncio.run(scenario())
+    server = Server(FakeClock())
+    await server.hold(core_with_nodes("1").log)
+    assert await start(settings_of(tmp_path), server) == len(core_with_nodes("1").log)
 
 
 def offline_ledger(directory: Path) -> OfflineLedger:
@@ -124,116 +111,95 @@ async def write_journal(directory: Path, log: Sequence[SealedBatch]) -> None:
     await journal.close()
 
 
-def test_killed_rebuild_from_journal_can_be_repeated(tmp_path: Path) -> None:
+async def test_killed_rebuild_from_journal_can_be_repeated(tmp_path: Path) -> None:
     log = core_with_nodes("1", "2").log
-
-    async def scenario() -> None:
-        await write_journal(tmp_path, log)
-        # A kill leaves this directory.
-        (tmp_path / UNFINISHED).mkdir()
-        await offline_ledger(tmp_path).rebuild("journal", None, forced=False)
-        journal = SqliteJournal(tmp_path)
-        assert list(await journal.read(Position(0), 100)) == log
-        await journal.close()
-
-    asyncio.run(scenario())
+    await write_journal(tmp_path, log)
+    # A kill leaves this directory.
+    (tmp_path / UNFINISHED).mkdir()
+    await offline_ledger(tmp_path).rebuild("journal", None, forced=False)
+    journal = SqliteJournal(tmp_path)
+    assert list(await journal.read(Position(0), 100)) == log
+    await journal.close()
 
 
 @pytest.mark.parametrize("forced", [False, True])
-def test_journal_of_later_version_is_not_rebuilt(tmp_path: Path, forced: bool) -> None:
-    async def scenario() -> None:
-        await write_journal(tmp_path, core_with_nodes("1").log)
-        with contextlib.closing(sqlite3.connect(tmp_path / "journal.sqlite")) as connection:
-            connection.execute("PRAGMA user_version = 99")
-        with pytest.raises(JournalFailed, match="has layout 99"):
-            await offline_ledger(tmp_path).rebuild("journal", None, forced=forced)
-
-    asyncio.run(scenario())
+async def test_journal_of_later_version_is_not_rebuilt(tmp_path: Path, forced: bool) -> None:
+    await write_journal(tmp_path, core_with_nodes("1").log)
+    with contextlib.closing(sqlite3.connect(tmp_path / "journal.sqlite")) as connection:
+        connection.execute("PRAGMA user_version = 99")
+    with pytest.raises(JournalFailed, match="has layout 99"):
+        await offline_ledger(tmp_path).rebuild("journal", None, forced=forced)
 
 
-def test_unreachable_layer_prevents_start(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        server.away_count = 100
-        with pytest.raises(JournalFailed, match=r"the server is away.*weft ledger begin"):
-            await start(settings_of(tmp_path), server)
-        assert server.away_count == 98
-
-    asyncio.run(scenario())
+async def test_unreachable_layer_prevents_start(tmp_path: Path) -> None:
+    server = Server(FakeClock())
+    server.away_count = 100
+    with pytest.raises(JournalFailed, match=r"the server is away.*weft ledger begin"):
+        await start(settings_of(tmp_path), server)
+    assert server.away_count == 98
 
 
-def test_lost_secret_prevents_start(tmp_path: Path) -> None:
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        await server.hold(core_with_nodes("1").log)
-        settings = settings_of(tmp_path, with_secret=False)
-        with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
-            await start(settings, server)
-        offline = OfflineLedger(
-            settings,
-            SnapshotFolder(tmp_path / "snapshots", KEY),
-            {},
-            server._clock,
-            CountingRandom(),
-            Log(io.StringIO(), int),
-        )
-        offline._open_layers = lambda: {Role.PRIMARY: server}
-        with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
-            await offline.rebuild("layers", None, forced=False)
-
-    asyncio.run(scenario())
+async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
+    server = Server(FakeClock())
+    await server.hold(core_with_nodes("1").log)
+    settings = settings_of(tmp_path, with_secret=False)
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
+        await start(settings, server)
+    offline = OfflineLedger(
+        settings,
+        SnapshotFolder(tmp_path / "snapshots", KEY),
+        {},
+        server._clock,
+        CountingRandom(),
+        Log(io.StringIO(), int),
+    )
+    offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
+        await offline.rebuild("layers", None, forced=False)
 
 
-def test_journal_with_lost_tail_is_not_restored_automatically(tmp_path: Path) -> None:
+async def test_journal_with_lost_tail_is_not_restored_automatically(tmp_path: Path) -> None:
     log = core_with_nodes("1", "2").log
-
-    async def scenario() -> None:
-        server = Server(FakeClock())
-        await server.hold(log[:-1])
-        journal = SqliteJournal(tmp_path)
-        for place, sealed in enumerate(log):
-            await journal.append(sealed, Position(place))
-        await journal.close()
-        (tmp_path / "journal.sqlite").unlink()
-        with pytest.raises(JournalFailed, match="were acknowledged"):
-            await start(settings_of(tmp_path), server)
-
-    asyncio.run(scenario())
+    server = Server(FakeClock())
+    await server.hold(log[:-1])
+    journal = SqliteJournal(tmp_path)
+    for place, sealed in enumerate(log):
+        await journal.append(sealed, Position(place))
+    await journal.close()
+    (tmp_path / "journal.sqlite").unlink()
+    with pytest.raises(JournalFailed, match="were acknowledged"):
+        await start(settings_of(tmp_path), server)
 
 
-def test_operator_can_begin_and_choose_second_log(tmp_path: Path) -> None:
+async def test_operator_can_begin_and_choose_second_log(tmp_path: Path) -> None:
     first = core_with_nodes("1", "2").log
+    clock, random = FakeClock(), CountingRandom()
+    random.draw(16)
+    server = Server(clock)
+    await server.hold(first)
+    settings = settings_of(tmp_path / "new")
+    await OfflineLedger(
+        settings,
+        SnapshotFolder(tmp_path / "new" / "snapshots", KEY),
+        {},
+        clock,
+        random,
+        Log(io.StringIO(), clock.now_ms),
+    ).begin()
+    assert await start(settings, server) == 1, "the new log is continued"
+    journal = SqliteJournal(settings.data_dir)
+    second = await journal.read(Position(0), 10)
+    await journal.close()
+    await server.hold(second)
 
-    async def scenario() -> None:
-        clock, random = FakeClock(), CountingRandom()
-        random.draw(16)
-        server = Server(clock)
-        await server.hold(first)
-        settings = settings_of(tmp_path / "new")
-        await OfflineLedger(
-            settings,
-            SnapshotFolder(tmp_path / "new" / "snapshots", KEY),
-            {},
-            clock,
-            random,
-            Log(io.StringIO(), clock.now_ms),
-        ).begin()
-        assert await start(settings, server) == 1, "the new log is continued"
-        journal = SqliteJournal(settings.data_dir)
-        second = await journal.read(Position(0), 10)
-        await journal.close()
-        await server.hold(second)
-
-        with pytest.raises(JournalFailed, match=r"the logs of 2 clusters.*--cluster ID"):
-            await start(settings_of(tmp_path / "empty"), server)
-        survey = await survey_layers([server], KEY.public, lambda *_: None)
-        assert [(log.cluster_id, log.last) for log in survey.logs] == [
-            (first[0].batch.cluster_id, len(first)),
-            (second[0].batch.cluster_id, 1),
-        ]
-        assert choose_log(survey.logs, second[0].batch.cluster_id.hex()[:20]) == second[0].batch.cluster_id
-        for unclear in ("", "ffffff"):
-            with pytest.raises(InvalidField, match="by the beginning of its id"):
-                choose_log(survey.logs, unclear)
-
-    asyncio.run(scenario())
+    with pytest.raises(JournalFailed, match=r"the logs of 2 clusters.*--cluster ID"):
+        await start(settings_of(tmp_path / "empty"), server)
+    survey = await survey_layers([server], KEY.public, lambda *_: None)
+    assert [(log.cluster_id, log.last) for log in survey.logs] == [
+        (first[0].batch.cluster_id, len(first)),
+        (second[0].batch.cluster_id, 1),
+    ]
+    assert choose_log(survey.logs, second[0].batch.cluster_id.hex()[:20]) == second[0].batch.cluster_id
+    for unclear in ("", "ffffff"):
+        with pytest.raises(InvalidField, match="by the beginning of its id"):
+            choose_log(survey.logs, unclear)

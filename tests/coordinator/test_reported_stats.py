@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.api_client import ApiClient, FakeLender, run_with_coordinator
+from tests.api_client import ApiClient, FakeLender
 
 STATS = {"cpu_free": 0.75, "ram_free_mb": 8_192.0, "latency_ms": 0.2, "io_pressure": 0.1}
 
@@ -27,94 +27,76 @@ async def fault_metrics(client: ApiClient) -> tuple[float, float, float]:
     return shown["remote_fault_rate"], shown["remote_miss_ratio"], shown["avg_fault_latency_us"]
 
 
-def test_scheduler_uses_stats_from_heartbeats() -> None:
-    async def scenario(client: ApiClient) -> None:
-        busy, idle = FakeLender(client, "busy"), FakeLender(client, "idle")
-        await client.create_cluster(busy, idle)
-        workload = {"cpu_req": 0.2, "ram_req_mb": 1_024.0, "max_latency_ms": 10.0}
-        assert (await client("POST", "/schedule", workload)).status_code == 404
-        await heartbeat_with_stats(busy, cpu_free=0.1)
-        await heartbeat_with_stats(idle)
-        assert await client.ok("POST", "/schedule", workload) == {"node_id": "idle"}
-        assert (await client.ok("GET", "/node/idle/stats"))["stats"] == STATS | {"gpu_free": 0.0}
-
-    run_with_coordinator(scenario)
+async def test_scheduler_uses_stats_from_heartbeats(client: ApiClient) -> None:
+    busy, idle = FakeLender(client, "busy"), FakeLender(client, "idle")
+    await client.create_cluster(busy, idle)
+    workload = {"cpu_req": 0.2, "ram_req_mb": 1_024.0, "max_latency_ms": 10.0}
+    assert (await client("POST", "/schedule", workload)).status_code == 404
+    await heartbeat_with_stats(busy, cpu_free=0.1)
+    await heartbeat_with_stats(idle)
+    assert await client.ok("POST", "/schedule", workload) == {"node_id": "idle"}
+    assert (await client.ok("GET", "/node/idle/stats"))["stats"] == STATS | {"gpu_free": 0.0}
 
 
-def test_posted_stats_override_heartbeats_until_restart() -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        posted = STATS | {"gpu_free": 2.0}
-        await client.ok("POST", "/node/a/stats", posted)
-        await heartbeat_with_stats(lender, cpu_free=0.5)
-        assert (await client.ok("GET", "/node/a/stats"))["stats"] == posted
-        lender.restart()
-        await heartbeat_with_stats(lender, cpu_free=0.5)
-        assert (await client.ok("GET", "/node/a/stats"))["stats"]["cpu_free"] == 0.5
-
-    run_with_coordinator(scenario)
+async def test_posted_stats_override_heartbeats_until_restart(client: ApiClient) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    posted = STATS | {"gpu_free": 2.0}
+    await client.ok("POST", "/node/a/stats", posted)
+    await heartbeat_with_stats(lender, cpu_free=0.5)
+    assert (await client.ok("GET", "/node/a/stats"))["stats"] == posted
+    lender.restart()
+    await heartbeat_with_stats(lender, cpu_free=0.5)
+    assert (await client.ok("GET", "/node/a/stats"))["stats"]["cpu_free"] == 0.5
 
 
-def test_metrics_count_faults_of_attachments() -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        path = await attach(client, lender)
-        assert await fault_metrics(client) == (0.0, 0.0, 0.0)
-        for _ in range(2):
-            client.clock.advance(10_000)
-            await lender.send_heartbeat()
-        faults: dict[str, Any] = {"local_faults": 100, "remote_faults": 300, "remote_fault_us_sum": 6_000}
-        await client.ok("POST", f"{path}/faults", faults)
-        assert await fault_metrics(client) == (15.0, 0.75, 20.0)
-        text = (await client("GET", "/metrics", accept="text/plain")).text
-        assert "weft_remote_faults_per_second 15\n" in text
-        await client.ok("DELETE", f"{path}?local_faults=100&remote_faults=400&remote_fault_us_sum=10000")
-        assert await fault_metrics(client) == (0.0, 0.8, 25.0)
-        assert (await client("POST", f"{path}/faults", faults)).status_code == 404
-
-    run_with_coordinator(scenario)
+async def test_metrics_count_faults_of_attachments(client: ApiClient) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    path = await attach(client, lender)
+    assert await fault_metrics(client) == (0.0, 0.0, 0.0)
+    for _ in range(2):
+        client.clock.advance(10_000)
+        await lender.send_heartbeat()
+    faults: dict[str, Any] = {"local_faults": 100, "remote_faults": 300, "remote_fault_us_sum": 6_000}
+    await client.ok("POST", f"{path}/faults", faults)
+    assert await fault_metrics(client) == (15.0, 0.75, 20.0)
+    text = (await client("GET", "/metrics", accept="text/plain")).text
+    assert "weft_remote_faults_per_second 15\n" in text
+    await client.ok("DELETE", f"{path}?local_faults=100&remote_faults=400&remote_fault_us_sum=10000")
+    assert await fault_metrics(client) == (0.0, 0.8, 25.0)
+    assert (await client("POST", f"{path}/faults", faults)).status_code == 404
 
 
-def test_metrics_show_local_memory_of_attachments() -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        path = await attach(client, lender)
-        report = {"budget_bytes": 800, "resident_bytes": 500, "evicted_pages": 7}
-        await client.ok("POST", f"{path}/faults", report)
-        (attachment,) = (await client.ok("GET", "/regions/r"))["attachments"]
-        assert report.items() <= attachment["reported"].items()
-        text = (await client("GET", "/metrics", accept="text/plain")).text
-        assert all(f"weft_attached_{name} {count}\n" in text for name, count in report.items())
-
-    run_with_coordinator(scenario)
+async def test_metrics_show_local_memory_of_attachments(client: ApiClient) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    path = await attach(client, lender)
+    report = {"budget_bytes": 800, "resident_bytes": 500, "evicted_pages": 7}
+    await client.ok("POST", f"{path}/faults", report)
+    (attachment,) = (await client.ok("GET", "/regions/r"))["attachments"]
+    assert report.items() <= attachment["reported"].items()
+    text = (await client("GET", "/metrics", accept="text/plain")).text
+    assert all(f"weft_attached_{name} {count}\n" in text for name, count in report.items())
 
 
-def test_fault_rate_expires_without_reports() -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        path = await attach(client, lender)
-        client.clock.advance(1_000)
-        await client.ok("POST", f"{path}/faults", {"remote_faults": 10})
-        assert (await fault_metrics(client))[0] == 10.0
-        client.clock.advance(31_000)
-        assert (await fault_metrics(client))[0] == 0.0
-
-    run_with_coordinator(scenario)
+async def test_fault_rate_expires_without_reports(client: ApiClient) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    path = await attach(client, lender)
+    client.clock.advance(1_000)
+    await client.ok("POST", f"{path}/faults", {"remote_faults": 10})
+    assert (await fault_metrics(client))[0] == 10.0
+    client.clock.advance(31_000)
+    assert (await fault_metrics(client))[0] == 0.0
 
 
-def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_clients_read() -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        path = await attach(client, lender)
-        use = {"size_bytes": 9, "memory_bytes": 3, "away_bytes": 5, "faults": 2}
-        assert (await client.ok("POST", f"{path}/faults", {"resident_bytes": 7, "compressed": use}))["takes_compressed"]
-        [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
-        assert (attachment["compressed"], attachment["reported"]["resident_bytes"]) == (use, 7)
-        assert "compressed" not in attachment["reported"]
-
-    run_with_coordinator(scenario)
+async def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_clients_read(client: ApiClient) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    path = await attach(client, lender)
+    use = {"size_bytes": 9, "memory_bytes": 3, "away_bytes": 5, "faults": 2}
+    assert (await client.ok("POST", f"{path}/faults", {"resident_bytes": 7, "compressed": use}))["takes_compressed"]
+    [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
+    assert (attachment["compressed"], attachment["reported"]["resident_bytes"]) == (use, 7)
+    assert "compressed" not in attachment["reported"]

@@ -1,6 +1,5 @@
 """A rebuild keeps every acknowledged batch on the disk, unless it is forced."""
 
-import asyncio
 import errno
 import resource
 import shutil
@@ -31,6 +30,7 @@ from weft.model.errors import JournalFailed, SnapshotFailed
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
 from weft.receipts import Domain, SigningKey
+from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 
@@ -72,87 +72,58 @@ async def restore(directory: Path, log: Sequence[SealedBatch], *, forced: bool =
 
 
 async def tail(directory: Path) -> Position:
-    journal = SqliteJournal(directory)
-    try:
+    async with closing(SqliteJournal(directory)) as journal:
         return await journal.tail()
-    finally:
-        await journal.close()
-
-
-def run_with_timeout(scenario: Callable[[], Awaitable[None]]) -> None:
-    async def limited() -> None:
-        async with asyncio.timeout(60):
-            await scenario()
-
-    asyncio.run(limited())
 
 
 @pytest.mark.parametrize(("pending", "shipped"), [(LOG[-2:], 0), ((), END)])
-def test_rebuild_without_acknowledged_batches_is_refused(
+async def test_rebuild_without_acknowledged_batches_is_refused(
     tmp_path: Path, pending: Sequence[SealedBatch], shipped: int
 ) -> None:
     disk = tmp_path
-
-    async def scenario() -> None:
-        await prepare_disk(disk, pending, shipped=shipped)
-        with pytest.raises(JournalFailed, match=f"up to position {END}, .* the log only up to {END - 2}"):
-            await restore(disk, SHORT)
-        assert await tail(disk) == END
-        assert (await restore(disk, LOG)).position == END, "a complete log is accepted"
-
-    run_with_timeout(scenario)
+    await prepare_disk(disk, pending, shipped=shipped)
+    with pytest.raises(JournalFailed, match=f"up to position {END}, .* the log only up to {END - 2}"):
+        await restore(disk, SHORT)
+    assert await tail(disk) == END
+    assert (await restore(disk, LOG)).position == END, "a complete log is accepted"
 
 
-def test_rebuild_reports_ignored_snapshot_of_abandoned_log(
-    tmp_path: Path,
-) -> None:
+async def test_rebuild_reports_ignored_snapshot_of_abandoned_log(tmp_path: Path) -> None:
     abandoned, continued = core_with_nodes("1"), core_with_nodes("1")
     for core, count in ((abandoned, 3), (continued, 1)):
         for number in range(count):
             core.execute(OpenTerm(writer=f"{number} of {count}", address=""))
             core.execute(register_node(f"{number}-of-{count}"))
-
-    async def scenario() -> None:
-        layer = MemoryLayer(FakeClock(), CountingRandom())
-        for blob in [*map(envelope, continued.log), *seal_snapshot(describe(abandoned.state), KEY)]:
-            await layer.put(blob)
-        place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
-        restored = await restore_from_layers([layer], place, tmp_path, snapshots, KEY, lambda _: None)
-        assert restored.state_digest == state_digest(continued.state)
-        assert await tail(tmp_path) == len(continued.log)
-        (doubt,) = restored.doubts
-        assert abandoned.state.marks.log_digest.hex() in doubt
-
-    run_with_timeout(scenario)
+    layer = MemoryLayer(FakeClock(), CountingRandom())
+    for blob in [*map(envelope, continued.log), *seal_snapshot(describe(abandoned.state), KEY)]:
+        await layer.put(blob)
+    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
+    restored = await restore_from_layers([layer], place, tmp_path, snapshots, KEY, lambda _: None)
+    assert restored.state_digest == state_digest(continued.state)
+    assert await tail(tmp_path) == len(continued.log)
+    (doubt,) = restored.doubts
+    assert abandoned.state.marks.log_digest.hex() in doubt
 
 
-def test_rebuild_with_different_acknowledged_batch_is_refused(tmp_path: Path) -> None:
+async def test_rebuild_with_different_acknowledged_batch_is_refused(tmp_path: Path) -> None:
     disk, other = tmp_path, core_with_nodes("1", "2", "another", "4", "5").log
-
-    async def scenario() -> None:
-        await prepare_disk(disk, LOG[-2:])
-        with pytest.raises(JournalFailed, match="that is not in the log"):
-            await restore(disk, other)
-        assert await tail(disk) == END
-
-    run_with_timeout(scenario)
+    await prepare_disk(disk, LOG[-2:])
+    with pytest.raises(JournalFailed, match="that is not in the log"):
+        await restore(disk, other)
+    assert await tail(disk) == END
 
 
-def test_forced_rebuild_sets_cursors_aside(tmp_path: Path) -> None:
+async def test_forced_rebuild_sets_cursors_aside(tmp_path: Path) -> None:
     disk, kept = tmp_path, tmp_path / "kept"
     kept.mkdir()
-
-    async def scenario() -> None:
-        await prepare_disk(disk, LOG[-3:], shipped=END)
-        restored = await restore(disk, SHORT, forced=True)
-        assert (restored.position, await tail(disk)) == (END - 2, END - 2)
-        shutil.copy(restored.list_aside, kept / "availability.sqlite")
-        for directory, available in ((disk, 0), (kept, END)):
-            notes = Notes(directory)
-            assert Cursors(notes).available == available
-            await notes.close()
-
-    run_with_timeout(scenario)
+    await prepare_disk(disk, LOG[-3:], shipped=END)
+    restored = await restore(disk, SHORT, forced=True)
+    assert (restored.position, await tail(disk)) == (END - 2, END - 2)
+    shutil.copy(restored.list_aside, kept / "availability.sqlite")
+    for directory, available in ((disk, 0), (kept, END)):
+        notes = Notes(directory)
+        assert Cursors(notes).available == available
+        await notes.close()
 
 
 async def prepare_trimmed_disk(directory: Path) -> None:
@@ -181,25 +152,24 @@ def begin_another(directory: Path) -> Awaitable[object]:
 
 
 @pytest.mark.parametrize("rebuild", [replay, lambda disk: restore(disk, LOG)])
-def test_failed_snapshot_leaves_trimmed_journal_usable(
+async def test_failed_snapshot_leaves_trimmed_journal_usable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rebuild: Callable[[Path], Awaitable[Restored]]
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    async def scenario() -> None:
-        await prepare_trimmed_disk(tmp_path)
-        with monkeypatch.context() as patch:
-            patch.setattr(SnapshotFolder, "_write_file", fail)
-            with pytest.raises(SnapshotFailed, match="No space left"):
-                await rebuild(tmp_path)
-        assert (await replay(tmp_path)).position == END
-        assert len(list((tmp_path / "snapshots").iterdir())) == 1, "snapshots of other positions are removed"
-
-    run_with_timeout(scenario)
+    await prepare_trimmed_disk(tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotFolder, "_write_file", fail)
+        with pytest.raises(SnapshotFailed, match="No space left"):
+            await rebuild(tmp_path)
+    assert (await replay(tmp_path)).position == END
+    assert len(list((tmp_path / "snapshots").iterdir())) == 1, "snapshots of other positions are removed"
 
 
-def test_journal_that_does_not_fit_on_disk_is_not_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_journal_that_does_not_fit_on_disk_is_not_installed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
 
     async def rebuild_then_fill_disk(*arguments: Any, **options: Any) -> None:
@@ -207,36 +177,29 @@ def test_journal_that_does_not_fit_on_disk_is_not_installed(tmp_path: Path, monk
         # SQLite can no longer move its write-ahead log into the database.
         resource.setrlimit(resource.RLIMIT_FSIZE, (8_192, limits[1]))
 
-    async def scenario() -> None:
-        with monkeypatch.context() as patch:
-            patch.setattr("weft.coordinator.recovery.rebuild.rebuild_from_layers", rebuild_then_fill_disk)
-            try:
-                with pytest.raises(JournalFailed, match=r"cannot complete .*journal\.sqlite"):
-                    await restore(tmp_path, LOG)
-            finally:
-                resource.setrlimit(resource.RLIMIT_FSIZE, limits)
-        assert await tail(tmp_path) == 0
-
-    run_with_timeout(scenario)
+    with monkeypatch.context() as patch:
+        patch.setattr("weft.coordinator.recovery.rebuild.rebuild_from_layers", rebuild_then_fill_disk)
+        try:
+            with pytest.raises(JournalFailed, match=r"cannot complete .*journal\.sqlite"):
+                await restore(tmp_path, LOG)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert await tail(tmp_path) == 0
 
 
 @pytest.mark.parametrize("replace", [begin_another, lambda disk: restore(disk, SHORT)])
-def test_old_trimmed_journal_is_kept_with_its_snapshots(
+async def test_old_trimmed_journal_is_kept_with_its_snapshots(
     tmp_path: Path, replace: Callable[[Path], Awaitable[object]]
 ) -> None:
     disk, old = tmp_path / "disk", tmp_path / "old"
     disk.mkdir()
     old.mkdir()
-
-    async def scenario() -> None:
-        await prepare_trimmed_disk(disk)
-        await replace(disk)
-        assert await tail(disk) < END
-        for name in ("journal.sqlite", "snapshots"):
-            (disk / f"{name}.before-1").rename(old / name)
-        assert (await replay(old)).position == END
-
-    run_with_timeout(scenario)
+    await prepare_trimmed_disk(disk)
+    await replace(disk)
+    assert await tail(disk) < END
+    for name in ("journal.sqlite", "snapshots"):
+        (disk / f"{name}.before-1").rename(old / name)
+    assert (await replay(old)).position == END
 
 
 async def kill_in_exchange(directory: Path, monkeypatch: pytest.MonkeyPatch, renames: int) -> Path:
@@ -266,29 +229,23 @@ async def kill_in_exchange(directory: Path, monkeypatch: pytest.MonkeyPatch, ren
 
 
 @pytest.mark.parametrize("renames", range(9))
-def test_rebuild_finishes_killed_exchange_of_journals(
+async def test_rebuild_finishes_killed_exchange_of_journals(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, renames: int
 ) -> None:
-    async def scenario() -> None:
-        disk = await kill_in_exchange(tmp_path, monkeypatch, renames)
-        with pytest.raises(JournalFailed, match="a rebuild"):
-            SqliteJournal(disk)
-        assert (await replay(disk)).position == END
-        again = SqliteJournal(disk)
-        assert list(await again.read(Position(0), 100)) == LOG
-        await again.close()
-        assert not list(disk.glob("rebuilding*"))
-        assert not list(disk.glob("*.before-2*"))
-
-    run_with_timeout(scenario)
+    disk = await kill_in_exchange(tmp_path, monkeypatch, renames)
+    with pytest.raises(JournalFailed, match="a rebuild"):
+        SqliteJournal(disk)
+    assert (await replay(disk)).position == END
+    again = SqliteJournal(disk)
+    assert list(await again.read(Position(0), 100)) == LOG
+    await again.close()
+    assert not list(disk.glob("rebuilding*"))
+    assert not list(disk.glob("*.before-2*"))
 
 
-def test_start_finishes_killed_exchange_of_journals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario() -> None:
-        disk = await kill_in_exchange(tmp_path, monkeypatch, 5)
-        assert not (disk / "journal.sqlite").exists()
-        layer = Server(FakeClock())
-        await layer.hold(SHORT)
-        assert await start(settings_of(disk), layer) == END, "the layers have less of the log"
-
-    run_with_timeout(scenario)
+async def test_start_finishes_killed_exchange_of_journals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = await kill_in_exchange(tmp_path, monkeypatch, 5)
+    assert not (disk / "journal.sqlite").exists()
+    layer = Server(FakeClock())
+    await layer.hold(SHORT)
+    assert await start(settings_of(disk), layer) == END, "the layers have less of the log"

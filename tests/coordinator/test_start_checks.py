@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.availability.lab import KeptJournal, Lab, live
+from tests.availability.lab import KeptJournal, Lab
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
 from weft.model.ids import Position
@@ -35,28 +35,24 @@ async def refused(lab: Lab, kind: type[WeftError], message: str) -> WeftError:
     return error.value
 
 
-def test_older_copy_of_journal_is_refused(tmp_path: Path) -> None:
+@pytest.mark.lab(roles=[P, S])
+async def test_older_copy_of_journal_is_refused(lab: Lab, tmp_path: Path) -> None:
     # A coordinator that continued such a journal would assign the same positions a second time.
-    async def scenario(lab: Lab) -> None:
-        await ship_and_kill(lab, tmp_path)
-        whole, older = lab.journal, KeptJournal()
-        for place, sealed in enumerate((await whole.read(Position(0), 100))[:2]):
-            await older.append(sealed, Position(place))
-        for restored in (older, KeptJournal()):
-            lab.journal = restored
-            await refused(lab, JournalDamaged, f"ends at position {await restored.tail()}, .* older copy or lost")
-        lab.journal = whole
-        await lab.serve()
-
-    live(scenario, roles=[P, S])
+    await ship_and_kill(lab, tmp_path)
+    whole, older = lab.journal, KeptJournal()
+    for place, sealed in enumerate((await whole.read(Position(0), 100))[:2]):
+        await older.append(sealed, Position(place))
+    for restored in (older, KeptJournal()):
+        lab.journal = restored
+        await refused(lab, JournalDamaged, f"ends at position {await restored.tail()}, .* older copy or lost")
+    lab.journal = whole
+    await lab.serve()
 
 
-def test_changed_secret_is_refused(tmp_path: Path) -> None:
-    async def scenario(lab: Lab) -> None:
-        await ship_and_kill(lab, tmp_path)
-        lab.secret = b"another secret of forty letters, or about"
-        error = await refused(lab, Misconfigured, "another secret")
-        assert isinstance(error, Misconfigured)
-        assert error.variable == "WEFT_SECRET"
-
-    live(scenario, roles=[P, S])
+@pytest.mark.lab(roles=[P, S])
+async def test_changed_secret_is_refused(lab: Lab, tmp_path: Path) -> None:
+    await ship_and_kill(lab, tmp_path)
+    lab.secret = b"another secret of forty letters, or about"
+    error = await refused(lab, Misconfigured, "another secret")
+    assert isinstance(error, Misconfigured)
+    assert error.variable == "WEFT_SECRET"

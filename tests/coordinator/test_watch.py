@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient, FakeLender, node_body, run_with_coordinator, running_coordinator
+from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
 from weft.api.events import WATCH_QUIET_MS, encode_event
 from weft.coordinator.handlers import events
 from weft.coordinator.handlers.events import WATCH_BATCHES_MAX, Cursor, parse_cursor
 from weft.coordinator_client.event_stream import EventStream
-from weft.journal import MemoryJournal
+from weft.journal import MemoryJournal, SqliteJournal
 from weft.model.batch import SealedBatch
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import InvalidField
@@ -98,32 +98,26 @@ async def read(client: ApiClient, target: str = "/events?follow=0", **headers: s
     return [f"{line[4:]} {kind[7:]}" for kind, line, _ in blocks]
 
 
-def test_stream_has_all_events_in_log_order() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 0, 1)
-        await client.ok("DELETE", "/nodes/0")
-        assert await read(client) == [
-            "1.0 LedgerOpened",
-            "1.1 TermOpened",
-            "2.0 ClusterFounded",
-            "2.1 NodeRegistered",
-            "2.2 NodeRegistered",
-            "3.0 NodeRemoved",
-        ]
-
-    run_with_coordinator(scenario)
+async def test_stream_has_all_events_in_log_order(client: ApiClient) -> None:
+    await found_cluster(client, 0, 1)
+    await client.ok("DELETE", "/nodes/0")
+    assert await read(client) == [
+        "1.0 LedgerOpened",
+        "1.1 TermOpened",
+        "2.0 ClusterFounded",
+        "2.1 NodeRegistered",
+        "2.2 NodeRegistered",
+        "3.0 NodeRemoved",
+    ]
 
 
-def test_stream_has_usual_response_headers() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 0)
-        answer = await client("GET", "/events?follow=0", weft_request_id="mine-1", x_correlation_id="wish-7")
-        assert answer.headers["x-correlation-id"] == "wish-7"
-        assert answer.headers["weft-request-id"] == "mine-1"
-        assert answer.headers["weft-position"] == "2"
-        assert (await client("GET", "/events?follow=0")).headers["x-correlation-id"] not in ("", "wish-7")
-
-    run_with_coordinator(scenario)
+async def test_stream_has_usual_response_headers(client: ApiClient) -> None:
+    await found_cluster(client, 0)
+    answer = await client("GET", "/events?follow=0", weft_request_id="mine-1", x_correlation_id="wish-7")
+    assert answer.headers["x-correlation-id"] == "wish-7"
+    assert answer.headers["weft-request-id"] == "mine-1"
+    assert answer.headers["weft-position"] == "2"
+    assert (await client("GET", "/events?follow=0")).headers["x-correlation-id"] not in ("", "wish-7")
 
 
 @pytest.mark.parametrize(
@@ -138,83 +132,67 @@ def test_stream_has_usual_response_headers() -> None:
         ("3", []),
     ],
 )
-def test_stream_starts_after_given_cursor(since: str, ids: list[str]) -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 0, 1)
-        await client.ok("DELETE", "/nodes/0")
-        assert [line.split()[0] for line in await read(client, f"/events?follow=0&from={since}")] == ids
-        # A browser that reconnects sends its first query again, with the last id it has seen.
-        resumed = await read(client, "/events?follow=0&from=0", last_event_id=since)
-        assert [line.split()[0] for line in resumed] == ids
-
-    run_with_coordinator(scenario)
+async def test_stream_starts_after_given_cursor(client: ApiClient, since: str, ids: list[str]) -> None:
+    await found_cluster(client, 0, 1)
+    await client.ok("DELETE", "/nodes/0")
+    assert [line.split()[0] for line in await read(client, f"/events?follow=0&from={since}")] == ids
+    # A browser that reconnects sends its first query again, with the last id it has seen.
+    resumed = await read(client, "/events?follow=0&from=0", last_event_id=since)
+    assert [line.split()[0] for line in resumed] == ids
 
 
-def test_event_has_position_and_cause() -> None:
-    async def scenario(client: ApiClient) -> None:
+async def test_event_has_position_and_cause(client: ApiClient) -> None:
+    await found_cluster(client, 0)
+    await client.ok("DELETE", "/nodes/0", weft_request_id="because")
+    async with watching(client, "/events?from=2") as watcher:
+        [event] = watcher.events
+    assert event.pop("cause").startswith("because~")
+    assert event == {
+        "position": 3,
+        "index": 0,
+        "last": True,
+        "sequence": 5,
+        "at_ms": client.clock.now_ms(),
+        "kind": "NodeRemoved",
+        "event": {"type": "NodeRemoved", "node_id": "0"},
+    }
+
+
+async def test_last_event_of_batch_is_marked(client: ApiClient) -> None:
+    await found_cluster(client, 0, 1)
+    async with watching(client, "/events?from=1") as watcher:
+        assert [event["last"] for event in watcher.events] == [False, False, True]
+
+
+async def test_connected_watcher_gets_new_events(client: ApiClient) -> None:
+    async with watching(client, "/events?from=1") as first, watching(client) as second:
+        assert first.status == 200
         await found_cluster(client, 0)
-        await client.ok("DELETE", "/nodes/0", weft_request_id="because")
-        async with watching(client, "/events?from=2") as watcher:
-            [event] = watcher.events
-        assert event.pop("cause").startswith("because~")
-        assert event == {
-            "position": 3,
-            "index": 0,
-            "last": True,
-            "sequence": 5,
-            "at_ms": client.clock.now_ms(),
-            "kind": "NodeRemoved",
-            "event": {"type": "NodeRemoved", "node_id": "0"},
-        }
-
-    run_with_coordinator(scenario)
+        await client.settle()
+        assert first.ids == ["2.0", "2.1"]
+        await client.ok("DELETE", "/nodes/0")
+        await client.settle()
+        assert first.ids == ["2.0", "2.1", "3.0"]
+        assert second.ids == ["1.0", "1.1", *first.ids]
+        assert not first.ended
+    text = (await client("GET", "/metrics", accept="text/plain")).text
+    assert "weft_watchers 0" in text
+    assert "weft_events_streamed_total 8" in text
 
 
-def test_last_event_of_batch_is_marked() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, 0, 1)
-        async with watching(client, "/events?from=1") as watcher:
-            assert [event["last"] for event in watcher.events] == [False, False, True]
-
-    run_with_coordinator(scenario)
-
-
-def test_connected_watcher_gets_new_events() -> None:
-    async def scenario(client: ApiClient) -> None:
-        async with watching(client, "/events?from=1") as first, watching(client) as second:
-            assert first.status == 200
-            await found_cluster(client, 0)
-            await client.settle()
-            assert first.ids == ["2.0", "2.1"]
-            await client.ok("DELETE", "/nodes/0")
-            await client.settle()
-            assert first.ids == ["2.0", "2.1", "3.0"]
-            assert second.ids == ["1.0", "1.1", *first.ids]
-            assert not first.ended
-        text = (await client("GET", "/metrics", accept="text/plain")).text
-        assert "weft_watchers 0" in text
-        assert "weft_events_streamed_total 8" in text
-
-    run_with_coordinator(scenario)
+async def test_interrupted_stream_resumes_without_gap_or_repeat(client: ApiClient) -> None:
+    await found_cluster(client, *range(5))
+    for node_id in range(5):
+        await client.ok("DELETE", f"/nodes/{node_id}")
+    whole = await read(client)
+    for cut in range(1, len(whole)):
+        seen = whole[cut - 1].split()[0]
+        assert whole[:cut] + await read(client, f"/events?follow=0&from={seen}") == whole
 
 
-def test_interrupted_stream_resumes_without_gap_or_repeat() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client, *range(5))
-        for node_id in range(5):
-            await client.ok("DELETE", f"/nodes/{node_id}")
-        whole = await read(client)
-        for cut in range(1, len(whole)):
-            seen = whole[cut - 1].split()[0]
-            assert whole[:cut] + await read(client, f"/events?follow=0&from={seen}") == whole
-
-    run_with_coordinator(scenario)
-
-
-def test_log_longer_than_one_read_is_complete(tmp_path: Path) -> None:
+async def test_log_longer_than_one_read_is_complete(tmp_path: Path) -> None:
     count = WATCH_BATCHES_MAX + 20
-
-    async def scenario(client: ApiClient) -> None:
+    async with running_coordinator(SqliteJournal(tmp_path)) as client:
         await found_cluster(client)
         for index in range(count):
             await client.ok("POST", "/nodes", node_body(index))
@@ -227,44 +205,33 @@ def test_log_longer_than_one_read_is_complete(tmp_path: Path) -> None:
                 await asyncio.sleep(0.001)
             assert early.ids[-8:] == late.ids
 
-    run_with_coordinator(scenario, tmp_path)
+
+async def test_idle_stream_sends_keepalive(client: ApiClient) -> None:
+    async with watching(client, "/events?from=1") as watcher:
+        assert watcher.text == ""
+        await client.advance_time(WATCH_QUIET_MS)
+        await client.settle()
+        assert watcher.text == ": still here\n\n"
 
 
-def test_idle_stream_sends_keepalive() -> None:
-    async def scenario(client: ApiClient) -> None:
-        async with watching(client, "/events?from=1") as watcher:
-            assert watcher.text == ""
-            await client.advance_time(WATCH_QUIET_MS)
-            await client.settle()
-            assert watcher.text == ": still here\n\n"
-
-    run_with_coordinator(scenario)
+async def test_shutdown_ends_streams(client: ApiClient) -> None:
+    async with watching(client, "/events?from=1") as watcher:
+        client.coordinator.drain()
+        await client.settle()
+        assert watcher.ended
 
 
-def test_shutdown_ends_streams() -> None:
-    async def scenario(client: ApiClient) -> None:
-        async with watching(client, "/events?from=1") as watcher:
-            client.coordinator.drain()
-            await client.settle()
-            assert watcher.ended
-
-    run_with_coordinator(scenario)
-
-
-def test_slow_watcher_does_not_block_others() -> None:
-    async def scenario(client: ApiClient) -> None:
-        async with watching(client, "/events?from=1") as slow, watching(client, "/events?from=1") as fast:
-            slow.receiving.clear()
-            await found_cluster(client, 0)
-            await client.ok("DELETE", "/nodes/0")
-            await client.settle()
-            assert fast.ids == ["2.0", "2.1", "3.0"]
-            assert slow.ids == []
-            slow.receiving.set()
-            await client.settle()
-            assert slow.ids == fast.ids
-
-    run_with_coordinator(scenario)
+async def test_slow_watcher_does_not_block_others(client: ApiClient) -> None:
+    async with watching(client, "/events?from=1") as slow, watching(client, "/events?from=1") as fast:
+        slow.receiving.clear()
+        await found_cluster(client, 0)
+        await client.ok("DELETE", "/nodes/0")
+        await client.settle()
+        assert fast.ids == ["2.0", "2.1", "3.0"]
+        assert slow.ids == []
+        slow.receiving.set()
+        await client.settle()
+        assert slow.ids == fast.ids
 
 
 class EagerJournal(MemoryJournal):
@@ -278,24 +245,21 @@ class EagerJournal(MemoryJournal):
             await self.held.wait()
 
 
-def test_uncommitted_batch_is_not_streamed() -> None:
-    async def scenario() -> None:
-        journal = EagerJournal()
-        async with running_coordinator(journal) as client:
-            await found_cluster(client, 0)
-            journal.held = asyncio.Event()
-            removing = asyncio.ensure_future(client.ok("DELETE", "/nodes/0"))
+async def test_uncommitted_batch_is_not_streamed() -> None:
+    journal = EagerJournal()
+    async with running_coordinator(journal) as client:
+        await found_cluster(client, 0)
+        journal.held = asyncio.Event()
+        removing = asyncio.ensure_future(client.ok("DELETE", "/nodes/0"))
+        await client.settle()
+        assert await journal.tail() == 3
+        async with watching(client) as watcher:
+            before = watcher.ids
+            journal.held.set()
+            await removing
             await client.settle()
-            assert await journal.tail() == 3
-            async with watching(client) as watcher:
-                before = watcher.ids
-                journal.held.set()
-                await removing
-                await client.settle()
-                assert before == ["1.0", "1.1", "2.0", "2.1"]
-                assert watcher.ids == [*before, "3.0"]
-
-    asyncio.run(scenario())
+            assert before == ["1.0", "1.1", "2.0", "2.1"]
+            assert watcher.ids == [*before, "3.0"]
 
 
 class TrimmedJournal(MemoryJournal):
@@ -307,50 +271,38 @@ class TrimmedJournal(MemoryJournal):
         return Position(max(self.begins_at, await super().oldest()))
 
 
-def test_trimmed_position_is_refused_with_oldest() -> None:
-    async def scenario() -> None:
-        journal = TrimmedJournal()
-        async with running_coordinator(journal) as client:
-            await found_cluster(client, 0)
-            await client.ok("DELETE", "/nodes/0")
-            journal.begins_at = 3
-            for gone in ("0", "1", "1.5", "2.0"):
-                answer = await client("GET", f"/events?from={gone}")
-                assert (answer.status_code, answer.json()["code"]) == (410, "POSITION_COMPACTED")
-                assert answer.json()["fields"] == {"from": int(gone[0]), "oldest": 3}
-            assert await read(client, "/events?follow=0&from=2") == ["3.0 NodeRemoved"]
-
-    asyncio.run(scenario())
+async def test_trimmed_position_is_refused_with_oldest() -> None:
+    journal = TrimmedJournal()
+    async with running_coordinator(journal) as client:
+        await found_cluster(client, 0)
+        await client.ok("DELETE", "/nodes/0")
+        journal.begins_at = 3
+        for gone in ("0", "1", "1.5", "2.0"):
+            answer = await client("GET", f"/events?from={gone}")
+            assert (answer.status_code, answer.json()["code"]) == (410, "POSITION_COMPACTED")
+            assert answer.json()["fields"] == {"from": int(gone[0]), "oldest": 3}
+        assert await read(client, "/events?follow=0&from=2") == ["3.0 NodeRemoved"]
 
 
-def test_position_beyond_log_is_refused() -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", "/events?from=7")
-        assert (answer.status_code, answer.json()["code"]) == (409, "POSITION_AHEAD")
-        assert answer.json()["fields"] == {"from": 7, "position": 1}
-
-    run_with_coordinator(scenario)
+async def test_position_beyond_log_is_refused(client: ApiClient) -> None:
+    answer = await client("GET", "/events?from=7")
+    assert (answer.status_code, answer.json()["code"]) == (409, "POSITION_AHEAD")
+    assert answer.json()["fields"] == {"from": 7, "position": 1}
 
 
 @pytest.mark.parametrize("query", ["from=x", "from=-1", "from=1.2.3", "from=1.", "follow=maybe", "since=1"])
-def test_invalid_cursor_is_refused(query: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        answer = await client("GET", f"/events?{query}")
-        assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
-
-    run_with_coordinator(scenario)
+async def test_invalid_cursor_is_refused(client: ApiClient, query: str) -> None:
+    answer = await client("GET", f"/events?{query}")
+    assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
 
 
-def test_number_of_watchers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_number_of_watchers_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(events, "WATCHERS_MAX", 1)
-
-    async def scenario(client: ApiClient) -> None:
+    async with running_coordinator() as client:
         async with watching(client):
             answer = await client("GET", "/events?follow=0")
             assert (answer.status_code, answer.json()["code"]) == (503, "UNAVAILABLE")
         assert await read(client) != []
-
-    run_with_coordinator(scenario)
 
 
 def test_cursor_has_format_of_event_ids() -> None:
@@ -361,64 +313,51 @@ def test_cursor_has_format_of_event_ids() -> None:
             parse_cursor(wrong)
 
 
-def test_read_waits_for_requested_position() -> None:
-    async def scenario(client: ApiClient) -> None:
-        reading = asyncio.ensure_future(client("GET", "/cluster?at_least=2"))
-        await client.settle()
-        assert not reading.done()
-        await found_cluster(client, 0)
-        answer = await reading
-        assert answer.status_code == 200
-        assert int(answer.headers["weft-position"]) >= 2
-
-    run_with_coordinator(scenario)
+async def test_read_waits_for_requested_position(client: ApiClient) -> None:
+    reading = asyncio.ensure_future(client("GET", "/cluster?at_least=2"))
+    await client.settle()
+    assert not reading.done()
+    await found_cluster(client, 0)
+    answer = await reading
+    assert answer.status_code == 200
+    assert int(answer.headers["weft-position"]) >= 2
 
 
-def test_read_times_out_with_current_position() -> None:
-    async def scenario(client: ApiClient) -> None:
-        await found_cluster(client)
-        reading = asyncio.ensure_future(client("GET", "/regions?at_least=9"))
-        await client.settle()
-        await client.advance_time(REQUEST_MS_MAX + 1)
-        answer = await reading
-        assert (answer.status_code, answer.json()["code"]) == (504, "NOT_REACHED")
-        assert answer.json()["fields"] == {"position": 2, "at_least": 9}
-        assert answer.json()["temporary"] is True
-
-    run_with_coordinator(scenario)
+async def test_read_times_out_with_current_position(client: ApiClient) -> None:
+    await found_cluster(client)
+    reading = asyncio.ensure_future(client("GET", "/regions?at_least=9"))
+    await client.settle()
+    await client.advance_time(REQUEST_MS_MAX + 1)
+    answer = await reading
+    assert (answer.status_code, answer.json()["code"]) == (504, "NOT_REACHED")
+    assert answer.json()["fields"] == {"position": 2, "at_least": 9}
+    assert answer.json()["temporary"] is True
 
 
 @pytest.mark.parametrize("target", ["/cluster", "/regions", "/endpoints", "/placement/k?rf=1", "/scheduler/config"])
-def test_every_read_accepts_minimum_position(target: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a")
-        await client.create_cluster(lender)
-        mark = "&" if "?" in target else "?"
-        assert (await client("GET", f"{target}{mark}at_least=1")).status_code == 200
-        answer = await client("GET", f"{target}{mark}at_least=soon")
-        assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
-
-    run_with_coordinator(scenario)
+async def test_every_read_accepts_minimum_position(client: ApiClient, target: str) -> None:
+    lender = FakeLender(client, "a")
+    await client.create_cluster(lender)
+    mark = "&" if "?" in target else "?"
+    assert (await client("GET", f"{target}{mark}at_least=1")).status_code == 200
+    answer = await client("GET", f"{target}{mark}at_least=soon")
+    assert (answer.status_code, answer.json()["code"]) == (422, "INVALID_FIELD")
 
 
-def test_incarnation_is_hexadecimal_in_events() -> None:
+async def test_incarnation_is_hexadecimal_in_events(client: ApiClient) -> None:
     largest = (1 << 63) - 1
-
-    async def scenario(client: ApiClient) -> None:
-        lender = FakeLender(client, "a", incarnation=largest)
-        await client.create_cluster(lender)
-        await client.create_ready_region("r", 1, lender)
-        text = (await client("GET", "/events?follow=0")).text
-        received = [json.loads(line.removeprefix("data: ")) for line in text.splitlines() if line.startswith("data: ")]
-        begun = next(one["event"] for one in received if one["kind"] == "NodeIncarnated")
-        members = (await client.ok("GET", "/cluster"))["members"]
-        assert begun["incarnation"] == members[0]["incarnation"] == "7fffffffffffffff"
-        assert str(largest) not in text
-        planned = next(one for one in received if one["kind"] == "RegionPlanned")
-        assert "7fffffffffffffff" in json.dumps(planned)
-        stream = EventStream()
-        events = {info.kind: info for info in stream.feed(text.encode())}
-        assert events["NodeIncarnated"].event == NodeIncarnated(node_id=NodeId("a"), incarnation=Incarnation(largest))
-        assert json.loads(encode_event(events["RegionPlanned"])) == planned
-
-    run_with_coordinator(scenario)
+    lender = FakeLender(client, "a", incarnation=largest)
+    await client.create_cluster(lender)
+    await client.create_ready_region("r", 1, lender)
+    text = (await client("GET", "/events?follow=0")).text
+    received = [json.loads(line.removeprefix("data: ")) for line in text.splitlines() if line.startswith("data: ")]
+    begun = next(one["event"] for one in received if one["kind"] == "NodeIncarnated")
+    members = (await client.ok("GET", "/cluster"))["members"]
+    assert begun["incarnation"] == members[0]["incarnation"] == "7fffffffffffffff"
+    assert str(largest) not in text
+    planned = next(one for one in received if one["kind"] == "RegionPlanned")
+    assert "7fffffffffffffff" in json.dumps(planned)
+    stream = EventStream()
+    events = {info.kind: info for info in stream.feed(text.encode())}
+    assert events["NodeIncarnated"].event == NodeIncarnated(node_id=NodeId("a"), incarnation=Incarnation(largest))
+    assert json.loads(encode_event(events["RegionPlanned"])) == planned

@@ -18,6 +18,7 @@ from weft.journal.nats import NatsJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace, parse_journal
+from weft.runtime.closing import closing
 
 CORE = CoreHarness.with_cluster()
 for number in range(30):
@@ -31,11 +32,8 @@ ANOTHER = ELSEWHERE.log[2]
 
 def use(place: Any, scenario: Callable[[NatsJournal], Awaitable[None]]) -> None:
     async def main() -> None:
-        journal = await NatsJournal.open(place)
-        try:
+        async with closing(await NatsJournal.open(place)) as journal:
             await scenario(journal)
-        finally:
-            await journal.close()
 
     asyncio.run(main())
 
@@ -57,8 +55,8 @@ async def append_patiently(journal: NatsJournal, index: int) -> None:
                 await asyncio.sleep(0.1)
 
 
-def test_killed_leader_loses_no_batch(nats_cluster: NatsCluster) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_killed_leader_loses_no_batch(nats_cluster: NatsCluster) -> None:
+    async with closing(await NatsJournal.open(nats_cluster.place("log"))) as journal:
         for index in range(10):
             await append_patiently(journal, index)
         leader = (await journal._jetstream.stream_info(journal._stream)).cluster.leader
@@ -68,11 +66,9 @@ def test_killed_leader_loses_no_batch(nats_cluster: NatsCluster) -> None:
         assert await journal.tail() == 30
         assert list(await journal.read(Position(0), 100)) == LOG[:30]
 
-    use(nats_cluster.place("log"), scenario)
 
-
-def test_append_with_lost_answer_is_not_repeated(nats_server: NatsServer, monkeypatch: Any) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_append_with_lost_answer_is_not_repeated(nats_server: NatsServer, monkeypatch: Any) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("lost"))) as journal:
         await journal.append(LOG[0], Position(0))
         publish = journal._jetstream.publish
         sent = 0
@@ -91,11 +87,9 @@ def test_append_with_lost_answer_is_not_repeated(nats_server: NatsServer, monkey
         assert await journal.tail() == 2
         assert list(await journal.read(Position(0), 10)) == LOG[:2]
 
-    use(nats_server.place("lost"), scenario)
 
-
-def test_lost_append_differs_from_other_writers_batch(nats_server: NatsServer, monkeypatch: Any) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_lost_append_differs_from_other_writers_batch(nats_server: NatsServer, monkeypatch: Any) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("replaced"))) as journal:
         for index in range(2):
             await journal.append(LOG[index], Position(index))
         other = await NatsJournal.open(nats_server.place("replaced"))
@@ -116,8 +110,6 @@ def test_lost_append_differs_from_other_writers_batch(nats_server: NatsServer, m
         assert list(await journal.read(Position(0), 10)) == [*LOG[:2], ANOTHER]
         await other.close()
 
-    use(nats_server.place("replaced"), scenario)
-
 
 def test_too_old_server_is_refused(nats_server: NatsServer, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.journal.nats_client._VERSION_MIN", (99, 0))
@@ -125,15 +117,13 @@ def test_too_old_server_is_refused(nats_server: NatsServer, monkeypatch: Any) ->
         use(nats_server.place("old"), do_nothing)
 
 
-def test_foreign_message_is_reported_by_position(nats_server: NatsServer) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_foreign_message_is_reported_by_position(nats_server: NatsServer) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("foreign"))) as journal:
         await journal.append(LOG[0], Position(0))
         await journal._jetstream.publish("foreign.log", b"a letter to a friend")
         with pytest.raises(JournalDamaged, match="not a batch of Weft") as damage:
             await journal.read(Position(0), 10)
         assert damage.value.position == 2
-
-    use(nats_server.place("foreign"), scenario)
 
 
 def test_server_without_immediate_sync_is_refused(tmp_path: Path) -> None:
@@ -245,25 +235,21 @@ def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: Any) -> 
         server.kill()
 
 
-def test_silent_server_times_out(monkeypatch: Any) -> None:
+async def test_silent_server_times_out(monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.journal.nats.JOURNAL_CONNECT_MS_MAX", 200)
     ends: list[bytes] = []
+    closed_event = asyncio.Event()
 
-    async def main() -> None:
-        closed_event = asyncio.Event()
+    async def stay_silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        ends.append(await reader.read())
+        writer.close()
+        closed_event.set()
 
-        async def stay_silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            ends.append(await reader.read())
-            writer.close()
-            closed_event.set()
-
-        async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
-            url = f"nats://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
-            with pytest.raises(JournalFailed, match="cannot reach"):
-                await NatsJournal.open(JournalPlace(kind=JournalKind.NATS, servers=(url,), shown=url))
-            await asyncio.wait_for(closed_event.wait(), 5)
-
-    asyncio.run(main())
+    async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
+        url = f"nats://127.0.0.1:{silent.sockets[0].getsockname()[1]}"
+        with pytest.raises(JournalFailed, match="cannot reach"):
+            await NatsJournal.open(JournalPlace(kind=JournalKind.NATS, servers=(url,), shown=url))
+        await asyncio.wait_for(closed_event.wait(), 5)
     assert ends == [b""]
 
 
@@ -286,10 +272,8 @@ def test_pulses_work_after_server_restart(tmp_path: Path) -> None:
         server.kill()
 
 
-def test_repeated_reads_can_be_cancelled(
-    nats_server: NatsServer,
-) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_repeated_reads_can_be_cancelled(nats_server: NatsServer) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("cancelled"))) as journal:
         await journal.append(LOG[0], Position(0))
 
         async def read_repeatedly() -> None:
@@ -305,13 +289,10 @@ def test_repeated_reads_can_be_cancelled(
             await asyncio.wait({reading}, timeout=20)
             assert reading.cancelled()
 
-    use(nats_server.place("cancelled"), scenario)
 
-
-def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: Any) -> None:
+async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.journal.nats.REQUEST_MS_MAX", 200)
-
-    async def scenario(journal: NatsJournal) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("late"))) as journal:
         await journal.append(LOG[0], Position(0))
 
         async def answer_nothing(_: int, __: int) -> list[Any]:
@@ -322,11 +303,9 @@ def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: Any) -
             await journal.read(Position(0), 10)
         assert not isinstance(failure.value, JournalDamaged)
 
-    use(nats_server.place("late"), scenario)
 
-
-def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:
-    async def scenario(journal: NatsJournal) -> None:
+async def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("wrong"))) as journal:
         await journal.append(LOG[0], Position(0))
         await journal.wait(Position(1), 10)
         await journal._connection.publish(f"{journal._subject}.kept", b"", headers={"Nats-Sequence": "999999"})
@@ -336,8 +315,6 @@ def test_wrong_hint_wakes_follower_once(nats_server: NatsServer) -> None:
         for _ in range(3):
             await journal.wait(Position(1), 100)
         assert asyncio.get_running_loop().time() - began_s > 0.15
-
-    use(nats_server.place("wrong"), scenario)
 
 
 def test_unreachable_server_is_named(tmp_path: Path, monkeypatch: Any) -> None:
@@ -395,25 +372,21 @@ class Proxy:
 
 # A client that is closed while it connects leaves its socket to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
-def test_silent_server_is_replaced_by_next_address(nats_server: NatsServer, monkeypatch: Any) -> None:
+async def test_silent_server_is_replaced_by_next_address(nats_server: NatsServer, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.journal.nats_client._PING_S", 0.2)
     monkeypatch.setattr("weft.journal.nats._LOST_S_MAX", 0.3)
-
-    async def main() -> None:
-        proxy = Proxy(nats_server.port)
-        place = msgspec.structs.replace(nats_server.place("power"), servers=(await proxy.listen(),))
-        journal = await NatsJournal.open(place)
-        journal._place = msgspec.structs.replace(place, servers=(*place.servers, nats_server.url))
-        await journal.append(LOG[0], Position(0))
-        proxy.lose_power()
-        async with asyncio.timeout(20):
-            await append_patiently(journal, 1)
-        assert list(await journal.read(Position(0), 10)) == LOG[:2]
-        await journal.close()
-        await proxy.close()
-        await asyncio.gather(*natsclient._CLOSING)
-
-    asyncio.run(main())
+    proxy = Proxy(nats_server.port)
+    place = msgspec.structs.replace(nats_server.place("power"), servers=(await proxy.listen(),))
+    journal = await NatsJournal.open(place)
+    journal._place = msgspec.structs.replace(place, servers=(*place.servers, nats_server.url))
+    await journal.append(LOG[0], Position(0))
+    proxy.lose_power()
+    async with asyncio.timeout(20):
+        await append_patiently(journal, 1)
+    assert list(await journal.read(Position(0), 10)) == LOG[:2]
+    await journal.close()
+    await proxy.close()
+    await asyncio.gather(*natsclient._CLOSING)
     gc.collect()
 
 
@@ -468,9 +441,9 @@ def test_account_with_size_limit_gets_limited_streams(tmp_path: Path) -> None:
         server.kill()
 
 
-def test_trim_before_oldest_batch_sends_no_request(nats_server: NatsServer, monkeypatch: Any) -> None:
+async def test_trim_before_oldest_batch_sends_no_request(nats_server: NatsServer, monkeypatch: Any) -> None:
     # Some servers delete everything when they are asked to purge what is before the first message.
-    async def scenario(journal: NatsJournal) -> None:
+    async with closing(await NatsJournal.open(nats_server.place("untrimmed"))) as journal:
         for index in range(3):
             await journal.append(LOG[index], Position(index))
         purged: list[Any] = []
@@ -483,5 +456,3 @@ def test_trim_before_oldest_batch_sends_no_request(nats_server: NatsServer, monk
         assert purged == []
         await journal.trim(Position(2))
         assert purged == [{"seq": 2}]
-
-    use(nats_server.place("untrimmed"), scenario)

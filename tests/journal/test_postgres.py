@@ -18,6 +18,7 @@ from weft.journal.postgres import PostgresJournal
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace
+from weft.runtime.closing import closing
 
 # Calls with a deadline of one second must end by then, even on a busy machine.
 BUSY_S = 10.0
@@ -34,11 +35,8 @@ ANOTHER = ELSEWHERE.log[2]
 
 def use(place: Any, scenario: Callable[[PostgresJournal], Awaitable[None]]) -> None:
     async def main() -> None:
-        journal = await PostgresJournal.open(place)
-        try:
+        async with closing(await PostgresJournal.open(place)) as journal:
             await scenario(journal)
-        finally:
-            await journal.close()
 
     asyncio.run(main())
 
@@ -94,8 +92,8 @@ async def slow_to_close(server: PostgresServer) -> AsyncIterator[int]:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def test_broken_connection_is_replaced(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_broken_connection_is_replaced(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("broken"))) as journal:
         await append_all(journal, last=4)
         await end_connections(postgres_server)
         await append_all(journal, first=4, last=5)
@@ -105,31 +103,24 @@ def test_broken_connection_is_replaced(postgres_server: PostgresServer) -> None:
         await append_all(journal, first=5, last=6)
         await asyncio.wait_for(waiting, 5)
 
-    use(postgres_server.place("broken"), scenario)
+
+async def test_connection_ended_while_idle_is_replaced(postgres_server: PostgresServer) -> None:
+    async with slow_to_close(postgres_server) as port:
+        place = postgres_server.place("ended")
+        behind = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
+        journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(behind,)))
+        await append_all(journal, last=4)
+        await asyncio.gather(*(journal.tail() for _ in range(3)))
+        await end_connections(postgres_server)
+
+        await append_all(journal, first=4, last=5)
+        assert await journal.tail() == 5
+        assert list(await journal.read(Position(0), 10)) == LOG[:5]
+        await journal.close()
 
 
-def test_connection_ended_while_idle_is_replaced(
-    postgres_server: PostgresServer,
-) -> None:
-    async def main() -> None:
-        async with slow_to_close(postgres_server) as port:
-            place = postgres_server.place("ended")
-            behind = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
-            journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(behind,)))
-            await append_all(journal, last=4)
-            await asyncio.gather(*(journal.tail() for _ in range(3)))
-            await end_connections(postgres_server)
-
-            await append_all(journal, first=4, last=5)
-            assert await journal.tail() == 5
-            assert list(await journal.read(Position(0), 10)) == LOG[:5]
-            await journal.close()
-
-    asyncio.run(main())
-
-
-def test_interrupted_read_is_repeated(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_interrupted_read_is_repeated(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("reads"))) as journal:
         await append_all(journal, last=3)
         ended = False
 
@@ -142,26 +133,23 @@ def test_interrupted_read_is_repeated(postgres_server: PostgresServer) -> None:
 
         assert await journal._ask("read", end_then_ask) == 3
 
-    use(postgres_server.place("reads"), scenario)
 
-
-def test_silent_host_leaves_time_for_next_one(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_host_leaves_time_for_next_one(
+    postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("weft.journal.postgres_hosts.CONNECT_MS_MAX", 200)
 
     async def stay_silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
 
-    async def main() -> None:
-        async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
-            port, place = silent.sockets[0].getsockname()[1], postgres_server.place("second")
-            silent_url = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
-            journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(silent_url, *place.servers)))
-            await append_all(journal, last=2)
-            assert await journal.tail() == 2
-            await journal.close()
-
-    asyncio.run(main())
+    async with await asyncio.start_server(stay_silent, "127.0.0.1", 0) as silent:
+        port, place = silent.sockets[0].getsockname()[1], postgres_server.place("second")
+        silent_url = place.servers[0].replace(f":{postgres_server.port}/", f":{port}/")
+        journal = await PostgresJournal.open(msgspec.structs.replace(place, servers=(silent_url, *place.servers)))
+        await append_all(journal, last=2)
+        assert await journal.tail() == 2
+        await journal.close()
 
 
 def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -221,20 +209,16 @@ def lose_one_answer(journal: PostgresJournal, then: Callable[..., Awaitable[None
     journal._append = LostConnection()
 
 
-def test_append_with_lost_answer_is_not_repeated(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_append_with_lost_answer_is_not_repeated(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("lost"))) as journal:
         await append_all(journal, last=1)
         lose_one_answer(journal, journal._append.fetchrow)
         await append_all(journal, first=1, last=2)
         assert list(await journal.read(Position(0), 10)) == LOG[:2]
 
-    use(postgres_server.place("lost"), scenario)
 
-
-def test_lost_append_differs_from_other_writers_batch(
-    postgres_server: PostgresServer,
-) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_lost_append_differs_from_other_writers_batch(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("replaced"))) as journal:
         other = await PostgresJournal.open(postgres_server.place("replaced"))
         await append_all(journal, last=2)
         lose_one_answer(journal, lambda *_: other.append(ANOTHER, Position(2)))
@@ -242,8 +226,6 @@ def test_lost_append_differs_from_other_writers_batch(
             await journal.append(LOG[2], Position(2))
         assert list(await journal.read(Position(0), 10)) == [*LOG[:2], ANOTHER]
         await other.close()
-
-    use(postgres_server.place("replaced"), scenario)
 
 
 def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -292,10 +274,10 @@ def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.MonkeyP
         server.kill()
 
 
-def test_timed_out_request_gives_up_its_connection(
+async def test_timed_out_request_gives_up_its_connection(
     postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("slow"))) as journal:
         await append_all(journal, last=3)
         monkeypatch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 300)
         connection = await asyncpg.connect(postgres_server.url)
@@ -309,19 +291,15 @@ def test_timed_out_request_gives_up_its_connection(
         await connection.close()
         assert await journal.tail() == 3
 
-    use(postgres_server.place("slow"), scenario)
 
-
-def test_first_wait_finds_batch_from_before_it_listened(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_first_wait_finds_batch_from_before_it_listened(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("late"))) as journal:
         await append_all(journal, last=2)
         await asyncio.wait_for(journal.wait(Position(1), 60_000), BUSY_S)
 
-    use(postgres_server.place("late"), scenario)
 
-
-def test_follower_reconnects_its_listener(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_follower_reconnects_its_listener(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("deaf"))) as journal:
         await append_all(journal, last=1)
         await journal.wait(Position(1), 10)
         await execute(
@@ -334,14 +312,11 @@ def test_follower_reconnects_its_listener(postgres_server: PostgresServer) -> No
         await append_all(journal, first=1, last=2)
         await asyncio.wait_for(waiting, 5)
 
-    use(postgres_server.place("deaf"), scenario)
-
 
 @pytest.mark.parametrize("payload", ["999999", "a letter to a friend"])
-def test_wrong_hint_wakes_follower_once(postgres_server: PostgresServer, payload: str) -> None:
+async def test_wrong_hint_wakes_follower_once(postgres_server: PostgresServer, payload: str) -> None:
     name = f"rumour{len(payload)}"
-
-    async def scenario(journal: PostgresJournal) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place(name))) as journal:
         await append_all(journal, last=1)
         await journal.wait(Position(1), 10)
         waiting = asyncio.ensure_future(journal.wait(Position(1), 5_000))
@@ -353,11 +328,9 @@ def test_wrong_hint_wakes_follower_once(postgres_server: PostgresServer, payload
             await journal.wait(Position(1), 100)
         assert asyncio.get_running_loop().time() - began_s > 0.15
 
-    use(postgres_server.place(name), scenario)
 
-
-def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("wide"))) as journal:
         await append_all(journal, last=8)
         limit_bytes = sum(len(sealed.body) for sealed in LOG[:3]) - 1
         monkeypatch.setattr("weft.journal.postgres.JOURNAL_READ_BYTES_MAX", limit_bytes)
@@ -373,13 +346,10 @@ def test_read_is_limited_in_size(postgres_server: PostgresServer, monkeypatch: p
             await journal.read(Position(5), 100)
         assert damage.value.position == 6
 
-    use(postgres_server.place("wide"), scenario)
 
-
-def test_interrupted_trim_continues(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_trim_continues(postgres_server: PostgresServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.journal.postgres._TRIM_AT_ONCE", 2)
-
-    async def scenario(journal: PostgresJournal) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("parts"))) as journal:
         await append_all(journal, last=9)
         # The state after an interrupted trim: the tail says six, but the rows are still there.
         await execute(postgres_server, "UPDATE parts.tail SET first = 6")
@@ -390,30 +360,25 @@ def test_interrupted_trim_continues(postgres_server: PostgresServer, monkeypatch
         await connection.close()
         assert list(await journal.read(Position(5), 10)) == LOG[5:9]
 
-    use(postgres_server.place("parts"), scenario)
+
+async def test_two_writers_conflict_at_any_isolation_level(postgres_server: PostgresServer) -> None:
+    place = postgres_server.place("strict")
+    await execute(postgres_server, "ALTER ROLE weft SET default_transaction_isolation = 'serializable'")
+    try:
+        journals = [await PostgresJournal.open(place) for _ in range(2)]
+    finally:
+        await execute(postgres_server, "ALTER ROLE weft RESET default_transaction_isolation")
+    for index in range(5):
+        outcomes = await asyncio.gather(
+            *(journal.append(LOG[index], Position(index)) for journal in journals), return_exceptions=True
+        )
+        assert sorted(type(one).__name__ for one in outcomes) == ["NoneType", "PositionTaken"]
+    for journal in journals:
+        await journal.close()
 
 
-def test_two_writers_conflict_at_any_isolation_level(postgres_server: PostgresServer) -> None:
-    async def main() -> None:
-        place = postgres_server.place("strict")
-        await execute(postgres_server, "ALTER ROLE weft SET default_transaction_isolation = 'serializable'")
-        try:
-            journals = [await PostgresJournal.open(place) for _ in range(2)]
-        finally:
-            await execute(postgres_server, "ALTER ROLE weft RESET default_transaction_isolation")
-        for index in range(5):
-            outcomes = await asyncio.gather(
-                *(journal.append(LOG[index], Position(index)) for journal in journals), return_exceptions=True
-            )
-            assert sorted(type(one).__name__ for one in outcomes) == ["NoneType", "PositionTaken"]
-        for journal in journals:
-            await journal.close()
-
-    asyncio.run(main())
-
-
-def test_missing_tail_record_is_damage(postgres_server: PostgresServer) -> None:
-    async def scenario(journal: PostgresJournal) -> None:
+async def test_missing_tail_record_is_damage(postgres_server: PostgresServer) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place("noteless"))) as journal:
         await append_all(journal, last=2)
         await execute(postgres_server, "DELETE FROM noteless.tail")
         for verb in (
@@ -424,8 +389,6 @@ def test_missing_tail_record_is_damage(postgres_server: PostgresServer) -> None:
         ):
             with pytest.raises(JournalDamaged, match="record of where the log ends"):
                 await verb()
-
-    use(postgres_server.place("noteless"), scenario)
 
 
 def without_rights(place: Any) -> Any:
@@ -455,16 +418,13 @@ def test_missing_permissions_are_reported(postgres_server: PostgresServer) -> No
     use(without_rights(postgres_server.place("given")), append_all)
 
 
-def test_coordinators_can_create_schema_at_once(postgres_server: PostgresServer) -> None:
-    async def main() -> None:
-        place = postgres_server.place("together")
-        journals = await asyncio.gather(*(PostgresJournal.open(place) for _ in range(4)))
-        await append_all(journals[0], last=2)
-        assert list(await journals[1].read(Position(0), 10)) == LOG[:2]
-        for journal in journals:
-            await journal.close()
-
-    asyncio.run(main())
+async def test_coordinators_can_create_schema_at_once(postgres_server: PostgresServer) -> None:
+    place = postgres_server.place("together")
+    journals = await asyncio.gather(*(PostgresJournal.open(place) for _ in range(4)))
+    await append_all(journals[0], last=2)
+    assert list(await journals[1].read(Position(0), 10)) == LOG[:2]
+    for journal in journals:
+        await journal.close()
 
 
 @pytest.mark.parametrize(
@@ -477,17 +437,14 @@ def test_coordinators_can_create_schema_at_once(postgres_server: PostgresServer)
         ("DELETE FROM {}.batches", 1),
     ],
 )
-def test_damage_is_reported_by_position(postgres_server: PostgresServer, harm: str, position: int) -> None:
+async def test_damage_is_reported_by_position(postgres_server: PostgresServer, harm: str, position: int) -> None:
     name = f"harmed{abs(hash(harm))}"
-
-    async def scenario(journal: PostgresJournal) -> None:
+    async with closing(await PostgresJournal.open(postgres_server.place(name))) as journal:
         await append_all(journal, last=10)
         await execute(postgres_server, harm.format(name))
         with pytest.raises(JournalDamaged) as damage:
             await journal.read(Position(0), 100)
         assert damage.value.position == position
-
-    use(postgres_server.place(name), scenario)
 
 
 def test_server_without_fsync_is_refused() -> None:

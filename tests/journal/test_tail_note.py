@@ -21,6 +21,7 @@ from weft.model.digest_encoding import Digest
 from weft.model.errors import JournalDamaged, PendingFailed
 from weft.model.ids import Position
 from weft.receipts import Domain, SigningKey
+from weft.runtime.closing import closing
 
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 CORE = CoreHarness.with_cluster()
@@ -87,11 +88,8 @@ DAMAGES = (flip_middle_byte, truncate_wal, remove_wal, empty_journal, remove_jou
 
 
 async def log_of(disk: Path) -> list[SealedBatch]:
-    journal = SqliteJournal(disk)
-    try:
+    async with closing(SqliteJournal(disk)) as journal:
         return list(await journal.read(Position(0), 100))
-    finally:
-        await journal.close()
 
 
 def test_journal_opens_complete_after_kill(tmp_path: Path) -> None:
@@ -109,22 +107,18 @@ def test_truncated_journal_is_refused_and_unchanged(tmp_path: Path, harm: Damage
     assert before == {name: (disk / name).read_bytes() for name in before}
 
 
-def test_copy_made_while_journal_is_written_opens(tmp_path: Path) -> None:
+async def test_copy_made_while_journal_is_written_opens(tmp_path: Path) -> None:
     """`tar` copies the journal first and its tail note last, and more batches are appended in between."""
     original, copy = tmp_path / "original", tmp_path / "copy"
     original.mkdir()
-
-    async def scenario() -> None:
-        journal = SqliteJournal(original)
-        for place, sealed in enumerate(LOG):
-            if place == END - 5:
-                shutil.copytree(original, copy)
-            await journal.append(sealed, Position(place))
-        shutil.copy(original / "journal.sqlite.tail", copy)
-        await journal.close()
-        assert await log_of(copy) == LOG[:-5]
-
-    asyncio.run(scenario())
+    journal = SqliteJournal(original)
+    for place, sealed in enumerate(LOG):
+        if place == END - 5:
+            shutil.copytree(original, copy)
+        await journal.append(sealed, Position(place))
+    shutil.copy(original / "journal.sqlite.tail", copy)
+    await journal.close()
+    assert await log_of(copy) == LOG[:-5]
 
 
 async def salvage(disk: Path, *, forced: bool = False) -> Restored:

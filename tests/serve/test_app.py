@@ -4,26 +4,22 @@ import asyncio
 
 import pytest
 
-from tests.api_client import ApiClient, FakeLender, run_with_coordinator
+from tests.api_client import ApiClient, FakeLender, running_coordinator
 from weft.model.stripes import STRIPE_BYTES
 from weft.serve import app
 from weft.telemetry import REPEATED_MAX
 
 
-def test_deeply_nested_json_is_refused() -> None:
-    async def scenario(client: ApiClient) -> None:
-        for body in (b"[" * 100_000, b'{"name": ' + b"[" * 100_000 + b"]" * 100_000 + b"}"):
-            answer = await client("POST", "/cluster", body)
-            assert (answer.status_code, answer.json()["code"]) == (400, "MALFORMED_JSON")
-        assert "bug" not in client.log.getvalue()
-
-    run_with_coordinator(scenario)
+async def test_deeply_nested_json_is_refused(client: ApiClient) -> None:
+    for body in (b"[" * 100_000, b'{"name": ' + b"[" * 100_000 + b"]" * 100_000 + b"}"):
+        answer = await client("POST", "/cluster", body)
+        assert (answer.status_code, answer.json()["code"]) == (400, "MALFORMED_JSON")
+    assert "bug" not in client.log.getvalue()
 
 
-def test_heartbeats_are_exempt_from_request_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_heartbeats_are_exempt_from_request_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app, "REQUESTS_MAX", 1)
-
-    async def scenario(client: ApiClient) -> None:
+    async with running_coordinator() as client:
         lender = FakeLender(client, "a")
         await client.create_cluster(lender)
         await client.ok("POST", "/regions", {"name": "r", "size_bytes": STRIPE_BYTES})
@@ -35,27 +31,19 @@ def test_heartbeats_are_exempt_from_request_limit(monkeypatch: pytest.MonkeyPatc
         assert (await asyncio.wait_for(waiting, 5))["state"] == "ready"
         assert (await client("GET", "/health")).status_code == 200
 
-    run_with_coordinator(scenario)
-
 
 @pytest.mark.parametrize("scheme", ["Bearer", "bearer", "BEARER"])
-def test_authorization_scheme_is_case_insensitive(scheme: str) -> None:
-    async def scenario(client: ApiClient) -> None:
-        assert (
-            await client("GET", "/metrics", authorization=f"{scheme} right", accept="text/plain")
-        ).status_code == 200
-        quoted = f'{scheme} "right"'
-        assert (await client("GET", "/metrics", authorization=quoted, accept="text/plain")).status_code == 200
-        for wrong in (f"{scheme} wrong", "Basic right", f"{scheme}right"):
-            assert (await client("GET", "/metrics", authorization=wrong)).status_code == 401
-
-    run_with_coordinator(scenario, tokens=("right",))
+@pytest.mark.coordinator(tokens=("right",))
+async def test_authorization_scheme_is_case_insensitive(client: ApiClient, scheme: str) -> None:
+    assert (await client("GET", "/metrics", authorization=f"{scheme} right", accept="text/plain")).status_code == 200
+    quoted = f'{scheme} "right"'
+    assert (await client("GET", "/metrics", authorization=quoted, accept="text/plain")).status_code == 200
+    for wrong in (f"{scheme} wrong", "Basic right", f"{scheme}right"):
+        assert (await client("GET", "/metrics", authorization=wrong)).status_code == 401
 
 
-def test_refused_requests_do_not_fill_log() -> None:
-    async def scenario(client: ApiClient) -> None:
-        for _ in range(100):
-            assert (await client("GET", "/nodes")).status_code == 401
-        assert client.log.getvalue().count("refused because of its token") == REPEATED_MAX
-
-    run_with_coordinator(scenario, tokens=("right",))
+@pytest.mark.coordinator(tokens=("right",))
+async def test_refused_requests_do_not_fill_log(client: ApiClient) -> None:
+    for _ in range(100):
+        assert (await client("GET", "/nodes")).status_code == 401
+    assert client.log.getvalue().count("refused because of its token") == REPEATED_MAX

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -67,8 +67,13 @@ class Client:
 Connect = Callable[[], Awaitable[Client]]
 
 
-@asynccontextmanager
-async def serving(app: App) -> AsyncIterator[Connect]:
+@pytest.fixture
+def app() -> App:
+    return App()
+
+
+@pytest.fixture
+async def connect(app: App) -> AsyncIterator[Connect]:
     """Run a server on a free port, and yield a function that connects to it."""
     listening = asyncio.Event()
     with bind("127.0.0.1", 0) as listener:
@@ -91,15 +96,6 @@ async def serving(app: App) -> AsyncIterator[Connect]:
             await task
 
 
-def run(scenario: Callable[[App, Connect], Awaitable[None]]) -> None:
-    async def run_scenario() -> None:
-        app = App()
-        async with serving(app) as connect:
-            await scenario(app, connect)
-
-    asyncio.run(run_scenario())
-
-
 def head(padding_bytes: int, *, headers: int = 1) -> bytes:
     each = b"x" * (padding_bytes // headers)
     lines = b"".join(b"x-%d: %b\r\n" % (number, each) for number in range(headers))
@@ -107,42 +103,33 @@ def head(padding_bytes: int, *, headers: int = 1) -> bytes:
 
 
 @pytest.mark.parametrize("headers", [1, 100])
-def test_request_head_is_limited_to_64_kib(headers: int) -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        client = await connect()
-        client.send(head(HEAD_BYTES_MAX - 2_000, headers=headers))
-        assert (await client.answer())[0] == 200
-        client.send(head(HEAD_BYTES_MAX + 2_000, headers=headers))
-        status, headers_received, body = await client.answer()
-        assert (status, headers_received["connection"], b"HEAD_TOO_LARGE" in body) == (431, "close", True)
-        assert await client.is_closed()
-
-    run(scenario)
+async def test_request_head_is_limited_to_64_kib(app: App, connect: Connect, headers: int) -> None:
+    client = await connect()
+    client.send(head(HEAD_BYTES_MAX - 2_000, headers=headers))
+    assert (await client.answer())[0] == 200
+    client.send(head(HEAD_BYTES_MAX + 2_000, headers=headers))
+    status, headers_received, body = await client.answer()
+    assert (status, headers_received["connection"], b"HEAD_TOO_LARGE" in body) == (431, "close", True)
+    assert await client.is_closed()
 
 
-def test_endless_header_is_refused_without_blocking_others() -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        endless, other = await connect(), await connect()
-        endless.send(b"GET / HTTP/1.1\r\nx-a: ")
-        for _ in range(8):
-            endless.send(b"a" * HEAD_BYTES_MAX)
-            other.send(head(0))
-            assert (await other.answer())[0] == 200
-        assert (await endless.answer())[0] == 431
-        assert await endless.is_closed()
-
-    run(scenario)
+async def test_endless_header_is_refused_without_blocking_others(app: App, connect: Connect) -> None:
+    endless, other = await connect(), await connect()
+    endless.send(b"GET / HTTP/1.1\r\nx-a: ")
+    for _ in range(8):
+        endless.send(b"a" * HEAD_BYTES_MAX)
+        other.send(head(0))
+        assert (await other.answer())[0] == 200
+    assert (await endless.answer())[0] == 431
+    assert await endless.is_closed()
 
 
-def test_endless_trailer_closes_connection() -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        client = await connect()
-        client.send(b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\nx-a: ")
-        for _ in range(64):
-            client.send(b"a" * HEAD_BYTES_MAX)
-        assert await client.is_closed()
-
-    run(scenario)
+async def test_endless_trailer_closes_connection(app: App, connect: Connect) -> None:
+    client = await connect()
+    client.send(b"POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\nx-a: ")
+    for _ in range(64):
+        client.send(b"a" * HEAD_BYTES_MAX)
+    assert await client.is_closed()
 
 
 @contextmanager
@@ -154,80 +141,75 @@ def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("begun", [b"GET / HTT", b"GET / HTTP/1.1\r\nhost: x\r\n", b"\r\n"])
-def test_incomplete_request_head_times_out(begun: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        with short_timeouts(monkeypatch):
-            client = await connect()
-            client.send(begun)
-            assert (await client.answer())[0] == 504
-            assert await client.is_closed()
-
-    run(scenario)
-
-
-def test_pipelined_request_does_not_affect_first_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        with short_timeouts(monkeypatch):
-            client = await connect()
-            client.send(WAIT + b"GET / HT")
-            await asyncio.sleep(0.2)
-            app.go_on.set()
-            assert (await client.answer())[0] == 200
-
-    run(scenario)
+async def test_incomplete_request_head_times_out(
+    app: App, connect: Connect, begun: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with short_timeouts(monkeypatch):
+        client = await connect()
+        client.send(begun)
+        assert (await client.answer())[0] == 504
+        assert await client.is_closed()
 
 
-def test_client_that_reads_nothing_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        closed, original = asyncio.Event(), connection.Connection.connection_lost
-
-        def record_close(self: connection.Connection, cause: Exception | None) -> None:
-            original(self, cause)
-            closed.set()
-
-        monkeypatch.setattr(connection.Connection, "connection_lost", record_close)
-        with short_timeouts(monkeypatch):
-            client = await connect()
-            client.writer.transport.pause_reading()  # type: ignore[attr-defined]
-            client.send(b"GET /much HTTP/1.1\r\nhost: x\r\n\r\n")
-            async with asyncio.timeout(20):
-                await closed.wait()
-            client.writer.transport.resume_reading()  # type: ignore[attr-defined]
-            assert await client.is_closed()
-            assert client.read_bytes < ANSWER_BYTES
-
-    run(scenario)
+async def test_pipelined_request_does_not_affect_first_answer(
+    app: App, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with short_timeouts(monkeypatch):
+        client = await connect()
+        client.send(WAIT + b"GET / HT")
+        await asyncio.sleep(0.2)
+        app.go_on.set()
+        assert (await client.answer())[0] == 200
 
 
-def test_idle_connections_are_closed_before_waiting_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_reads_nothing_is_disconnected(
+    app: App, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    closed, original = asyncio.Event(), connection.Connection.connection_lost
+
+    def record_close(self: connection.Connection, cause: Exception | None) -> None:
+        original(self, cause)
+        closed.set()
+
+    monkeypatch.setattr(connection.Connection, "connection_lost", record_close)
+    with short_timeouts(monkeypatch):
+        client = await connect()
+        client.writer.transport.pause_reading()  # type: ignore[attr-defined]
+        client.send(b"GET /much HTTP/1.1\r\nhost: x\r\n\r\n")
+        async with asyncio.timeout(20):
+            await closed.wait()
+        client.writer.transport.resume_reading()  # type: ignore[attr-defined]
+        assert await client.is_closed()
+        assert client.read_bytes < ANSWER_BYTES
+
+
+@pytest.fixture
+def eight_connections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "CONNECTIONS_MAX", 8)
 
-    async def scenario(app: App, connect: Connect) -> None:
-        waiting = [await connect() for _ in range(4)]
-        for client in waiting:
-            client.send(WAIT)
-            await app.waiting.acquire()
-        silent = [await connect() for _ in range(12)]
-        late = await connect()
-        late.send(head(0))
-        assert (await late.answer())[0] == 200
-        assert await silent[0].is_closed()
-        for client in (late, *[await connect() for _ in range(3)]):
-            waiting.append(client)
-            client.send(WAIT)
-            await app.waiting.acquire()
-        refused = await connect()
-        assert (await refused.answer())[0] == 503
-        app.go_on.set()
-        assert [(await client.answer())[0] for client in waiting] == [200] * 8
 
-    run(scenario)
+@pytest.mark.usefixtures("eight_connections")
+async def test_idle_connections_are_closed_before_waiting_ones(app: App, connect: Connect) -> None:
+    waiting = [await connect() for _ in range(4)]
+    for client in waiting:
+        client.send(WAIT)
+        await app.waiting.acquire()
+    silent = [await connect() for _ in range(12)]
+    late = await connect()
+    late.send(head(0))
+    assert (await late.answer())[0] == 200
+    assert await silent[0].is_closed()
+    for client in (late, *[await connect() for _ in range(3)]):
+        waiting.append(client)
+        client.send(WAIT)
+        await app.waiting.acquire()
+    refused = await connect()
+    assert (await refused.answer())[0] == 503
+    app.go_on.set()
+    assert [(await client.answer())[0] for client in waiting] == [200] * 8
 
 
-def test_answer_has_date_header() -> None:
-    async def scenario(app: App, connect: Connect) -> None:
-        client = await connect()
-        client.send(head(0))
-        assert (await client.answer())[1]["date"].endswith(" gmt")
-
-    run(scenario)
+async def test_answer_has_date_header(app: App, connect: Connect) -> None:
+    client = await connect()
+    client.send(head(0))
+    assert (await client.answer())[1]["date"].endswith(" gmt")

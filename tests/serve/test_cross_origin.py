@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.api_client import ApiClient, run_with_coordinator
+from tests.api_client import running_coordinator
 from weft.config import own_names
 from weft.model.errors import CrossOrigin, UnsupportedMedia
 from weft.serve import CrossOriginGuard
@@ -68,15 +68,10 @@ def test_link_to_own_page_may_be_followed() -> None:
     check("GET", host="127.0.0.1:8080", sec_fetch_site="cross-site")
 
 
-def test_token_makes_origin_irrelevant() -> None:
+async def test_token_makes_origin_irrelevant() -> None:
     page = {"origin": "http://page.example", "content_type": "text/plain"}
-
-    async def with_token(client: ApiClient) -> None:
+    async with running_coordinator(tokens=("right",)) as client:
         assert (await client("POST", "/nodes/a/drain", authorization="Bearer right", **page)).status_code == 404
-
-    async def without(client: ApiClient) -> None:
+    async with running_coordinator() as client:
         refused = await client("POST", "/nodes/a/drain", **page)
         assert (refused.status_code, refused.json()["code"]) == (403, "CROSS_ORIGIN")
-
-    run_with_coordinator(with_token, tokens=("right",))
-    run_with_coordinator(without)

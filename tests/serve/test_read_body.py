@@ -53,21 +53,18 @@ def test_incomplete_body_times_out() -> None:
         asyncio.run(read_body(half, 100, 1))
 
 
-def test_cancelled_read_is_cleaned_up() -> None:
-    async def scenario() -> None:
-        cleaned = asyncio.Event()
+async def test_cancelled_read_is_cleaned_up() -> None:
+    cleaned = asyncio.Event()
 
-        async def never() -> Any:
-            try:
-                await asyncio.Event().wait()
-            finally:
-                cleaned.set()
+    async def never() -> Any:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            cleaned.set()
 
-        reading = asyncio.ensure_future(read_body(never, 100, 60_000))
-        await asyncio.sleep(0)
-        reading.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await reading
-        assert cleaned.is_set()
-
-    asyncio.run(scenario())
+    reading = asyncio.ensure_future(read_body(never, 100, 60_000))
+    await asyncio.sleep(0)
+    reading.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await reading
+    assert cleaned.is_set()

@@ -226,22 +226,19 @@ def test_state_after_outages_equals_state_without(outages: int, writes: int) -> 
     assert (without_outages.failovers, without_outages.reconciliations) == (0, 0)
 
 
-def test_outages_below_threshold_cause_no_failover() -> None:
-    async def scenario(lab: Lab) -> None:
-        chance = random.Random(7)
-        await lab.serve()
-        await lab.create_cluster()
-        writing = asyncio.ensure_future(write_all(lab, writes_of(0, 200), chance, 0.5))
-        for _ in range(50):
-            lab.primary.is_down = True
-            await asyncio.sleep(1.8 * INTERVAL_MS / 1_000)
-            lab.primary.is_down = False
-            await asyncio.sleep(1.2 * INTERVAL_MS / 1_000)
-        await writing
-        now = lab.availability.state.now
-        assert (now.failover_count, now.reconciliation_count, lab.kept(Role.SECONDARY)) == (0, 0, [])
-
-    live(scenario)
+async def test_outages_below_threshold_cause_no_failover(lab: Lab) -> None:
+    chance = random.Random(7)
+    await lab.serve()
+    await lab.create_cluster()
+    writing = asyncio.ensure_future(write_all(lab, writes_of(0, 200), chance, 0.5))
+    for _ in range(50):
+        lab.primary.is_down = True
+        await asyncio.sleep(1.8 * INTERVAL_MS / 1_000)
+        lab.primary.is_down = False
+        await asyncio.sleep(1.2 * INTERVAL_MS / 1_000)
+    await writing
+    now = lab.availability.state.now
+    assert (now.failover_count, now.reconciliation_count, lab.kept(Role.SECONDARY)) == (0, 0, [])
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in (1, 2))])

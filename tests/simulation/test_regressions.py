@@ -180,24 +180,21 @@ class GatedJournal(MemoryJournal):
         await super().append(sealed, expected_position)
 
 
-def test_node_removed_during_heartbeat_leaves_no_engines() -> None:
-    async def scenario() -> None:
-        journal = GatedJournal()
-        async with running_coordinator(journal) as client:
-            lender = FakeLender(client, "n0")
-            await client.create_cluster(lender)
-            await client.ok("POST", "/regions", {"name": "r", "size_bytes": 4096})
-            await lender.send_heartbeat()
-            journal.gate = asyncio.Event()
-            removing = asyncio.ensure_future(client("DELETE", "/nodes/n0"))
-            await client.settle()
-            body = lender.heartbeat_body()
-            body["observations"]["pools"] = [{"pool_id": "p0", "ready": True, "slots_free": 1, "slots_total": 1}]
-            heartbeat = asyncio.ensure_future(client("POST", "/nodes/n0/beat", body))
-            await client.settle()
-            journal.gate.set()
-            assert (await removing).status_code == 200
-            assert (await heartbeat).status_code == 404
-            assert dict(client.coordinator._observations.pools) == {}
-
-    asyncio.run(scenario())
+async def test_node_removed_during_heartbeat_leaves_no_engines() -> None:
+    journal = GatedJournal()
+    async with running_coordinator(journal) as client:
+        lender = FakeLender(client, "n0")
+        await client.create_cluster(lender)
+        await client.ok("POST", "/regions", {"name": "r", "size_bytes": 4096})
+        await lender.send_heartbeat()
+        journal.gate = asyncio.Event()
+        removing = asyncio.ensure_future(client("DELETE", "/nodes/n0"))
+        await client.settle()
+        body = lender.heartbeat_body()
+        body["observations"]["pools"] = [{"pool_id": "p0", "ready": True, "slots_free": 1, "slots_total": 1}]
+        heartbeat = asyncio.ensure_future(client("POST", "/nodes/n0/beat", body))
+        await client.settle()
+        journal.gate.set()
+        assert (await removing).status_code == 200
+        assert (await heartbeat).status_code == 404
+        assert dict(client.coordinator._observations.pools) == {}

@@ -8,6 +8,7 @@ import asyncio
 import io
 import random
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -155,7 +156,7 @@ async def take_other_branch(week: Week, missing: set[str]) -> None:
     settings = read_coordinator_settings({"WEFT_SECRET": SECRET.decode()}, data_dir=str(week.disk))
     snapshots = SnapshotFolder(week.disk / "snapshots", KEY)
     offline: Any = OfflineLedger(settings, snapshots, {}, week.clock, Chance("choose"), Log(week.log, int))
-    offline._open_layers = lambda: week.layers
+    offline._open_layers = lambda: nullcontext(week.layers)
     await offline.choose_branch(found[0].branch_id, None)
     await week.start()
     assert week.names() >= missing
