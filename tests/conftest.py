@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api_client import ApiClient, running_coordinator
+from tests.api_client import ApiClient, FakeLender, running_coordinator
 from tests.availability.lab import Lab
 from tests.dataplane.gpus import VARIABLE, Driver, build_double
 from tests.journal_servers import NatsCluster, NatsServer, PostgresServer
@@ -50,6 +50,14 @@ async def client(request: pytest.FixtureRequest) -> AsyncIterator[ApiClient]:
 
 
 @pytest.fixture
+async def lender(client: ApiClient) -> FakeLender:
+    """The node `a`, alone in a new cluster of the coordinator."""
+    made = FakeLender(client, "a")
+    await client.create_cluster(made)
+    return made
+
+
+@pytest.fixture
 def lab(request: pytest.FixtureRequest) -> Lab:
     """Layers in memory, in virtual time. The marker `lab` has its settings; with `on_disk` it keeps its cursors."""
     settings = settings_of(request, "lab")
@@ -85,22 +93,19 @@ def driver(request: pytest.FixtureRequest) -> Iterator[Driver]:
 @pytest.fixture(scope="session")
 def nats_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NatsServer]:
     """Run one NATS server for all tests. Each test uses a stream of its own."""
-    server = NatsServer(tmp_path_factory.mktemp("nats"))
-    yield server
-    server.kill()
+    with NatsServer(tmp_path_factory.mktemp("nats")) as server:
+        yield server
 
 
 @pytest.fixture
 def nats_cluster(tmp_path: Path) -> Iterator[NatsCluster]:
     """Run three NATS servers for one test, which may kill some."""
-    cluster = NatsCluster(tmp_path)
-    yield cluster
-    cluster.kill()
+    with NatsCluster(tmp_path) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="session")
 def postgres_server() -> Iterator[PostgresServer]:
     """Run one PostgreSQL server for all tests. Each test uses a schema of its own."""
-    server = PostgresServer()
-    yield server
-    server.kill()
+    with PostgresServer() as server:
+        yield server

@@ -1,12 +1,13 @@
 """Run the core's rules in tests, with a log and without a coordinator."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from tests.fakes import CountingRandom
 from weft.core.decision_context import DecisionContext
 from weft.core.dispatch import apply, decide
 from weft.core.replay import close_batch, follow
 from weft.core.state import Draft, State
+from weft.journal import Journal
 from weft.model.batch import Batch, Entry, SealedBatch, seal
 from weft.model.commands import AdmitBeat, Command, FoundCluster, OpenLedger, OpenTerm, RegisterNode
 from weft.model.constants import LedgerPolicy
@@ -95,12 +96,26 @@ class CoreHarness:
         self.log.append(sealed)
 
 
+async def append_all(journal: Journal, log: Iterable[SealedBatch]) -> None:
+    """Append batches to a journal, each at its own position."""
+    for sealed in log:
+        await journal.append(sealed, Position(sealed.batch.position - 1))
+
+
 def replay(log: Sequence[SealedBatch]) -> State:
     """Return the state that follows from a log alone."""
     state = State()
     for sealed in log:
         state.merge(follow(state, sealed))
     return state
+
+
+def core_with_nodes(*names: str) -> CoreHarness:
+    """Return a cluster that these nodes have joined, each in a batch of its own."""
+    core = CoreHarness.with_cluster()
+    for name in names:
+        core.execute(register_node(name))
+    return core
 
 
 def core_with_lenders(*stripes: int) -> CoreHarness:

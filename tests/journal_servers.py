@@ -14,7 +14,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -24,7 +26,14 @@ from weft.model.journal_address import JournalKind, JournalPlace
 DEADLINE_S = 20.0
 
 
-class NatsServer:
+class _Killed(AbstractContextManager[Any]):
+    """A server that is killed at the end of a `with` block."""
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+
+class NatsServer(_Killed):
     """A NATS server with JetStream and a data directory of its own."""
 
     def __init__(
@@ -91,7 +100,7 @@ class Routes:
         self.ports = {name: free_port() for name in names}
 
 
-class NatsCluster:
+class NatsCluster(_Killed):
     """Three NATS servers. Each has a replica of every batch."""
 
     def __init__(self, directory: Path) -> None:
@@ -108,7 +117,7 @@ class NatsCluster:
             server.kill()
 
 
-class PostgresServer:
+class PostgresServer(_Killed):
     """A PostgreSQL server with a data directory of its own. Root starts it as another user, without privileges."""
 
     def __init__(self, *settings: str) -> None:

@@ -107,9 +107,7 @@ async def test_invalid_stats_are_refused(client: ApiClient, wrong: bytes) -> Non
     assert (await client.ok("GET", "/node/node-1/stats"))["found"] is False
 
 
-async def test_stats_count_as_heartbeat_only_if_expected(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_stats_count_as_heartbeat_only_if_expected(client: ApiClient, lender: FakeLender) -> None:
     await client.ok("POST", "/register", SEED_NODE)
     await client.ok("POST", "/node/node-1/stats", SEED_STATS)
     client.clock.advance(29_000)

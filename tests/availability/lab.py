@@ -113,6 +113,21 @@ class Lab:
         self.availability = self.coordinator.availability
         return self.coordinator
 
+    async def serve_cluster(self, policy: AvailabilityPolicy = POLICY, limits: Limits | None = None) -> None:
+        """Start a coordinator, and create a cluster."""
+        await self.serve(policy, limits)
+        await self.create_cluster()
+
+    async def fail_over(self) -> None:
+        """Take the primary down, and wait until the secondary takes the writes."""
+        self.primary.is_down = True
+        await until(self, LayerStanding.DEGRADED)
+
+    async def recover(self) -> None:
+        """Bring the primary back, and wait until it has everything."""
+        self.primary.is_down = False
+        await until(self, LayerStanding.HEALTHY)
+
     async def kill(self) -> None:
         """End the coordinator as `kill -9` does: none of its tasks runs on, and nothing is closed in order."""
         assert self.availability._task is not None
@@ -131,6 +146,11 @@ class Lab:
 
     async def register(self, number: int) -> CommandResult:
         return await self.write(register_node(f"n{number}"), f"register-{number}")
+
+    async def register_each(self, numbers: range) -> None:
+        """Register nodes one after the other, so that each has a batch of its own."""
+        for number in numbers:
+            await self.register(number)
 
     async def post(self, blob: bytes) -> Role:
         """Store a blob as `POST /da/post` does."""

@@ -134,8 +134,7 @@ def test_blob_is_found_for_any_split() -> None:
 
 async def write_large_batch(lab: Lab, limit_bytes: int, count: int = 40) -> Position:
     """Write a log with a batch larger than the limit that the layers get afterwards, and return its position."""
-    await lab.serve(POLICY, QUICK)
-    await lab.create_cluster()
+    await lab.serve_cluster(POLICY, QUICK)
     for layer in lab.layers.values():
         layer.is_down = True
     await asyncio.gather(*(lab.register(number) for number in range(count)), return_exceptions=True)
@@ -182,8 +181,7 @@ async def test_parts_on_fallback_are_reconciled(lab: Lab) -> None:
     await lab.availability.state.until(lambda now: now.unshipped == 0)
     (listed,) = await lab.availability.pending(large - 1, 1)
     assert listed.size_bytes > 2 * LIMIT_BYTES
-    lab.primary.is_down = False
-    await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
+    await lab.recover()
     await lab.register(100)
     assert await layers_match_state(lab, P)
     assert (await lab.availability.compare()).details == ()
@@ -191,10 +189,8 @@ async def test_parts_on_fallback_are_reconciled(lab: Lab) -> None:
 
 @pytest.mark.lab(roles=[P, S], on_disk=True)
 async def test_whole_batch_on_fallback_is_reconciled_in_parts(lab: Lab) -> None:
-    await lab.serve(POLICY)
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
+    await lab.serve_cluster(POLICY)
+    await lab.fail_over()
     await asyncio.gather(*(lab.register(number) for number in range(40)))
     lab.primary.is_down, lab.primary.blob_bytes_max = False, LIMIT_BYTES  # type: ignore[misc]
     await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)

@@ -250,8 +250,7 @@ async def test_failed_put_triggers_check_of_fallback(lab: Lab) -> None:
 async def test_fallback_that_rejects_puts_is_skipped(lab: Lab) -> None:
     availability = await lab.watch()
     lab.layers[S].fails_before = Fault.lasting()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
+    await lab.fail_over()
     began_s = lab.loop.time()
     assert await lab.post(b"one") is E
     assert lab.loop.time() - began_s < 1.0
@@ -267,8 +266,7 @@ async def test_fallback_that_rejects_puts_is_skipped(lab: Lab) -> None:
 async def test_puts_to_only_fallback_are_limited(lab: Lab) -> None:
     availability = await lab.watch()
     lab.layers[S].fails_before = Fault.lasting()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
+    await lab.fail_over()
     with pytest.raises(LayerFailed):
         await lab.post(b"one")
     assert lab.standing is LayerStanding.UNAVAILABLE

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.availability.stages import CelestiaStage
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import CoreHarness, append_all, register_node
 from weft.availability.layer import Cursor, commit_to, without_archive
 from weft.availability.notes import Notes
 from weft.availability.snapshots import SNAPSHOT_AGE_MS, LayerSnapshots
@@ -50,8 +50,7 @@ async def ship_log(stage: CelestiaStage) -> tuple[LayerSnapshots, ShiftedClock, 
     core = CoreHarness.with_cluster()
     core.execute(register_node("1"))
     journal, blobs = MemoryJournal(), [envelopes(sealed)[0] for sealed in core.log]
-    for place, sealed in enumerate(core.log):
-        await journal.append(sealed, Position(place))
+    await append_all(journal, core.log)
     for blob in blobs:
         await stage.layer.put(blob)
     clock = ShiftedClock(core.log[-1].batch.at_ms)

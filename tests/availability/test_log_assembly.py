@@ -5,11 +5,11 @@ Damage is reported by position.
 
 import asyncio
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import CoreHarness, append_all, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.catalogue import Catalogue
 from weft.availability.layer import Cursor, Kept, Scan
@@ -340,35 +340,25 @@ async def test_rebuilt_journal_begins_after_snapshot() -> None:
     assert list(await target.journal.read(first, 100)) == LOG[first:]
 
 
-def run_on_journal(scenario: Callable[[MemoryJournal], object]) -> None:
-    async def main() -> None:
-        journal = MemoryJournal()
-        for place, sealed in enumerate(LOG):
-            await journal.append(sealed, Position(place))
-        await scenario(journal)
-
-    asyncio.run(main())
+@pytest.fixture
+async def journal() -> MemoryJournal:
+    await append_all(made := MemoryJournal(), LOG)
+    return made
 
 
-def test_rebuild_from_journal_up_to_position() -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        target = Target()
-        await rebuild_from_journal(journal, target, lambda _: None)
-        assert state_digest(target.state) == state_digest(CORE.state)
-        target = Target()
-        await rebuild_from_journal(journal, target, lambda _: None, until=HALF.state.marks.position)
-        assert state_digest(target.state) == state_digest(HALF.state)
-
-    run_on_journal(scenario)
+async def test_rebuild_from_journal_up_to_position(journal: MemoryJournal) -> None:
+    target = Target()
+    await rebuild_from_journal(journal, target, lambda _: None)
+    assert state_digest(target.state) == state_digest(CORE.state)
+    target = Target()
+    await rebuild_from_journal(journal, target, lambda _: None, until=HALF.state.marks.position)
+    assert state_digest(target.state) == state_digest(HALF.state)
 
 
-def test_trimmed_journal_needs_snapshot() -> None:
-    async def scenario(journal: MemoryJournal) -> None:
-        await journal.trim(Position(15))
-        with pytest.raises(JournalTrimmed):
-            await rebuild_from_journal(journal, Target(), lambda _: None)
-        target = Target()
-        await rebuild_from_journal(journal, target, lambda _: None, base=describe(HALF.state))
-        assert state_digest(target.state) == state_digest(CORE.state)
-
-    run_on_journal(scenario)
+async def test_trimmed_journal_needs_snapshot(journal: MemoryJournal) -> None:
+    await journal.trim(Position(15))
+    with pytest.raises(JournalTrimmed):
+        await rebuild_from_journal(journal, Target(), lambda _: None)
+    target = Target()
+    await rebuild_from_journal(journal, target, lambda _: None, base=describe(HALF.state))
+    assert state_digest(target.state) == state_digest(CORE.state)

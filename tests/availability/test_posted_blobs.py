@@ -133,8 +133,7 @@ async def test_primary_failure_costs_no_retries(lab: Lab) -> None:
         for blob in blobs(3):
             await lab.post(blob)
         await lab.tick("..")
-        lab.primary.is_down = True
-        await until(lab, LayerStanding.DEGRADED)
+        await lab.fail_over()
     assert [blob.retry_count for blob in await availability.pending(0, 10)] == [0, 0, 0]
 
 

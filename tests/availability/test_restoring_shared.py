@@ -12,7 +12,7 @@ from tests.api_client import running_coordinator
 from tests.availability.lab import list_as_earlier_version
 from tests.availability.test_log_assembly import CORE, HALF, KEY, LOG, blobs_of, forked, make_core
 from tests.coordinator.test_recovering import Server
-from tests.core_harness import register_node
+from tests.core_harness import append_all, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.layers import MemoryLayer
 from weft.availability.log_assembly import JournalTarget
@@ -138,8 +138,7 @@ async def test_partly_filled_journal_is_refused(
             await use()
     # Whatever fills the journal to the end makes it usable.
     journal = await open_journal(place, tmp_path)
-    for sealed in LOG[7:]:
-        await journal.append(sealed, Position(sealed.batch.position - 1))
+    await append_all(journal, LOG[7:])
     await journal.close()
     await start()
 

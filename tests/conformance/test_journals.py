@@ -7,13 +7,13 @@ import os
 import sqlite3
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import CoreHarness, append_all, register_node
 from weft.journal import Journal, MemoryJournal, SqliteJournal, open_journal
 from weft.journal.sqlite import FILE_NAME
 from weft.model.batch import SealedBatch
@@ -86,11 +86,6 @@ def use(opener: Opener | Callable[[], Journal], scenario: Callable[[Any], Awaita
     asyncio.run(main())
 
 
-async def append_all(journal: Journal, log: Sequence[SealedBatch], first: int = 0) -> None:
-    for position, sealed in enumerate(log, first):
-        await journal.append(sealed, Position(position))
-
-
 async def test_empty_journal_has_tail_zero(journal: Journal) -> None:
     assert await journal.tail() == 0
     assert list(await journal.read(Position(0), 10)) == []
@@ -104,15 +99,12 @@ async def test_appended_batches_are_read_in_order(journal: Journal) -> None:
     assert list(await journal.read(Position(len(LONG.log)), 4)) == []
 
 
-def test_sqlite_returns_a_long_log_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sqlite_returns_a_long_log_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.journal.sqlite.JOURNAL_READ_BYTES_MAX", 1)
-
-    async def scenario(journal: Journal) -> None:
+    async with closing(SqliteJournal(tmp_path)) as journal:
         await append_all(journal, LOG)
         parts = [await journal.read(Position(after), 100) for after in range(len(LOG))]
         assert parts == [[sealed] for sealed in LOG]
-
-    use(coroutine(lambda: SqliteJournal(tmp_path)), scenario)
 
 
 @pytest.mark.parametrize("expected", [0, 2])
@@ -132,18 +124,13 @@ async def test_one_of_two_simultaneous_appends_wins(journal: Journal) -> None:
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "nats", "postgres"])
-def test_durable_journal_survives_reopening(request: pytest.FixtureRequest, tmp_path: Path, kind: str) -> None:
+async def test_durable_journal_survives_reopening(request: pytest.FixtureRequest, tmp_path: Path, kind: str) -> None:
     opener = opener_of(request, kind, tmp_path)
-
-    async def write(journal: Journal) -> None:
+    async with closing(await opener()) as journal:
         await append_all(journal, LONG.log)
-
-    async def read(journal: Journal) -> None:
+    async with closing(await opener()) as journal:
         assert list(await journal.read(Position(0), 100)) == LONG.log
         assert list(await journal.read(Position(4), 3)) == LONG.log[4:7]
-
-    use(opener, write)
-    use(opener, read)
 
 
 async def test_reading_trimmed_batches_is_refused(journal: Journal) -> None:
@@ -173,19 +160,14 @@ async def test_trimming_before_first_batch_does_nothing(journal: Journal, before
 
 
 @pytest.mark.parametrize("kind", ["sqlite", "nats", "postgres"])
-def test_trimming_survives_reopening(request: pytest.FixtureRequest, tmp_path: Path, kind: str) -> None:
+async def test_trimming_survives_reopening(request: pytest.FixtureRequest, tmp_path: Path, kind: str) -> None:
     opener = opener_of(request, kind, tmp_path)
-
-    async def write(journal: Journal) -> None:
+    async with closing(await opener()) as journal:
         await append_all(journal, LONG.log)
         await journal.trim(Position(4))
-
-    async def read(journal: Journal) -> None:
+    async with closing(await opener()) as journal:
         assert await journal.oldest() == 4
         assert list(await journal.read(Position(3), 100)) == LONG.log[3:]
-
-    use(opener, write)
-    use(opener, read)
 
 
 async def test_empty_journal_begins_after_snapshot(journal: Journal) -> None:
@@ -194,7 +176,7 @@ async def test_empty_journal_begins_after_snapshot(journal: Journal) -> None:
     assert list(await journal.read(Position(6), 10)) == []
     with pytest.raises(PositionTaken):
         await journal.append(LONG.log[0], Position(0))
-    await append_all(journal, LONG.log[6:9], first=6)
+    await append_all(journal, LONG.log[6:9])
     assert (await journal.oldest(), await journal.tail()) == (7, 9)
     assert list(await journal.read(Position(6), 10)) == LONG.log[6:9]
     with pytest.raises(JournalTrimmed):
@@ -306,14 +288,12 @@ def test_journal_of_later_layout_is_refused(tmp_path: Path) -> None:
         SqliteJournal(tmp_path)
 
 
-def test_second_process_is_refused(tmp_path: Path) -> None:
-    async def scenario(_: Journal) -> None:
+async def test_second_process_is_refused(tmp_path: Path) -> None:
+    async with closing(SqliteJournal(tmp_path)):
         with pytest.raises(JournalLocked) as refusal:
             SqliteJournal(tmp_path)
         assert str(tmp_path) in str(refusal.value)
         assert refusal.value.pid == str(os.getpid())
-
-    use(lambda: SqliteJournal(tmp_path), scenario)
 
 
 def test_killed_process_leaves_no_lock(tmp_path: Path) -> None:

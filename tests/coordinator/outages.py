@@ -11,9 +11,7 @@ SHORT_TIMEOUTS = Limits(sweep_ms=3_600_000, available_ms_max=2_000, append_ms_ma
 
 async def outage(lab: Lab, policy: AvailabilityPolicy = POLICY) -> None:
     """Take the primary down, and make six writes that only the emergency layer keeps."""
-    await lab.serve(policy)
-    await lab.create_cluster()
+    await lab.serve_cluster(policy)
     lab.primary.is_down = True
     await until(lab, LayerStanding.EMERGENCY)
-    for number in range(6):
-        await lab.register(number)
+    await lab.register_each(range(6))

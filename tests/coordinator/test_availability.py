@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from tests.api_client import node_body, running_coordinator
-from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab, until
+from tests.api_client import ApiClient, node_body, running_coordinator
+from tests.availability.lab import INTERVAL_MS, POLICY, KeptJournal, Lab
 from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
 from tests.core_harness import register_node
 from weft.availability.layer import LayerHealth
@@ -20,8 +20,7 @@ from weft.testing.faults import Fault
 
 async def test_large_batch_is_split_to_fit_layer(lab: Lab) -> None:
     lab.primary.blob_bytes_max = 4_000  # type: ignore[misc]
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await asyncio.gather(*(lab.register(number) for number in range(60)))
     tail = await lab.journal.tail()
     assert lab.positions(P) == list(range(1, tail + 1))
@@ -34,8 +33,7 @@ async def test_large_batch_is_split_to_fit_layer(lab: Lab) -> None:
 
 @pytest.mark.lab(roles=[P])
 async def test_refused_blob_is_logged_once(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     lab.primary.blob_bytes_max = 100  # type: ignore[misc]
     lab.availability.shipping.__class__ = type("Old", (Shipping,), {"batch_bytes_max": 2**20})
     with pytest.raises(NotAvailableYet, match="at most 100 bytes"):
@@ -45,13 +43,12 @@ async def test_refused_blob_is_logged_once(lab: Lab) -> None:
     assert "at most 100 bytes" in logged[0]
 
 
-async def test_without_layers_commit_acknowledges_write() -> None:
-    async with running_coordinator() as client:
-        await client.ok("POST", "/cluster", {"name": "c"})
-        assert client.coordinator.availability is None
-        ledger = await client.ok("GET", "/ledger")
-        assert (ledger["acknowledgement"], ledger["layers"], ledger["da_state"]) == ("committed", [], None)
-        assert ledger["available_position"] == ledger["committed_position"] > 0
+async def test_without_layers_commit_acknowledges_write(client: ApiClient) -> None:
+    await client.ok("POST", "/cluster", {"name": "c"})
+    assert client.coordinator.availability is None
+    ledger = await client.ok("GET", "/ledger")
+    assert (ledger["acknowledgement"], ledger["layers"], ledger["da_state"]) == ("committed", [], None)
+    assert ledger["available_position"] == ledger["committed_position"] > 0
 
 
 async def test_write_is_acknowledged_once_primary_has_batch(lab: Lab) -> None:
@@ -66,8 +63,7 @@ async def test_write_is_acknowledged_once_primary_has_batch(lab: Lab) -> None:
 
 @pytest.mark.lab(roles=[P])
 async def test_write_without_working_layer_has_no_effect(lab: Lab) -> None:
-    await lab.serve(NO_TIMER)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER)
     await lab.tick("xxx")
     position, began_s = lab.coordinator.writer.state.marks.position, lab.loop.time()
     with pytest.raises(NoLayer):
@@ -77,8 +73,7 @@ async def test_write_without_working_layer_has_no_effect(lab: Lab) -> None:
 
 
 async def test_committed_write_without_layer_times_out_with_position(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     lab.primary.is_down = True
     with pytest.raises(NotAvailableYet) as refusal:
         await lab.register(1)
@@ -95,8 +90,7 @@ async def test_committed_write_without_layer_times_out_with_position(lab: Lab) -
 
 @pytest.mark.lab(roles=[P])
 async def test_repeated_request_is_answered_while_no_layer_works(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     first = await lab.register(1)
     lab.primary.is_down = True
     with pytest.raises(NotAvailableYet) as refusal:
@@ -122,8 +116,7 @@ async def test_repeat_of_late_commit_reports_its_position(lab: Lab) -> None:
             await super().append(sealed, expected_position)
 
     lab.journal = Late()
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     lab.primary.is_down = True
     with pytest.raises(NotAvailableYet):
         await lab.register(1)
@@ -138,8 +131,7 @@ async def test_repeat_of_late_commit_reports_its_position(lab: Lab) -> None:
 
 
 async def test_command_without_effect_waits_for_earlier_batches(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     await lab.register(1)
     lab.primary.is_down = True
     drain = DrainNode(node_id=NodeId("n1"))
@@ -152,8 +144,7 @@ async def test_command_without_effect_waits_for_earlier_batches(lab: Lab) -> Non
 
 
 async def test_unshipped_batches_block_further_commits(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     lab.primary.is_down = True
     outcomes = []
     for number in range(4):
@@ -169,11 +160,9 @@ async def test_unshipped_batches_block_further_commits(lab: Lab) -> None:
 async def test_committed_mode_acknowledges_without_layer_and_ships_later(lab: Lab) -> None:
     policy = POLICY.__class__(interval_ms=INTERVAL_MS, acknowledgement=Acknowledgement.COMMITTED)
     lab.primary.is_down = True
-    await lab.serve(policy)
-    await lab.create_cluster()
+    await lab.serve_cluster(policy)
     began_s = lab.loop.time()
-    for number in range(20):
-        await lab.register(number)
+    await lab.register_each(range(20))
     assert lab.loop.time() - began_s < 1.0
     assert lab.availability.state.now.unshipped == await lab.journal.tail()
     lab.primary.is_down = False
@@ -183,10 +172,8 @@ async def test_committed_mode_acknowledges_without_layer_and_ships_later(lab: La
 
 @pytest.mark.lab(on_disk=True)
 async def test_cursors_that_cannot_be_stored_lose_nothing(lab: Lab) -> None:
-    await lab.serve(POLICY, SHORT_TIMEOUTS)
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
+    await lab.serve_cluster(POLICY, SHORT_TIMEOUTS)
+    await lab.fail_over()
     lab.availability.notes._connection.execute("PRAGMA query_only = ON")
     await lab.register(1)
     await lab.kill()
@@ -197,8 +184,7 @@ async def test_cursors_that_cannot_be_stored_lose_nothing(lab: Lab) -> None:
 
 
 async def test_layer_failure_delays_shipping_without_loss(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.fails_before = Fault.after(0)
     await lab.register(1)
     assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))

@@ -76,48 +76,42 @@ async def test_follower_is_degraded_after_silent_lease() -> None:
         assert (health["status"], health["role"]) == ("degraded (following)", "follower")
 
 
-def test_writer_without_lease_is_not_ready_and_places_no_jobs() -> None:
-    async def scenario() -> None:
-        journal = SharedJournal()
-        async with start_coordinator(journal, "one") as writer:
-            await writer.ok("POST", "/cluster", {"name": "c"})
-            lender = FakeLender(writer, "a")
-            await lender.join()
-            await writer.ok("GET", "/ready")
-            journal.is_down = True
-            writer.clock.advance(LEASE_MS)
-            for method, path, body in (("GET", "/ready", None), ("POST", "/v2/placements", {"model": "m"})):
-                answer = await writer(method, path, body)
-                assert answer.status_code == 503
-                assert "cannot renew its lease" in answer.text
-            await lender.send_heartbeat()
-            journal.is_down = False
-            journal.pulsed.clear()
-            await journal.pulsed.wait()
-            await writer.ok("GET", "/ready")
-            assert "cannot renew its lease" not in (await writer("POST", "/v2/placements", {"model": "m"})).text
-
-    asyncio.run(asyncio.wait_for(scenario(), 30))
+async def test_writer_without_lease_is_not_ready_and_places_no_jobs() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one") as writer:
+        await writer.ok("POST", "/cluster", {"name": "c"})
+        lender = FakeLender(writer, "a")
+        await lender.join()
+        await writer.ok("GET", "/ready")
+        journal.is_down = True
+        writer.clock.advance(LEASE_MS)
+        for method, path, body in (("GET", "/ready", None), ("POST", "/v2/placements", {"model": "m"})):
+            answer = await writer(method, path, body)
+            assert answer.status_code == 503
+            assert "cannot renew its lease" in answer.text
+        await lender.send_heartbeat()
+        journal.is_down = False
+        journal.pulsed.clear()
+        await journal.pulsed.wait()
+        await writer.ok("GET", "/ready")
+        assert "cannot renew its lease" not in (await writer("POST", "/v2/placements", {"model": "m"})).text
 
 
-def test_follower_explains_why_it_cannot_lead() -> None:
-    async def scenario() -> None:
-        journal = SharedJournal()
-        async with start_coordinator(journal, "one") as writer:
-            await writer.ok("POST", "/cluster", {"name": "c"})
-        journal.hides_note = True
-        async with start_coordinator(journal, "other") as follower:
-            for method, path, body in (("GET", "/ready", None), ("POST", "/nodes", node_body(1))):
-                answer = await follower(method, path, body)
-                assert answer.status_code == 503
-                assert "cannot rule out that half of the log is missing: the note is out of reach" in answer.text
-            assert (await follower.ok("GET", "/health"))["role"] == "follower"
-            assert (await follower.ok("GET", "/cluster"))["name"] == "c"
-            journal.hides_note = False
-            await follower.coordinator._became_leader.wait()
-            assert (await follower("GET", "/ready")).status_code == 200
-
-    asyncio.run(asyncio.wait_for(scenario(), 30))
+async def test_follower_explains_why_it_cannot_lead() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one") as writer:
+        await writer.ok("POST", "/cluster", {"name": "c"})
+    journal.hides_note = True
+    async with start_coordinator(journal, "other") as follower:
+        for method, path, body in (("GET", "/ready", None), ("POST", "/nodes", node_body(1))):
+            answer = await follower(method, path, body)
+            assert answer.status_code == 503
+            assert "cannot rule out that half of the log is missing: the note is out of reach" in answer.text
+        assert (await follower.ok("GET", "/health"))["role"] == "follower"
+        assert (await follower.ok("GET", "/cluster"))["name"] == "c"
+        journal.hides_note = False
+        await follower.coordinator._became_leader.wait()
+        assert (await follower("GET", "/ready")).status_code == 200
 
 
 async def test_follower_reports_no_layer_status() -> None:

@@ -39,18 +39,14 @@ async def test_heartbeat_with_news_is_answered_at_once(client: ApiClient) -> Non
     assert reply["extents"] == []
 
 
-async def test_heartbeat_without_news_is_answered_after_its_wait(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_heartbeat_without_news_is_answered_after_its_wait(client: ApiClient, lender: FakeLender) -> None:
     await lender.send_heartbeat()
     generation = lender.generation
     reply = await asyncio.wait_for(lender.send_heartbeat(wait_ms=20), 5)
     assert reply["generation"] == generation
 
 
-async def test_offline_node_is_revived_before_heartbeat_answer(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_offline_node_is_revived_before_heartbeat_answer(client: ApiClient, lender: FakeLender) -> None:
     waiting = await waiting_heartbeat(client, lender)
     writer = client.coordinator.writer
     # The sweep decided this before the heartbeat came, and only now is it in the log.
@@ -64,9 +60,7 @@ async def test_offline_node_is_revived_before_heartbeat_answer(client: ApiClient
     assert existing_node(writer.state, NodeId("a")).status is NodeStatus.ONLINE
 
 
-async def test_new_region_answers_waiting_heartbeat(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_new_region_answers_waiting_heartbeat(client: ApiClient, lender: FakeLender) -> None:
     waiting = await waiting_heartbeat(client, lender)
     region = await client.ok("POST", "/regions", {"name": "r", "size_bytes": 3 * STRIPE_BYTES})
     (extent,) = (await asyncio.wait_for(waiting, 5))["extents"]
@@ -79,18 +73,14 @@ async def test_new_region_answers_waiting_heartbeat(client: ApiClient) -> None:
     }
 
 
-async def test_endpoint_change_answers_waiting_heartbeat(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_endpoint_change_answers_waiting_heartbeat(client: ApiClient, lender: FakeLender) -> None:
     await client.ok("POST", "/nodes", node_body("b"))
     waiting = await waiting_heartbeat(client, lender)
     await client.ok("POST", "/nodes/b/endpoint", tcp_endpoint())
     await asyncio.wait_for(waiting, 5)
 
 
-async def test_unrelated_change_keeps_heartbeat_waiting(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_unrelated_change_keeps_heartbeat_waiting(client: ApiClient, lender: FakeLender) -> None:
     waiting = await waiting_heartbeat(client, lender)
     await client.ok("POST", "/nodes", node_body("b"))
     await client.settle()
@@ -98,9 +88,7 @@ async def test_unrelated_change_keeps_heartbeat_waiting(client: ApiClient) -> No
     waiting.cancel()
 
 
-async def test_new_heartbeat_replaces_waiting_one(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_new_heartbeat_replaces_waiting_one(client: ApiClient, lender: FakeLender) -> None:
     first = await waiting_heartbeat(client, lender)
     second = asyncio.ensure_future(lender.send_heartbeat(wait_ms=30_000))
     await asyncio.wait_for(first, 5)
@@ -111,9 +99,7 @@ async def test_new_heartbeat_replaces_waiting_one(client: ApiClient) -> None:
 
 
 @pytest.mark.parametrize(("path", "code"), [("/nodes/a", "NODE_NOT_FOUND"), ("/cluster", "CLUSTER_NOT_FOUND")])
-async def test_removal_answers_waiting_heartbeat(client: ApiClient, path: str, code: str) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_removal_answers_waiting_heartbeat(client: ApiClient, lender: FakeLender, path: str, code: str) -> None:
     await lender.send_heartbeat()
     waiting = asyncio.ensure_future(client("POST", "/nodes/a/beat", lender.heartbeat_body(wait_ms=30_000)))
     await client.settle()
@@ -122,9 +108,7 @@ async def test_removal_answers_waiting_heartbeat(client: ApiClient, path: str, c
     assert (answer.status_code, answer.json()["code"]) == (404, code)
 
 
-async def test_second_incarnation_is_refused_while_heartbeat_waits(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_second_incarnation_is_refused_while_heartbeat_waits(client: ApiClient, lender: FakeLender) -> None:
     await lender.send_heartbeat()
     waiting = asyncio.ensure_future(client("POST", "/nodes/a/beat", lender.heartbeat_body(wait_ms=30_000)))
     await client.settle()
@@ -146,18 +130,14 @@ async def test_pager_does_not_take_the_place_of_a_lender(client: ApiClient) -> N
     await lender.send_heartbeat()
 
 
-async def test_shutdown_answers_all_heartbeats(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_shutdown_answers_all_heartbeats(client: ApiClient, lender: FakeLender) -> None:
     waiting = await waiting_heartbeat(client, lender)
     client.coordinator.drain()
     await asyncio.wait_for(waiting, 5)
     await asyncio.wait_for(lender.send_heartbeat(wait_ms=30_000), 5)
 
 
-async def test_disconnect_drops_waiting_heartbeat(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_disconnect_drops_waiting_heartbeat(client: ApiClient, lender: FakeLender) -> None:
     await lender.send_heartbeat()
     disconnected = asyncio.Event()
     heartbeat = await _raw_heartbeat(client, lender, disconnected)
@@ -194,9 +174,7 @@ async def _raw_heartbeat(client: ApiClient, lender: FakeLender, disconnected: as
     return asyncio.ensure_future(client.coordinator.app(scope, receive, send))
 
 
-async def test_generation_from_foreign_log_is_ignored(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_generation_from_foreign_log_is_ignored(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     lender.generation = 10**9
     await client.ok("POST", "/nodes/a/beat", lender.heartbeat_body())

@@ -11,13 +11,13 @@ import pytest
 from tests.api_client import ApiClient, node_body, running_coordinator
 from tests.availability.lab import KEY, Lab
 from tests.availability.stages import NAMESPACE, NODE_SECRET, OTHER_NAMESPACE, CelestiaStage, SystemClock, SystemRandom
-from weft.availability.cursors import SYNCED_BATCHES, Cursors
+from tests.coordinator.test_shipping_checkpoint import COUNT, fill_and_lose_machine
+from weft.availability.cursors import Cursors
 from weft.availability.layer import Layer
 from weft.availability.layers import MemoryLayer
 from weft.availability.layers_from_settings import open_layers
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.availability.notes import Notes
-from weft.availability.shipping_checkpoint import CHECKPOINT_MS
 from weft.config import CelestiaSettings, LayerSettings, MockSettings
 from weft.coordinator.recovery.rebuild import restore_from_layers
 from weft.core.state import state_digest
@@ -34,7 +34,6 @@ from weft.telemetry import Log
 from weft.testing.celestia import mint_token
 
 P, S = Role.PRIMARY, Role.SECONDARY
-COUNT = 2 * SYNCED_BATCHES
 POLICY = AvailabilityPolicy(interval_ms=50, thresholds=Thresholds(), reconcile=ReconcilePolicy())
 DEADLINE_S = 60.0
 
@@ -157,22 +156,6 @@ async def test_rebuild_from_new_store_detects_missing_acknowledged_writes(stage:
     await layers[P].close()
 
 
-async def fill_and_lose_machine(lab: Lab, directory: Path) -> int:
-    """Fill the log, wait until the checkpoint says that the primary holds all of it, and lose the machine."""
-    lab.primary.identity = "memory:here"  # type: ignore[misc]
-    lab.directory = directory / "first"
-    lab.directory.mkdir()
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(COUNT):
-        await lab.register(number)
-    await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
-    await lab.kill()
-    lab.directory = directory / "second"
-    lab.directory.mkdir()
-    return len(lab.kept(P))
-
-
 def replace_primary(lab: Lab, identity: str) -> None:
     """Replace the primary by another, empty store."""
     lab.primary._heights.clear()
@@ -183,6 +166,7 @@ def replace_primary(lab: Lab, identity: str) -> None:
 @pytest.mark.parametrize("keeps_disk", [True, False])
 @pytest.mark.lab(roles=[P], is_shared=True)
 async def test_old_checkpoint_does_not_apply_to_new_store(lab: Lab, tmp_path: Path, keeps_disk: bool) -> None:
+    lab.primary.identity = "memory:here"  # type: ignore[misc]
     await fill_and_lose_machine(lab, tmp_path)
     if keeps_disk:
         lab.directory = tmp_path / "first"
@@ -197,11 +181,9 @@ async def test_old_checkpoint_does_not_apply_to_new_store(lab: Lab, tmp_path: Pa
 @pytest.mark.lab(roles=[P, S])
 async def test_reconciled_batches_are_shipped_to_new_store(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.is_down = True
-    for number in range(3):
-        await lab.register(number)
+    await lab.register_each(range(3))
     lab.primary.is_down = False
     await lab.availability.state.until(lambda now: now.is_healthy(P) and now.pending == 0)
     await lab.kill()
@@ -213,8 +195,7 @@ async def test_reconciled_batches_are_shipped_to_new_store(lab: Lab, tmp_path: P
 
 @pytest.mark.lab(roles=[P, S], on_disk=True)
 async def test_replaced_fallback_gets_pending_batches(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.is_down = True
     await lab.register(1)
     await lab.kill()
@@ -228,8 +209,7 @@ async def test_replaced_fallback_gets_pending_batches(lab: Lab) -> None:
 @pytest.mark.lab(roles=[P])
 async def test_note_without_store_identity_applies_to_current_store(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await lab.register(0)
 
     count = len(lab.kept(P))
@@ -252,7 +232,7 @@ async def test_new_store_of_trimmed_log_gets_snapshot(tmp_path: Path) -> None:
         ) as client:
             yield client
 
-    async def scenario() -> None:
+    async with asyncio.timeout(DEADLINE_S):
         async with on_disk(MemoryLayer(SystemClock(), SystemRandom())) as client:
             await client.ok("POST", "/cluster", {"name": "c"})
             for number in range(5):
@@ -271,6 +251,3 @@ async def test_new_store_of_trimmed_log_gets_snapshot(tmp_path: Path) -> None:
             assert target.began_at == position
             assert target.doubts == []
             assert state_digest(target.state) == state_digest(client.coordinator.writer.state)
-
-    async with asyncio.timeout(DEADLINE_S):
-        await scenario()

@@ -161,9 +161,7 @@ async def test_node_of_a_pager_is_not_purged(client: ApiClient) -> None:
 
 
 @pytest.mark.coordinator(home=True, limits=Limits(sweep_ms=3_600_000, node_purge_ms=60_000))
-async def test_node_with_region_is_not_purged(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_node_with_region_is_not_purged(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 1, lender)
     for _ in range(2):
         client.clock.advance(10 * LATE_MS)
@@ -212,9 +210,7 @@ async def test_all_status_reads_discount_pause(client: ApiClient) -> None:
     assert (await client.ok("POST", "/schedule", {}))["node_id"] == "a"
 
 
-async def test_waiting_heartbeat_keeps_node_online_after_pause(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_waiting_heartbeat_keeps_node_online_after_pause(client: ApiClient, lender: FakeLender) -> None:
     waiting = asyncio.ensure_future(lender.send_heartbeat(wait_ms=3_000))
     await client.settle()
     client.clock.advance(LATE_MS - 1)
@@ -225,9 +221,7 @@ async def test_waiting_heartbeat_keeps_node_online_after_pause(client: ApiClient
     assert await statuses(client) == {"a": "Online"}
 
 
-async def test_attachment_lease_survives_pause(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_attachment_lease_survives_pause(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 1, lender)
     opening = client.ok("POST", "/regions/r/attachments", {"mode": "exclusive", "holder": "me"})
     await client.advance_until_done(opening, lender)

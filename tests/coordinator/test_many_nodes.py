@@ -25,9 +25,7 @@ async def heartbeat_with_peers(client: ApiClient, lender: FakeLender, reported: 
     return await client("POST", f"/nodes/{lender.node_id}/beat", body)
 
 
-async def test_only_a_few_reported_peers_are_stored(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_only_a_few_reported_peers_are_stored(client: ApiClient, lender: FakeLender) -> None:
     assert (await heartbeat_with_peers(client, lender, peers(1_000))).status_code == 200
     (member,) = (await client.ok("GET", "/cluster"))["members"]
     assert len(member["peers"]) == PEERS_REPORTED_MAX
@@ -35,9 +33,7 @@ async def test_only_a_few_reported_peers_are_stored(client: ApiClient) -> None:
     assert member["peers"][0] == first | {"moved_bytes": {}, "reasons": []}
 
 
-async def test_invalid_peer_is_refused_with_its_field(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_invalid_peer_is_refused_with_its_field(client: ApiClient, lender: FakeLender) -> None:
     for reported, field in (([{"node_id": "b"}], "observations.peers.transport"), ("far", "observations.peers")):
         answer = await heartbeat_with_peers(client, lender, reported)
         assert (answer.status_code, answer.json()["fields"]["field"]) == (422, field)
@@ -112,18 +108,14 @@ async def test_heartbeat_wakes_only_waiters_for_its_node(client: ApiClient) -> N
     assert await asyncio.gather(*waiting) == [False, False]
 
 
-async def test_heartbeat_interval_grows_with_node_count(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_heartbeat_interval_grows_with_node_count(client: ApiClient, lender: FakeLender) -> None:
     assert (await lender.send_heartbeat())["next_wait_ms"] == BEAT_WAIT_MS
     beats = client.coordinator._beats
     beats._heard_at_ms.update({NodeId(f"n{number}"): client.clock.ms for number in range(10 * BEATS_PER_S_MAX - 1)})
     assert (await lender.send_heartbeat())["next_wait_ms"] == 10_000
 
 
-async def test_endpoint_changes_wait_in_large_cluster(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_endpoint_changes_wait_in_large_cluster(client: ApiClient, lender: FakeLender) -> None:
     waiting = await waiting_heartbeat(client, lender)
     beats = client.coordinator._beats
     others = {NodeId(f"n{number}"): asyncio.get_running_loop().create_future() for number in range(NEWS_NODES_MAX)}

@@ -182,7 +182,5 @@ async def test_objects_survive_restart(tmp_path: Any) -> None:
         assert (shown["size"], shown["replicas"], shown["rf"]) == (1_048_576, ["a"], 3)
 
 
-async def test_node_without_store_gets_no_object_tasks(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_node_without_store_gets_no_object_tasks(client: ApiClient, lender: FakeLender) -> None:
     assert (await lender.send_heartbeat())["store"] is None

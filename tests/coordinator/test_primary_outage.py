@@ -9,6 +9,7 @@ import pytest
 
 from tests.availability.lab import INTERVAL_MS, KEY, POLICY, KeptJournal, Lab, live, until
 from tests.coordinator.outages import E, P, S, outage
+from tests.core_harness import append_all
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
 from weft.core.state import state_digest
@@ -20,8 +21,7 @@ from weft.testing.faults import Fault
 
 
 async def test_writes_during_outage_wait_for_fallback(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.is_down = True
     began_s = lab.loop.time()
     await asyncio.gather(*(lab.register(number) for number in range(50)))
@@ -31,8 +31,7 @@ async def test_writes_during_outage_wait_for_fallback(lab: Lab) -> None:
 
 
 async def test_primary_holds_whole_log_after_outage(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     for number in range(60):
         if number == 10:
             lab.primary.is_down = True
@@ -47,12 +46,9 @@ async def test_primary_holds_whole_log_after_outage(lab: Lab) -> None:
 
 
 async def test_writes_continue_during_long_reconciliation(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
-    for number in range(100):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.fail_over()
+    await lab.register_each(range(100))
     lab.primary.is_down = False
     lab.primary.latency_ms = 30
     await until(lab, LayerStanding.RECOVERING)
@@ -71,12 +67,9 @@ async def test_writes_continue_during_long_reconciliation(lab: Lab) -> None:
 @pytest.mark.parametrize("count", [8, 40])
 @pytest.mark.lab(roles=[P, S])
 async def test_writes_stay_fast_while_slow_primary_recovers(lab: Lab, count: int) -> None:
-    await lab.serve(POLICY.__class__(interval_ms=5_000))
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
-    for number in range(count):
-        await lab.register(number)
+    await lab.serve_cluster(POLICY.__class__(interval_ms=5_000))
+    await lab.fail_over()
+    await lab.register_each(range(count))
     lab.primary.is_down, lab.primary.latency_ms = False, 700
     await until(lab, LayerStanding.RECOVERING)
     waits = []
@@ -91,12 +84,9 @@ async def test_writes_stay_fast_while_slow_primary_recovers(lab: Lab, count: int
 
 @pytest.mark.lab(roles=[P, S])
 async def test_write_without_fallback_waits_until_primary_has_caught_up(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
-    for number in range(100):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.fail_over()
+    await lab.register_each(range(100))
     lab.primary.is_down, lab.layers[S].is_down = False, True
     lab.primary.latency_ms, lab.primary.puts_at_once = 500, 64  # type: ignore[attr-defined]
     await until(lab, LayerStanding.RECOVERING)
@@ -112,12 +102,9 @@ async def test_write_without_fallback_waits_until_primary_has_caught_up(lab: Lab
 @pytest.mark.lab(roles=[P, S])
 async def test_writes_fail_in_time_when_reconciliation_stalls(lab: Lab) -> None:
     policy = POLICY.__class__(interval_ms=INTERVAL_MS, reconcile=ReconcilePolicy(max_retries=100))
-    await lab.serve(policy, Limits(sweep_ms=3_600_000))
-    await lab.create_cluster()
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
-    for number in range(20):
-        await lab.register(number)
+    await lab.serve_cluster(policy, Limits(sweep_ms=3_600_000))
+    await lab.fail_over()
+    await lab.register_each(range(20))
     lab.primary.is_down, lab.layers[S].is_down = False, True
     lab.primary.fails_before = Fault.lasting()
     await until(lab, LayerStanding.RECOVERING)
@@ -195,8 +182,7 @@ async def test_stuck_batch_is_listed_and_does_not_delay_writes(lab: Lab) -> None
 @pytest.mark.lab(roles=[P, E])
 async def test_report_names_batch_that_fallback_has_lost(lab: Lab) -> None:
     await outage(lab)
-    lab.primary.is_down = False
-    await until(lab, LayerStanding.HEALTHY)
+    await lab.recover()
     lab.layers[E].damage(lost := lab.kept(E)[2], b"rot")
     (detail,) = (await lab.availability.compare()).details
     assert detail.startswith(f"{lost}: emergency answers")
@@ -211,8 +197,7 @@ def test_outage_of_earlier_version_is_finished(tmp_path: Path) -> None:
 
     async def copy_journal() -> None:
         journal = SqliteJournal(tmp_path)
-        for sealed in await journal.read(Position(0), 100):
-            await copied.append(sealed, Position(sealed.batch.position - 1))
+        await append_all(copied, await journal.read(Position(0), 100))
         await journal.close()
 
     # SQLite's journal needs real threads, which virtual time has not.
@@ -227,8 +212,7 @@ def test_outage_of_earlier_version_is_finished(tmp_path: Path) -> None:
         await lab.register(100)
         pending = {(blob.source, blob.commitment) for blob in await lab.availability.pending(0, 100)}
         assert pending == {(role, commitment) for role in (S, E) for commitment in lab.kept(role)}
-        lab.primary.is_down = False
-        await until(lab, LayerStanding.HEALTHY)
+        await lab.recover()
         assert set(lab.kept(P)) >= {*lab.kept(S), *lab.kept(E)}
         assert len(lab.kept(P)) == await lab.journal.tail() + 1, "the log and one posted blob"
         assert (await lab.availability.compare()).details == ()

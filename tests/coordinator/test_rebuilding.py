@@ -1,7 +1,7 @@
 """GET /state and POST /state/rebuild: the current state compared with one rebuilt from the log."""
 
-import asyncio
 import tempfile
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
@@ -120,26 +120,19 @@ def settings(directory: Path, **limits: Any) -> dict[str, Any]:
     }
 
 
-def run_on_disk(directory: Path, scenario: Any, **limits: Any) -> None:
-    """Run a scenario against a coordinator with a journal and snapshots in `directory`."""
-
-    async def run_scenario() -> None:
-        async with running_coordinator(SqliteJournal(directory), **settings(directory, **limits)) as client:
-            await scenario(client)
-
-    asyncio.run(run_scenario())
+def on_disk(directory: Path, **limits: Any) -> AbstractAsyncContextManager[ApiClient]:
+    """Run a coordinator with a journal and snapshots in `directory`."""
+    return running_coordinator(SqliteJournal(directory), **settings(directory, **limits))
 
 
-def test_restart_from_snapshot_matches_full_replay(tmp_path: Path) -> None:
+async def test_restart_from_snapshot_matches_full_replay(tmp_path: Path) -> None:
     states: list[Any] = []
-
-    async def first(client: ApiClient) -> None:
+    async with on_disk(tmp_path) as client:
         await populate(client)
         await client.coordinator.snapshots.take()
         await client.ok("POST", "/nodes", node_body("after"))
         states.append(await client.ok("GET", "/state"))
-
-    async def second(client: ApiClient) -> None:
+    async with on_disk(tmp_path) as client:
         assert "snapshot loaded" in client.log.getvalue()
         again = await client.ok("GET", "/state")
         assert again["events"] == states[0]["events"] + 1, "only a term was added"
@@ -150,27 +143,20 @@ def test_restart_from_snapshot_matches_full_replay(tmp_path: Path) -> None:
         metrics = (await client("GET", "/metrics", accept="text/plain")).text
         assert f"weft_nodes {again['counts']['nodes']}\n" in metrics
 
-    run_on_disk(tmp_path, first)
-    run_on_disk(tmp_path, second)
 
-
-def test_repeated_request_gets_first_answer_after_rebuild(tmp_path: Path) -> None:
-    async def first(client: ApiClient) -> None:
+async def test_repeated_request_gets_first_answer_after_rebuild(tmp_path: Path) -> None:
+    async with on_disk(tmp_path) as client:
         await populate(client)
-
-    async def second(client: ApiClient) -> None:
+    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
+    await restore_from_journal(place, tmp_path, snapshots, lambda _: None)
+    async with on_disk(tmp_path) as client:
         assert "snapshot loaded" in client.log.getvalue()
         repeat = await client.ok("POST", "/nodes", node_body(3), weft_request_id="r3")
         assert repeat["status"] == "joined"
 
-    run_on_disk(tmp_path, first)
-    place, snapshots = JournalPlace(kind=JournalKind.SQLITE), SnapshotFolder(tmp_path / "snapshots", KEY)
-    asyncio.run(restore_from_journal(place, tmp_path, snapshots, lambda _: None))
-    run_on_disk(tmp_path, second)
 
-
-def test_log_is_trimmed_after_snapshots(tmp_path: Path) -> None:
-    async def scenario(client: ApiClient) -> None:
+async def test_log_is_trimmed_after_snapshots(tmp_path: Path) -> None:
+    async with on_disk(tmp_path, snapshot_events=20, kept_batches=5) as client:
         await populate(client, 60)
         await client.coordinator.snapshots.end()
         await client.ok("POST", "/nodes", node_body("last"))
@@ -181,78 +167,59 @@ def test_log_is_trimmed_after_snapshots(tmp_path: Path) -> None:
         gone = await client("GET", "/events?from=0&follow=false")
         assert (gone.status_code, gone.json()["fields"]["oldest"]) == (410, shown["oldest"])
         assert (await client.ok("POST", "/state/rebuild", {}))["same"]
-
-    run_on_disk(tmp_path, scenario, snapshot_events=20, kept_batches=5)
-
-    async def again(client: ApiClient) -> None:
+    async with on_disk(tmp_path, snapshot_events=20, kept_batches=5) as client:
         assert (await client.ok("GET", "/cluster"))["nodes"] == 61
 
-    run_on_disk(tmp_path, again, snapshot_events=20, kept_batches=5)
 
-
-def test_damaged_snapshot_falls_back_to_previous_one(tmp_path: Path) -> None:
-    async def first(client: ApiClient) -> None:
+async def test_damaged_snapshot_falls_back_to_previous_one(tmp_path: Path) -> None:
+    async with on_disk(tmp_path) as client:
         await populate(client, 10)
         await client.coordinator.snapshots.take()
         await client.ok("POST", "/nodes", node_body("a"))
         await client.coordinator.snapshots.take()
         await client.ok("POST", "/nodes", node_body("b"))
-
-    async def second(client: ApiClient) -> None:
+    newest = max((tmp_path / "snapshots").iterdir())
+    content = newest.read_bytes()
+    newest.write_bytes(content[:300] + bytes([content[300] ^ 1]) + content[301:])
+    async with on_disk(tmp_path) as client:
         assert "a damaged snapshot was ignored" in client.log.getvalue()
         assert "snapshot loaded" in client.log.getvalue()
         assert (await client.ok("GET", "/cluster"))["nodes"] == 12
 
-    run_on_disk(tmp_path, first)
-    newest = max((tmp_path / "snapshots").iterdir())
-    content = newest.read_bytes()
-    newest.write_bytes(content[:300] + bytes([content[300] ^ 1]) + content[301:])
-    run_on_disk(tmp_path, second)
 
-
-def test_trimmed_log_without_snapshot_is_refused(tmp_path: Path) -> None:
-    async def first(client: ApiClient) -> None:
+async def test_trimmed_log_without_snapshot_is_refused(tmp_path: Path) -> None:
+    async with on_disk(tmp_path, snapshot_events=20, kept_batches=5) as client:
         await populate(client, 60)
         await client.coordinator.snapshots.end()
-
-    run_on_disk(tmp_path, first, snapshot_events=20, kept_batches=5)
     for path in (tmp_path / "snapshots").iterdir():
         path.unlink()
     with pytest.raises(JournalDamaged, match="weft ledger rebuild"):
-        run_on_disk(tmp_path, first)
+        await on_disk(tmp_path).__aenter__()
 
 
-def test_older_copy_of_journal_is_refused(tmp_path: Path) -> None:
-    async def first(client: ApiClient) -> None:
+async def test_older_copy_of_journal_is_refused(tmp_path: Path) -> None:
+    async with on_disk(tmp_path) as client:
         await populate(client, 10)
         await client.coordinator.snapshots.take()
-
-    run_on_disk(tmp_path, first)
     (tmp_path / "journal.sqlite").unlink()
     with pytest.raises(JournalDamaged, match="older copy, or lost"):
-        run_on_disk(tmp_path, first)
+        await on_disk(tmp_path).__aenter__()
 
 
-def test_snapshot_of_another_log_is_ignored(tmp_path: Path) -> None:
-    async def first(client: ApiClient) -> None:
+async def test_snapshot_of_another_log_is_ignored(tmp_path: Path) -> None:
+    (tmp_path / "one").mkdir()
+    async with on_disk(tmp_path / "one") as client:
         await populate(client, 10)
-
-    async def other(client: ApiClient) -> None:
+    (tmp_path / "two").mkdir()
+    async with on_disk(tmp_path / "two") as client:
         await client.ok("POST", "/cluster", {"name": "other"})
         await client.coordinator.snapshots.take()
-
-    async def second(client: ApiClient) -> None:
-        assert "a snapshot from another log was ignored" in client.log.getvalue()
-        assert (await client.ok("GET", "/cluster"))["nodes"] == 10
-
-    (tmp_path / "one").mkdir()
-    run_on_disk(tmp_path / "one", first)
-    (tmp_path / "two").mkdir()
-    run_on_disk(tmp_path / "two", other)
     (tmp_path / "one" / "snapshots").mkdir(exist_ok=True)
     for path in (tmp_path / "two" / "snapshots").iterdir():
         path.rename(tmp_path / "one" / "snapshots" / path.name)
-    run_on_disk(tmp_path / "one", second)
+    async with on_disk(tmp_path / "one") as client:
+        assert "a snapshot from another log was ignored" in client.log.getvalue()
+        assert (await client.ok("GET", "/cluster"))["nodes"] == 10
 
 
 async def test_memory_journal_has_no_snapshots() -> None:

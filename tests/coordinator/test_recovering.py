@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import append_all, core_with_nodes
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.catalogue import survey_layers
 from weft.availability.layers import MemoryLayer
@@ -56,13 +56,6 @@ class Server:
             await self.put(wrap(key, sealed.batch.cluster_id, Kind.BATCH, sealed.batch.position, sealed.body))
 
 
-def core_with_nodes(*names: str) -> CoreHarness:
-    core = CoreHarness.with_cluster()
-    for name in names:
-        core.execute(register_node(name))
-    return core
-
-
 def settings_of(directory: Path, *, with_secret: bool = True) -> CoordinatorSettings:
     env = {"WEFT_SECRET": SECRET.decode()} if with_secret else {}
     return read_coordinator_settings(env, data_dir=str(directory))
@@ -106,8 +99,7 @@ def offline_ledger(directory: Path) -> OfflineLedger:
 
 async def write_journal(directory: Path, log: Sequence[SealedBatch]) -> None:
     journal = SqliteJournal(directory)
-    for place, sealed in enumerate(log):
-        await journal.append(sealed, Position(place))
+    await append_all(journal, log)
     await journal.close()
 
 
@@ -163,8 +155,7 @@ async def test_journal_with_lost_tail_is_not_restored_automatically(tmp_path: Pa
     server = Server(FakeClock())
     await server.hold(log[:-1])
     journal = SqliteJournal(tmp_path)
-    for place, sealed in enumerate(log):
-        await journal.append(sealed, Position(place))
+    await append_all(journal, log)
     await journal.close()
     (tmp_path / "journal.sqlite").unlink()
     with pytest.raises(JournalFailed, match="were acknowledged"):

@@ -52,9 +52,7 @@ async def test_region_is_ready_once_all_lenders_report(client: ApiClient) -> Non
     }
 
 
-async def test_wait_for_region_ends_when_ready(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_wait_for_region_ends_when_ready(client: ApiClient, lender: FakeLender) -> None:
     await client.ok("POST", "/regions", {"name": "r", "size_bytes": STRIPE_BYTES})
     waiting = asyncio.ensure_future(client.ok("GET", "/regions/r?wait_ms=30000"))
     region = await client.advance_until_done(waiting, lender)
@@ -68,9 +66,7 @@ async def test_wait_for_region_times_out_with_current_state(client: ApiClient) -
     assert region["state"] == "planned"
 
 
-async def test_failing_lender_fails_region_with_reason(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_failing_lender_fails_region_with_reason(client: ApiClient, lender: FakeLender) -> None:
     await client.ok("POST", "/regions", {"name": "r", "size_bytes": STRIPE_BYTES})
     await lender.send_heartbeat()
     lender.extent_error = "memory is gone"
@@ -97,9 +93,7 @@ async def test_region_size_must_be_positive_integer(client: ApiClient, size: Any
     assert (await client("POST", "/regions", {"name": "r", "size_bytes": size})).status_code == 422
 
 
-async def test_attaching_returns_valid_grant_and_endpoints(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_attaching_returns_valid_grant_and_endpoints(client: ApiClient, lender: FakeLender) -> None:
     region = await client.create_ready_region("r", 2, lender)
     opened = await client.advance_until_done(client.ok("POST", ATTACH, exclusive()), lender)
     grant = verify(base64.b64decode(opened["grant"]), grant_key(SECRET), client.clock.now_ms())
@@ -148,9 +142,7 @@ async def test_attaching_does_not_wait_for_long_silent_lender(client: ApiClient)
     assert opened["generation"] == 1
 
 
-async def test_sealed_region_has_many_readers(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_sealed_region_has_many_readers(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     assert (await client("POST", ATTACH, {"mode": "read", "holder": "x"})).json()["code"] == "REGION_NOT_SEALED"
     assert (await client.ok("POST", "/regions/r/seal"))["sealed"] is True
@@ -163,18 +155,14 @@ async def test_sealed_region_has_many_readers(client: ApiClient) -> None:
     assert len((await client.ok("GET", "/regions/r"))["attachments"]) == 2
 
 
-async def test_shared_mode_is_refused_with_alternative(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_shared_mode_is_refused_with_alternative(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     answer = await client("POST", ATTACH, {"mode": "shared", "holder": "x"})
     assert (answer.status_code, answer.json()["code"]) == (409, "NOT_YET")
     assert "use exclusive, or seal the region and read" in answer.json()["error"]
 
 
-async def test_other_program_waits_for_end_of_lease(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_other_program_waits_for_end_of_lease(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     opened = await client.advance_until_done(client.ok("POST", ATTACH, exclusive()), lender)
     client.clock.advance(3_000_000)
@@ -195,9 +183,7 @@ async def names_of_ready(client: ApiClient) -> set[str]:
     return {region["name"] for region in regions if region["state"] == "ready"}
 
 
-async def test_stopped_program_keeps_memory_that_nothing_else_needs(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_stopped_program_keeps_memory_that_nothing_else_needs(client: ApiClient, lender: FakeLender) -> None:
     for name in ("used", "forgotten"):
         await client.create_ready_region(name, 2, lender, temporary=True)
     opened = await client.advance_until_done(client.ok("POST", "/regions/used/attachments", exclusive()), lender)
@@ -210,9 +196,7 @@ async def test_stopped_program_keeps_memory_that_nothing_else_needs(client: ApiC
     assert await names_of_ready(client) == set()
 
 
-async def test_new_region_takes_memory_of_lapsed_attachment(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_new_region_takes_memory_of_lapsed_attachment(client: ApiClient, lender: FakeLender) -> None:
     free = (await client.ok("GET", "/regions"))["free_bytes"] // STRIPE_BYTES
     await client.create_ready_region("used", free, lender, temporary=True)
     await client.advance_until_done(client.ok("POST", "/regions/used/attachments", exclusive()), lender)
@@ -224,9 +208,7 @@ async def test_new_region_takes_memory_of_lapsed_attachment(client: ApiClient) -
     assert {region["name"] for region in (await client.ok("GET", "/regions"))["regions"]} == {"next"}
 
 
-async def test_detaching_allows_next_exclusive_attachment(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_detaching_allows_next_exclusive_attachment(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     opened = await client.advance_until_done(client.ok("POST", ATTACH, exclusive()), lender)
     closing = f"{ATTACH}/{opened['attachment_id']}"
@@ -276,9 +258,7 @@ async def test_dead_lender_does_not_block_deletion(client: ApiClient) -> None:
     assert await client.coordinator.sweep.run() == 0
 
 
-async def test_region_in_use_needs_force_to_delete(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_region_in_use_needs_force_to_delete(client: ApiClient, lender: FakeLender) -> None:
     await client.create_ready_region("r", 2, lender)
     await client.advance_until_done(client.ok("POST", ATTACH, exclusive()), lender)
     answer = await client("DELETE", "/regions/r")

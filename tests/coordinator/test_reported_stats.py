@@ -38,9 +38,7 @@ async def test_scheduler_uses_stats_from_heartbeats(client: ApiClient) -> None:
     assert (await client.ok("GET", "/node/idle/stats"))["stats"] == STATS | {"gpu_free": 0.0}
 
 
-async def test_posted_stats_override_heartbeats_until_restart(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_posted_stats_override_heartbeats_until_restart(client: ApiClient, lender: FakeLender) -> None:
     posted = STATS | {"gpu_free": 2.0}
     await client.ok("POST", "/node/a/stats", posted)
     await heartbeat_with_stats(lender, cpu_free=0.5)
@@ -50,9 +48,7 @@ async def test_posted_stats_override_heartbeats_until_restart(client: ApiClient)
     assert (await client.ok("GET", "/node/a/stats"))["stats"]["cpu_free"] == 0.5
 
 
-async def test_metrics_count_faults_of_attachments(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_metrics_count_faults_of_attachments(client: ApiClient, lender: FakeLender) -> None:
     path = await attach(client, lender)
     assert await fault_metrics(client) == (0.0, 0.0, 0.0)
     for _ in range(2):
@@ -68,9 +64,7 @@ async def test_metrics_count_faults_of_attachments(client: ApiClient) -> None:
     assert (await client("POST", f"{path}/faults", faults)).status_code == 404
 
 
-async def test_metrics_show_local_memory_of_attachments(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_metrics_show_local_memory_of_attachments(client: ApiClient, lender: FakeLender) -> None:
     path = await attach(client, lender)
     report = {"budget_bytes": 800, "resident_bytes": 500, "evicted_pages": 7}
     await client.ok("POST", f"{path}/faults", report)
@@ -80,9 +74,7 @@ async def test_metrics_show_local_memory_of_attachments(client: ApiClient) -> No
     assert all(f"weft_attached_{name} {count}\n" in text for name, count in report.items())
 
 
-async def test_fault_rate_expires_without_reports(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_fault_rate_expires_without_reports(client: ApiClient, lender: FakeLender) -> None:
     path = await attach(client, lender)
     client.clock.advance(1_000)
     await client.ok("POST", f"{path}/faults", {"remote_faults": 10})
@@ -91,9 +83,9 @@ async def test_fault_rate_expires_without_reports(client: ApiClient) -> None:
     assert (await fault_metrics(client))[0] == 0.0
 
 
-async def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_clients_read(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_clients_read(
+    client: ApiClient, lender: FakeLender
+) -> None:
     path = await attach(client, lender)
     use = {"size_bytes": 9, "memory_bytes": 3, "away_bytes": 5, "faults": 2}
     assert (await client.ok("POST", f"{path}/faults", {"resident_bytes": 7, "compressed": use}))["takes_compressed"]

@@ -11,7 +11,7 @@ import pytest
 
 from tests.availability.lab import list_as_earlier_version
 from tests.coordinator.test_recovering import Server, settings_of, start
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import append_all, core_with_nodes, register_node
 from tests.fakes import SECRET, CountingRandom, FakeClock
 from weft.availability.cursors import Cursors
 from weft.availability.layer import commit_to
@@ -35,13 +35,6 @@ from weft.runtime.closing import closing
 KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
 
 
-def core_with_nodes(*names: str) -> CoreHarness:
-    core = CoreHarness.with_cluster()
-    for name in names:
-        core.execute(register_node(name))
-    return core
-
-
 LOG = core_with_nodes("1", "2", "3", "4").log
 END = Position(len(LOG))
 SHORT = LOG[:-2]
@@ -55,8 +48,7 @@ def envelope(sealed: SealedBatch) -> bytes:
 async def prepare_disk(directory: Path, log: Sequence[SealedBatch], *, shipped: int = 0) -> None:
     """Write a journal with the whole log, and record that only a fallback has the batches in `log`."""
     journal = SqliteJournal(directory)
-    for place, sealed in enumerate(LOG):
-        await journal.append(sealed, Position(place))
+    await append_all(journal, LOG)
     await journal.close()
     batches = {sealed.batch.position: commit_to(envelope(sealed)) for sealed in log}
     await list_as_earlier_version(directory, batches, f"{LOG[0].batch.cluster_id.hex()} {shipped}")

@@ -27,9 +27,7 @@ async def join(client: ApiClient, *node_ids: int) -> None:
         await client.ok("POST", "/nodes", node_body(node_id, status="active"))
 
 
-async def test_ring_is_rebuilt_only_when_membership_changes(client: ApiClient) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_ring_is_rebuilt_only_when_membership_changes(client: ApiClient, lender: FakeLender) -> None:
     ring = roster_of(client).ring
     await lender.send_heartbeat()
     await client.ok("POST", "/regions", {"name": "r", "size_bytes": 1})
@@ -79,11 +77,10 @@ async def test_excluded_nodes_have_reason_and_stay_drained(client: ApiClient) ->
     assert roster_of(client).aside() == {"b": DRAINING}
 
 
-async def test_new_roster_knows_draining_nodes() -> None:
-    async with running_coordinator() as client:
-        await client.create_cluster(FakeLender(client, "a"))
-        await client.ok("POST", "/nodes/a/drain")
-        again = Roster(client.coordinator._beats.verdict)
-        again.initialize(client.coordinator.writer.state)
-        assert again.aside() == {"a": DRAINING}
-        assert again.ring.members() == roster_of(client).ring.members()
+async def test_new_roster_knows_draining_nodes(client: ApiClient) -> None:
+    await client.create_cluster(FakeLender(client, "a"))
+    await client.ok("POST", "/nodes/a/drain")
+    again = Roster(client.coordinator._beats.verdict)
+    again.initialize(client.coordinator.writer.state)
+    assert again.aside() == {"a": DRAINING}
+    assert again.ring.members() == roster_of(client).ring.members()

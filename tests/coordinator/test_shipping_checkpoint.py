@@ -9,7 +9,7 @@ from tests.availability.lab import Lab
 from weft.availability.cursors import SYNCED_BATCHES
 from weft.availability.layers import MemoryLayer
 from weft.availability.shipping_checkpoint import CHECKPOINT_MS, ShippingCheckpoint
-from weft.model.availability import LayerStanding, Role
+from weft.model.availability import Role
 from weft.model.errors import JournalFailed
 from weft.model.ids import Position
 from weft.telemetry import Log
@@ -29,10 +29,8 @@ async def fill_and_lose_machine(lab: Lab, directory: Path, *, writes_checkpoint:
     """Fill the log, lose the machine, and return how many blobs the primary had and pruned."""
     lab.directory = directory / "first"
     lab.directory.mkdir()
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(COUNT):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(COUNT))
     if writes_checkpoint:
         await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     await lab.kill()
@@ -60,8 +58,7 @@ async def test_takeover_does_not_ship_pruned_batches_again(lab: Lab, tmp_path: P
 @pytest.mark.lab(roles=[P], is_shared=True)
 async def test_clean_shutdown_writes_checkpoint(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await lab.register(0)
     tail = await lab.journal.tail()
     await lab.coordinator.stop()
@@ -73,18 +70,14 @@ async def test_clean_shutdown_writes_checkpoint(lab: Lab, tmp_path: Path) -> Non
 @pytest.mark.lab(roles=[P, S], is_shared=True)
 async def test_checkpoint_excludes_batches_only_on_fallback(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     on_primary = await lab.journal.tail()
-    lab.primary.is_down = True
-    await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
-    for number in range(5):
-        await lab.register(number)
+    await lab.fail_over()
+    await lab.register_each(range(5))
     await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     note = ShippingCheckpoint(lab.journal, "memory", Log(lab.log, lab.clock.now_ms))
     assert await note.read() == on_primary
-    lab.primary.is_down = False
-    await lab.availability.state.until(lambda now: now.standing is LayerStanding.HEALTHY)
+    await lab.recover()
     await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     assert await note.read() == await lab.journal.tail()
 
@@ -93,14 +86,11 @@ async def test_checkpoint_excludes_batches_only_on_fallback(lab: Lab, tmp_path: 
 async def test_next_writer_ships_batches_left_on_fallback(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path / "first"
     lab.directory.mkdir()
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     on_primary = len(lab.kept(P))
-    lab.primary.is_down = True
-    await lab.availability.state.until(lambda now: now.standing is LayerStanding.DEGRADED)
-    for number in range(5):
-        await lab.register(number)
+    await lab.fail_over()
+    await lab.register_each(range(5))
     await asyncio.sleep(CHECKPOINT_MS / 1_000 + 1.0)
     await lab.kill()
     lab.primary.is_down = False
@@ -114,8 +104,7 @@ async def test_next_writer_ships_batches_left_on_fallback(lab: Lab, tmp_path: Pa
 @pytest.mark.lab(roles=[P], is_shared=True)
 async def test_checkpoint_of_other_log_or_layer_is_ignored(lab: Lab, tmp_path: Path) -> None:
     lab.directory = tmp_path
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     log, tail = Log(lab.log, lab.clock.now_ms), await lab.journal.tail()
     await ShippingCheckpoint(lab.journal, "memory", log).write(tail)
     assert await ShippingCheckpoint(lab.journal, "memory", log).read() == tail

@@ -24,8 +24,7 @@ from weft.testing.faults import Fault
 
 @pytest.mark.lab(on_disk=True)
 async def test_unshipped_batch_is_shipped_after_crash(lab: Lab) -> None:
-    await lab.serve(NO_TIMER, SHORT_TIMEOUTS)
-    await lab.create_cluster()
+    await lab.serve_cluster(NO_TIMER, SHORT_TIMEOUTS)
     lab.primary.is_down = True
     with pytest.raises(NotAvailableYet):
         await lab.register(1)
@@ -40,13 +39,10 @@ async def test_unshipped_batch_is_shipped_after_crash(lab: Lab) -> None:
 @pytest.mark.parametrize("lost", ["nothing", "the notes"])
 @pytest.mark.lab(on_disk=True)
 async def test_restart_ships_each_batch_once(lab: Lab, lost: str) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(30):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(30))
     lab.primary.is_down = True
-    for number in range(30, 40):
-        await lab.register(number)
+    await lab.register_each(range(30, 40))
     await lab.kill()
     if lost == "the notes":
         lab.directory = None
@@ -67,11 +63,9 @@ async def test_restart_ships_each_batch_once(lab: Lab, lost: str) -> None:
 
 @pytest.mark.lab(roles=[P, S], on_disk=True)
 async def test_batch_without_quorum_does_not_count_after_restart(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
 
-    lab.primary.is_down = True
-    await until(lab, LayerStanding.DEGRADED)
+    await lab.fail_over()
     # A quorum layer does this when one of four validators has the batch: it can be read, but the put failed.
     lab.layers[S].fails_after, lab.layers[S].latency_ms = Fault.lasting(), 10
     with pytest.raises(NotAvailableYet):
@@ -91,8 +85,7 @@ async def test_batch_without_quorum_does_not_count_after_restart(lab: Lab) -> No
 
 @pytest.mark.lab(on_disk=True)
 async def test_restart_during_outage_continues_failover(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.is_down = True
     await lab.register(1)
     await lab.kill()
@@ -101,16 +94,14 @@ async def test_restart_during_outage_continues_failover(lab: Lab) -> None:
     began_s = lab.loop.time()
     await lab.register(2)
     assert lab.loop.time() - began_s < 0.5, "the failures are not counted anew"
-    lab.primary.is_down = False
-    await until(lab, LayerStanding.HEALTHY)
+    await lab.recover()
     now = lab.availability.state.now
     assert (now.failover_count, now.reconciliation_count) == (1, 1)
 
 
 @pytest.mark.lab(on_disk=True)
 async def test_shutdown_ships_committed_batches(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     lab.primary.latency_ms = 500
     writing = asyncio.ensure_future(lab.register(1))
     await asyncio.sleep(0.1)
@@ -122,10 +113,8 @@ async def test_shutdown_ships_committed_batches(lab: Lab) -> None:
 
 @pytest.mark.lab(on_disk=True)
 async def test_new_disk_finds_shipped_batches_on_primary(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(150):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(150))
     await lab.kill()
     lab.directory = None
     await lab.serve()
@@ -137,10 +126,8 @@ async def test_new_disk_finds_shipped_batches_on_primary(lab: Lab) -> None:
 
 
 async def test_different_batch_at_same_position_does_not_count(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(150):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(150))
     wrapped = lab.wrapped
     await lab.kill()
     lab.layers[P] = MemoryLayer(lab.clock, Chance("another primary"))
@@ -156,8 +143,7 @@ async def test_different_batch_at_same_position_does_not_count(lab: Lab) -> None
 
 @pytest.mark.parametrize("count", [3, 150])
 async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await lab.register(1)
     writer, wrapped = lab.coordinator.writer, lab.wrapped
     counts, shipped = lab.availability.layers[P].counts, lab.positions(P)
@@ -187,8 +173,7 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
 
 @pytest.mark.lab(on_disk=True)
 async def test_pending_batch_of_abandoned_log_never_reaches_primary(lab: Lab, tmp_path: Path) -> None:
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     await lab.register(1)
     (sealed,) = await lab.journal.read(Position(1), 1)
     other = seal(msgspec.structs.replace(sealed.batch, at_ms=sealed.batch.at_ms + 1))
@@ -204,10 +189,8 @@ async def test_pending_batch_of_abandoned_log_never_reaches_primary(lab: Lab, tm
 
 
 async def test_batches_of_other_cluster_do_not_count(lab: Lab) -> None:
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(150):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(150))
     await lab.kill()
     lab.layers[P] = MemoryLayer(lab.clock, Chance("another primary"))
     for sealed in await lab.journal.read(Position(0), 1_000):

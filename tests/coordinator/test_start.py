@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.api_client import running_coordinator
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import CoreHarness, append_all, register_node
 from weft.journal import SqliteJournal
 from weft.model.commands import DrainNode, ResumeNode
-from weft.model.ids import NodeId, Position
+from weft.model.ids import NodeId
 
 PROGRAM = """
 import os, sys
@@ -60,8 +60,7 @@ def test_hundred_thousand_events_replay_in_two_seconds(tmp_path: Path) -> None:
 
     async def scenario() -> float:
         journal = SqliteJournal(tmp_path)
-        for place, sealed in enumerate(core.log):
-            await journal.append(sealed, Position(place))
+        await append_all(journal, core.log)
         await journal.close()
         began_s = time.process_time()
         async with running_coordinator(SqliteJournal(tmp_path)) as client:

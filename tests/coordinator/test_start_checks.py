@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.availability.lab import KeptJournal, Lab
+from tests.core_harness import append_all
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, Misconfigured, WeftError
 from weft.model.ids import Position
@@ -15,10 +16,8 @@ P, S = Role.PRIMARY, Role.SECONDARY
 
 async def ship_and_kill(lab: Lab, directory: Path) -> None:
     lab.directory = directory
-    await lab.serve()
-    await lab.create_cluster()
-    for number in range(3):
-        await lab.register(number)
+    await lab.serve_cluster()
+    await lab.register_each(range(3))
     await asyncio.sleep(0.1)
     await lab.kill()
 
@@ -40,8 +39,7 @@ async def test_older_copy_of_journal_is_refused(lab: Lab, tmp_path: Path) -> Non
     # A coordinator that continued such a journal would assign the same positions a second time.
     await ship_and_kill(lab, tmp_path)
     whole, older = lab.journal, KeptJournal()
-    for place, sealed in enumerate((await whole.read(Position(0), 100))[:2]):
-        await older.append(sealed, Position(place))
+    await append_all(older, (await whole.read(Position(0), 100))[:2])
     for restored in (older, KeptJournal()):
         lab.journal = restored
         await refused(lab, JournalDamaged, f"ends at position {await restored.tail()}, .* older copy or lost")

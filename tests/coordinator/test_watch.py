@@ -335,9 +335,7 @@ async def test_read_times_out_with_current_position(client: ApiClient) -> None:
 
 
 @pytest.mark.parametrize("target", ["/cluster", "/regions", "/endpoints", "/placement/k?rf=1", "/scheduler/config"])
-async def test_every_read_accepts_minimum_position(client: ApiClient, target: str) -> None:
-    lender = FakeLender(client, "a")
-    await client.create_cluster(lender)
+async def test_every_read_accepts_minimum_position(client: ApiClient, lender: FakeLender, target: str) -> None:
     mark = "&" if "?" in target else "?"
     assert (await client("GET", f"{target}{mark}at_least=1")).status_code == 200
     answer = await client("GET", f"{target}{mark}at_least=soon")

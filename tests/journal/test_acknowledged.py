@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import append_all, core_with_nodes
 from tests.journal_servers import PostgresServer, free_port, wait_for_port
 from weft.journal import MemoryJournal
 from weft.journal.acknowledged import AcknowledgedTail
@@ -21,17 +21,9 @@ from weft.model.journal_address import JournalKind, JournalPlace
 PLACE = JournalPlace(kind=JournalKind.POSTGRES, name="weft", shown="postgres://a/weft")
 
 
-def log_with(*names: str) -> list[SealedBatch]:
-    core = CoreHarness.with_cluster()
-    for name in names:
-        core.execute(register_node(name))
-    return core.log
-
-
 async def journal_with(log: list[SealedBatch]) -> MemoryJournal:
     journal = MemoryJournal()
-    for place, sealed in enumerate(log):
-        await journal.append(sealed, Position(place))
+    await append_all(journal, log)
     return journal
 
 
@@ -43,10 +35,14 @@ def check(directory: Path, log: list[SealedBatch]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("held", "why"), [(log_with("1", "2")[:-1], "ends at position 3"), (log_with("1", "another"), "has another batch")]
+    ("held", "why"),
+    [
+        (core_with_nodes("1", "2").log[:-1], "ends at position 3"),
+        (core_with_nodes("1", "another").log, "has another batch"),
+    ],
 )
 def test_journal_without_acknowledged_batches_is_refused(tmp_path: Path, held: list[SealedBatch], why: str) -> None:
-    log, tail = log_with("1", "2"), AcknowledgedTail(tmp_path, PLACE)
+    log, tail = core_with_nodes("1", "2").log, AcknowledgedTail(tmp_path, PLACE)
     check(tmp_path, log[:1])
     for sealed in log:
         tail.record(sealed.batch.position, sealed.digest)
@@ -64,7 +60,7 @@ def test_journal_without_acknowledged_batches_is_refused(tmp_path: Path, held: l
 
 
 def test_batch_of_later_version_is_not_damaged() -> None:
-    sealed = log_with("1")[-1]
+    sealed = core_with_nodes("1").log[-1]
     outline = msgspec.msgpack.decode(sealed.body)
     outline["entries"][0]["event"]["type"] = "SomethingNew"
     with pytest.raises(LaterVersion, match="SomethingNew"):
@@ -92,7 +88,7 @@ def test_pooler_must_keep_sessions(postgres_server: PostgresServer, mode: str) -
     async def scenario() -> None:
         journal = await PostgresJournal.open(place)
         try:
-            await journal.append(log_with()[0], Position(0))
+            await journal.append(core_with_nodes().log[0], Position(0))
         finally:
             await journal.close()
 

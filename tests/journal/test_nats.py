@@ -127,12 +127,8 @@ async def test_foreign_message_is_reported_by_position(nats_server: NatsServer) 
 
 
 def test_server_without_immediate_sync_is_refused(tmp_path: Path) -> None:
-    server = NatsServer(tmp_path, sync="2m")
-    try:
-        with pytest.raises(Misconfigured, match="sync_interval: always"):
-            use(server.place("hasty"), lambda journal: journal.close())
-    finally:
-        server.kill()
+    with NatsServer(tmp_path, sync="2m") as server, pytest.raises(Misconfigured, match="sync_interval: always"):
+        use(server.place("hasty"), lambda journal: journal.close())
 
 
 def test_stream_that_expires_messages_is_refused(nats_server: NatsServer) -> None:
@@ -181,45 +177,38 @@ def test_stream_with_too_few_replicas_is_refused(nats_cluster: NatsCluster) -> N
         use(place, do_nothing)
 
 
-def test_journal_reconnects_after_authorization_error(tmp_path: Path) -> None:
-    server = NatsServer(tmp_path)
-    open_to_all = server.config.read_text()
+async def test_journal_reconnects_after_authorization_error(tmp_path: Path) -> None:
+    with NatsServer(tmp_path) as server:
+        open_to_all = server.config.read_text()
 
-    def reload(text: str) -> None:
-        server.config.write_text(text)
-        server.child.send_signal(signal.SIGHUP)
+        def reload(text: str) -> None:
+            server.config.write_text(text)
+            server.child.send_signal(signal.SIGHUP)
 
-    async def scenario(journal: NatsJournal) -> None:
-        await journal.append(LOG[0], Position(0))
-        waiting = asyncio.ensure_future(journal.wait(Position(9), 10))
-        await waiting
-        # The server closes connections whose user it no longer accepts; then the client stays closed.
-        reload(f"{open_to_all}\nauthorization {{ user: other, password: else }}\n")
-        async with asyncio.timeout(10):
-            while not journal._connection.is_closed:  # noqa: ASYNC110 — the client has no event for it.
-                await asyncio.sleep(0.02)
-        with pytest.raises(JournalFailed):
-            await journal.tail()
-        reload(open_to_all)
-        await append_patiently(journal, 1)
-        await journal.pulse(b"alive")
-        assert (await journal.tail(), await journal.last_pulse()) == (2, b"alive")
-        waiting = asyncio.ensure_future(journal.wait(Position(2), 10_000))
-        await asyncio.sleep(0.1)
-        await append_patiently(journal, 2)
-        await asyncio.wait_for(waiting, 5)
-
-    try:
-        use(server.place("back"), scenario)
-    finally:
-        server.kill()
+        async with closing(await NatsJournal.open(server.place("back"))) as journal:
+            await journal.append(LOG[0], Position(0))
+            waiting = asyncio.ensure_future(journal.wait(Position(9), 10))
+            await waiting
+            # The server closes connections whose user it no longer accepts; then the client stays closed.
+            reload(f"{open_to_all}\nauthorization {{ user: other, password: else }}\n")
+            async with asyncio.timeout(10):
+                while not journal._connection.is_closed:  # noqa: ASYNC110 — the client has no event for it.
+                    await asyncio.sleep(0.02)
+            with pytest.raises(JournalFailed):
+                await journal.tail()
+            reload(open_to_all)
+            await append_patiently(journal, 1)
+            await journal.pulse(b"alive")
+            assert (await journal.tail(), await journal.last_pulse()) == (2, b"alive")
+            waiting = asyncio.ensure_future(journal.wait(Position(2), 10_000))
+            await asyncio.sleep(0.1)
+            await append_patiently(journal, 2)
+            await asyncio.wait_for(waiting, 5)
 
 
-def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: Any) -> None:
+async def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: Any) -> None:
     monkeypatch.setattr("weft.journal.nats.JOURNAL_CONNECT_MS_MAX", 60_000)
-    server = NatsServer(tmp_path)
-
-    async def main() -> None:
+    with NatsServer(tmp_path) as server:
         server.kill()
         opening = asyncio.ensure_future(NatsJournal.open(server.place("early")))
         # Long enough for one failed attempt to connect.
@@ -228,11 +217,6 @@ def test_journal_waits_for_starting_server(tmp_path: Path, monkeypatch: Any) -> 
         journal = await opening
         await append_patiently(journal, 0)
         await journal.close()
-
-    try:
-        asyncio.run(main())
-    finally:
-        server.kill()
 
 
 async def test_silent_server_times_out(monkeypatch: Any) -> None:
@@ -253,23 +237,17 @@ async def test_silent_server_times_out(monkeypatch: Any) -> None:
     assert ends == [b""]
 
 
-def test_pulses_work_after_server_restart(tmp_path: Path) -> None:
-    server = NatsServer(tmp_path)
-
-    async def scenario(journal: NatsJournal) -> None:
-        await append_patiently(journal, 0)
-        await journal.pulse(b"before")
-        server.kill()
-        server.start()
-        await append_patiently(journal, 1)
-        assert await journal.last_pulse() == b"", "a pulse survived the restart"
-        await journal.pulse(b"after")
-        assert await journal.last_pulse() == b"after"
-
-    try:
-        use(server.place("again"), scenario)
-    finally:
-        server.kill()
+async def test_pulses_work_after_server_restart(tmp_path: Path) -> None:
+    with NatsServer(tmp_path) as server:
+        async with closing(await NatsJournal.open(server.place("again"))) as journal:
+            await append_patiently(journal, 0)
+            await journal.pulse(b"before")
+            server.kill()
+            server.start()
+            await append_patiently(journal, 1)
+            assert await journal.last_pulse() == b"", "a pulse survived the restart"
+            await journal.pulse(b"after")
+            assert await journal.last_pulse() == b"after"
 
 
 async def test_repeated_reads_can_be_cancelled(nats_server: NatsServer) -> None:
@@ -405,40 +383,34 @@ async def open_refused(place: JournalPlace) -> None:
 
 
 def test_login_and_permission_errors_are_reported(tmp_path: Path) -> None:
-    server = NatsServer(tmp_path, settings=[USERS.format(limits="enabled")])
+    with NatsServer(tmp_path, settings=[USERS.format(limits="enabled")]) as server:
 
-    def place(login: str) -> JournalPlace:
-        url = f"nats://{login}@127.0.0.1:{server.port}/rights"
-        return parse_journal(url, "WEFT_JOURNAL")
+        def place(login: str) -> JournalPlace:
+            url = f"nats://{login}@127.0.0.1:{server.port}/rights"
+            return parse_journal(url, "WEFT_JOURNAL")
 
-    try:
         use(place("weft:p%2Fa%3Fs%23s%2520"), lambda journal: journal.append(LOG[0], Position(0)))
         for login, reason in (("weft:secret", "Authorization Violation"), ("poor:poor", "permissions violation")):
             with pytest.raises((Misconfigured, JournalFailed), match=reason) as refusal:
                 asyncio.run(open_refused(msgspec.structs.replace(place(login), name="another")))
             assert "secret" not in str(refusal.value)
-    finally:
-        server.kill()
 
 
 def test_account_with_size_limit_gets_limited_streams(tmp_path: Path) -> None:
     limits = "{ max_file: 64M, max_mem: 8M, max_bytes_required: true }"
-    server = NatsServer(tmp_path, settings=[USERS.format(limits=limits)])
-    url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized"
+    with NatsServer(tmp_path, settings=[USERS.format(limits=limits)]) as server:
+        url = f"nats://weft:p%2Fa%3Fs%23s%2520@127.0.0.1:{server.port}/sized"
 
-    async def scenario(journal: NatsJournal) -> None:
-        tail = await journal.tail()
-        await journal.append(LOG[tail], tail)
-        await journal.pulse(b"alive")
-        await journal.note(b"a note")
-        config = (await journal._jetstream.stream_info("SIZED")).config
-        assert (config.max_bytes, config.discard) == (32_000_000, DiscardPolicy.NEW)
+        async def scenario(journal: NatsJournal) -> None:
+            tail = await journal.tail()
+            await journal.append(LOG[tail], tail)
+            await journal.pulse(b"alive")
+            await journal.note(b"a note")
+            config = (await journal._jetstream.stream_info("SIZED")).config
+            assert (config.max_bytes, config.discard) == (32_000_000, DiscardPolicy.NEW)
 
-    try:
         for _ in range(2):
             use(parse_journal(url, "WEFT_JOURNAL"), scenario)
-    finally:
-        server.kill()
 
 
 async def test_trim_before_oldest_batch_sends_no_request(nats_server: NatsServer, monkeypatch: Any) -> None:

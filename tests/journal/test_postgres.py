@@ -152,40 +152,27 @@ async def test_silent_host_leaves_time_for_next_one(
         await journal.close()
 
 
-def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_append_waits_for_restarting_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.journal.postgres.JOURNAL_APPEND_MS_MAX", 60_000)
-    server = PostgresServer()
-
-    async def scenario(journal: PostgresJournal) -> None:
-        await append_all(journal, last=2)
-        server.stop()
-        appending = asyncio.ensure_future(append_all(journal, first=2, last=3))
-        await asyncio.to_thread(server.start)
-        await appending
-        assert list(await journal.read(Position(0), 10)) == LOG[:3]
-
-    try:
-        use(server.place("restarted"), scenario)
-    finally:
-        server.kill()
+    with PostgresServer() as server:
+        async with closing(await PostgresJournal.open(server.place("restarted"))) as journal:
+            await append_all(journal, last=2)
+            server.stop()
+            appending = asyncio.ensure_future(append_all(journal, first=2, last=3))
+            await asyncio.to_thread(server.start)
+            await appending
+            assert list(await journal.read(Position(0), 10)) == LOG[:3]
 
 
-def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_journal_waits_for_starting_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.journal.postgres.JOURNAL_CONNECT_MS_MAX", 60_000)
-    server = PostgresServer()
-
-    async def main() -> None:
+    with PostgresServer() as server:
         server.stop()
         opening = asyncio.ensure_future(PostgresJournal.open(server.place("early")))
         await asyncio.to_thread(server.start)
         journal = await opening
         await append_all(journal, last=1)
         await journal.close()
-
-    try:
-        asyncio.run(main())
-    finally:
-        server.kill()
 
 
 def test_unreachable_server_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -228,50 +215,44 @@ async def test_lost_append_differs_from_other_writers_batch(postgres_server: Pos
         await other.close()
 
 
-def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stopped_server_does_not_delay_past_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.journal.postgres.REQUEST_MS_MAX", 1_000)
     monkeypatch.setattr("weft.journal.postgres.JOURNAL_APPEND_MS_MAX", 1_000)
-    server = PostgresServer()
-
-    async def scenario(journal: PostgresJournal) -> None:
-        await append_all(journal, last=2)
-        await journal.pulse(b"alive")
-        processes = [server.child.pid, *children_of(server.child.pid)]
-        for pid in processes:
-            os.kill(pid, signal.SIGSTOP)
-        loop = asyncio.get_running_loop()
-        try:
-            # The first call uses an open connection, the others must open one.
-            for verb in (
-                journal.tail,
-                lambda: journal.read(Position(0), 10),
-                lambda: journal.trim(Position(2)),
-                lambda: journal.pulse(b""),
-                journal.last_note,
-                lambda: journal.append(LOG[2], Position(2)),
-            ):
-                began_s = loop.time()
-                with pytest.raises(JournalFailed):
-                    await verb()
-                assert loop.time() - began_s < BUSY_S, "the call exceeded its deadline"
-        finally:
+    with PostgresServer() as server:
+        async with closing(await PostgresJournal.open(server.place("frozen"))) as journal:
+            await append_all(journal, last=2)
+            await journal.pulse(b"alive")
+            processes = [server.child.pid, *children_of(server.child.pid)]
             for pid in processes:
-                os.kill(pid, signal.SIGCONT)
-        async with asyncio.timeout(20):
-            while True:
-                try:
-                    # The append that timed out may still be executed, or never.
-                    tail = await journal.tail()
-                    await append_all(journal, first=tail, last=5)
-                    break
-                except (JournalFailed, PositionTaken):
-                    await asyncio.sleep(0.05)
-        assert list(await journal.read(Position(0), 10)) == LOG[:5]
-
-    try:
-        use(server.place("frozen"), scenario)
-    finally:
-        server.kill()
+                os.kill(pid, signal.SIGSTOP)
+            loop = asyncio.get_running_loop()
+            try:
+                # The first call uses an open connection, the others must open one.
+                for verb in (
+                    journal.tail,
+                    lambda: journal.read(Position(0), 10),
+                    lambda: journal.trim(Position(2)),
+                    lambda: journal.pulse(b""),
+                    journal.last_note,
+                    lambda: journal.append(LOG[2], Position(2)),
+                ):
+                    began_s = loop.time()
+                    with pytest.raises(JournalFailed):
+                        await verb()
+                    assert loop.time() - began_s < BUSY_S, "the call exceeded its deadline"
+            finally:
+                for pid in processes:
+                    os.kill(pid, signal.SIGCONT)
+            async with asyncio.timeout(20):
+                while True:
+                    try:
+                        # The append that timed out may still be executed, or never.
+                        tail = await journal.tail()
+                        await append_all(journal, first=tail, last=5)
+                        break
+                    except (JournalFailed, PositionTaken):
+                        await asyncio.sleep(0.05)
+            assert list(await journal.read(Position(0), 10)) == LOG[:5]
 
 
 async def test_timed_out_request_gives_up_its_connection(
@@ -448,21 +429,11 @@ async def test_damage_is_reported_by_position(postgres_server: PostgresServer, h
 
 
 def test_server_without_fsync_is_refused() -> None:
-    server = PostgresServer("fsync=off")
-    try:
-        with pytest.raises(Misconfigured, match="fsync"):
-            use(server.place("hasty"), lambda journal: journal.close())
-    finally:
-        server.kill()
+    with PostgresServer("fsync=off") as server, pytest.raises(Misconfigured, match="fsync"):
+        use(server.place("hasty"), lambda journal: journal.close())
 
 
-def test_session_syncs_regardless_of_server_default() -> None:
-    server = PostgresServer("synchronous_commit=off")
-    try:
-
-        async def scenario(journal: PostgresJournal) -> None:
+async def test_session_syncs_regardless_of_server_default() -> None:
+    with PostgresServer("synchronous_commit=off") as server:
+        async with closing(await PostgresJournal.open(server.place("default"))) as journal:
             assert await journal._ask("look", lambda server: server.fetchval("SHOW synchronous_commit")) == "on"
-
-        use(server.place("default"), scenario)
-    finally:
-        server.kill()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.core_harness import CoreHarness, register_node
+from tests.core_harness import CoreHarness, append_all, register_node
 from tests.fakes import SECRET
 from weft.availability.notes import Notes
 from weft.coordinator.recovery.rebuild import Restored
@@ -38,8 +38,7 @@ def disk_after_kill(directory: Path, log: list[SealedBatch] = LOG) -> Path:
 
     async def fill() -> None:
         journal = SqliteJournal(original)
-        for place, sealed in enumerate(log):
-            await journal.append(sealed, Position(place))
+        await append_all(journal, log)
         shutil.copytree(original, disk)
         await journal.close()
         # A disk after a kill has the original note, not a copy.

@@ -228,8 +228,7 @@ def test_state_after_outages_equals_state_without(outages: int, writes: int) -> 
 
 async def test_outages_below_threshold_cause_no_failover(lab: Lab) -> None:
     chance = random.Random(7)
-    await lab.serve()
-    await lab.create_cluster()
+    await lab.serve_cluster()
     writing = asyncio.ensure_future(write_all(lab, writes_of(0, 200), chance, 0.5))
     for _ in range(50):
         lab.primary.is_down = True
@@ -246,8 +245,7 @@ def test_crashes_during_outages_lose_no_acknowledged_write(seed: int, tmp_path: 
     async def scenario(lab: Lab) -> None:
         chance = random.Random(f"kills {seed}")
         end_outages(lab)
-        await lab.serve(POLICY)
-        await lab.create_cluster()
+        await lab.serve_cluster(POLICY)
         causing = asyncio.ensure_future(cause_outages(lab, chance, 12))
         acknowledged: list[int] = []
         number = 0
