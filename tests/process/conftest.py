@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 import weft
+from tests.process.servers import Server
 from tests.rust_libraries import built_library
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
@@ -140,6 +141,20 @@ def ports_of_tests() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("weft.cli.demo.crew.PortBlock", partial(PortBlock, 20_000, 29_999))
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_server_left() -> Iterator[None]:
+    yield
+    for server in list(Server.running):
+        server.kill()
+
+
+@pytest.fixture
+def crew() -> Iterator[Crew]:
+    """For the processes of one test. They have a secret, and none of this machine's other settings."""
+    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as made:
+        yield made
 
 
 @pytest.fixture(scope="package")

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.process.chaos_crew import find_nats_server
-from tests.process.test_coordinator_process import environment
+from tests.process.servers import environment
 
 pytestmark = pytest.mark.process
 

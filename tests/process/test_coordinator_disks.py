@@ -8,15 +8,16 @@ from typing import Any
 import httpx
 import pytest
 
+from tests.api_client import node_body
 from tests.process.disks import MIB, break_off, breaking_disk, fill, mount, small_disk
-from tests.process.test_coordinator_process import Process, attempt, node_body
+from tests.process.servers import Coordinator, attempt
 
 pytestmark = pytest.mark.process
 
 DEADLINE_S = 20.0
 
 
-def register_until_refused(process: Process, first: int) -> tuple[list[int], int, httpx.Response]:
+def register_until_refused(process: Coordinator, first: int) -> tuple[list[int], int, httpx.Response]:
     """Register nodes until one is refused. Return those acknowledged, the refused one and its answer."""
     acknowledged: list[int] = []
     for number in range(first, first + 5_000):
@@ -27,7 +28,7 @@ def register_until_refused(process: Process, first: int) -> tuple[list[int], int
     raise AssertionError("a full disk took five thousand nodes")
 
 
-def members(process: Process) -> set[Any]:
+def members(process: Coordinator) -> set[Any]:
     answer = process.client.get("/cluster")
     assert answer.status_code == 200
     return {member["node_id"] for member in answer.json()["members"]}
@@ -42,7 +43,7 @@ def check_refusal(answer: httpx.Response, disk: Path, *parts: str) -> None:
 
 def test_full_disk_rejects_writes_until_space_is_free(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk", 4 * MIB) as disk:
-        process = Process(disk)
+        process = Coordinator(disk)
         try:
             assert process.post("/cluster", {"name": "c"}).status_code == 201
             fill(disk / "other")
@@ -61,17 +62,16 @@ def test_full_disk_rejects_writes_until_space_is_free(tmp_path: Path) -> None:
                 assert time.monotonic() < ends_s, "writes are still refused after space was freed"
             assert members(process) == {*acknowledged, refused}
             process.kill()
-            again = Process(disk)
+            again = Coordinator(disk)
             assert members(again) == {*acknowledged, refused}
             again.kill()
         finally:
-            process.child.kill()
-            process.end()
+            process.kill()
 
 
 def test_failing_disk_rejects_writes_and_serves_reads(tmp_path: Path) -> None:
     with breaking_disk(tmp_path / "disk") as disk:
-        process = Process(disk)
+        process = Coordinator(disk)
         try:
             assert process.post("/cluster", {"name": "c"}).status_code == 201
             assert all(process.post("/nodes", node_body(number)).status_code == 200 for number in range(20))
@@ -87,15 +87,14 @@ def test_failing_disk_rejects_writes_and_serves_reads(tmp_path: Path) -> None:
             assert status == 0
             assert "Traceback" not in log
         finally:
-            process.child.kill()
-            process.end()
+            process.kill()
 
 
 @pytest.mark.parametrize("begun_before", [True, False])
 def test_coordinator_reports_read_only_disk_at_start(tmp_path: Path, begun_before: bool) -> None:
     with small_disk(tmp_path / "disk", 4 * MIB) as disk:
         if begun_before:
-            process = Process(disk)
+            process = Coordinator(disk)
             assert process.post("/cluster", {"name": "c"}).status_code == 201
             process.kill()
         mount("-o", "remount,ro", str(disk))
@@ -106,8 +105,8 @@ def test_coordinator_reports_read_only_disk_at_start(tmp_path: Path, begun_befor
         assert outcome.stderr.count("\n") == 1
         mount("-o", "remount,rw", str(disk))
         if begun_before:
-            again = Process(disk)
-            assert again.client.get("/cluster").json()["name"] == "c"
+            again = Coordinator(disk)
+            assert again.get("/cluster")["name"] == "c"
             again.kill()
 
 
@@ -115,7 +114,7 @@ def test_coordinator_reports_read_only_disk_at_start(tmp_path: Path, begun_befor
 def test_coordinator_reports_full_disk_at_start(tmp_path: Path, begun_before: bool) -> None:
     with small_disk(tmp_path / "disk", 4 * MIB) as disk:
         if begun_before:
-            process = Process(disk)
+            process = Coordinator(disk)
             assert process.post("/cluster", {"name": "c"}).status_code == 201
             process.kill()
         fill(disk / "other")

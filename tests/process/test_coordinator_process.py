@@ -2,111 +2,32 @@
 
 import contextlib
 import json
-import os
 import signal
 import socket
 import sqlite3
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
 
+from tests.api_client import node_body
+from tests.process.servers import Coordinator, attempt, environment
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[2]
-
-
-class Process:
-    """A coordinator process and a client of it."""
-
-    def __init__(self, directory: Path, *flags: str, **env: str) -> None:
-        self.directory = directory
-        self.child = subprocess.Popen(
-            [sys.executable, "-m", "weft.coordinator", "--port", "0", "--data-dir", str(directory), *flags],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            env=environment(**env),
-        )
-        assert self.child.stdout is not None
-        line = self.child.stdout.readline().strip()
-        assert line.startswith("weft coordinator listening on http://"), (line, self.end())
-        self.url = line.removeprefix("weft coordinator listening on ")
-        self.client = httpx.Client(base_url=self.url, timeout=10, trust_env=False)
-
-    def post(self, path: str, body: Any, **headers: str) -> httpx.Response:
-        return self.client.post(path, json=body, headers=headers)
-
-    def kill(self) -> None:
-        self.child.kill()
-        self.end()
-
-    def end(self) -> tuple[int, str]:
-        """Wait for the end, and return the exit status and the log."""
-        _, log = self.child.communicate(timeout=20)
-        if hasattr(self, "client"):
-            self.client.close()
-        return self.child.returncode, log
-
-
-def environment(**env: str) -> dict[str, str]:
-    clean = {
-        name: value for name, value in os.environ.items() if not name.startswith(("WEFT_", "COORDINATOR_", "ORCHD_"))
-    }
-    return {**clean, "PYTHONPATH": os.pathsep.join((str(ROOT), str(ROOT / "python"))), **env}
-
-
-def processor_s(child: "subprocess.Popen[str]") -> float:
-    """Return the processor time of a process: the cost of its start, independent of the machine's other load."""
-    fields = Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def attempt(*flags: str, **env: str) -> subprocess.CompletedProcess[str]:
-    """Run a coordinator that is expected to fail at its start."""
-    return subprocess.run(
-        [sys.executable, "-m", "weft.coordinator", *flags],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-        env=environment(**env),
-    )
-
 
 @pytest.fixture
-def start(tmp_path: Path) -> Iterator[Any]:
-    """Start coordinators on one data directory, and end them after the test."""
-    started: list[Process] = []
-
-    def begin(*flags: str, **env: str) -> Process:
-        started.append(Process(tmp_path, *flags, **env))
-        return started[-1]
-
-    yield begin
-    for process in started:
-        if process.child.poll() is None:
-            process.kill()
-        process.client.close()
-
-
-def node_body(number: int) -> dict[str, Any]:
-    return {
-        "node_id": number,
-        "hostname": "h",
-        "ip_address": "10.0.0.1",
-        "cpu_count": 1,
-        "memory_mb": 1,
-        "status": "active",
-    }
+def start(tmp_path: Path) -> Callable[..., Coordinator]:
+    """Starts coordinators on one data directory."""
+    return partial(Coordinator, tmp_path)
 
 
 def test_kill_loses_no_acknowledged_request(start: Any) -> None:
@@ -128,7 +49,7 @@ def test_kill_loses_no_acknowledged_request(start: Any) -> None:
     first.end()
     assert len(answered) >= 50
     second = start()
-    cluster = second.client.get("/cluster").json()
+    cluster = second.get("/cluster")
     present = {member["node_id"] for member in cluster["members"]}
     assert set(answered) <= present
     assert cluster["name"] == "c"

@@ -74,18 +74,17 @@ def test_two_programs_send_buffers(pool: Pool) -> None:
     assert waiting.lines[-1] == "received 4194304 bytes from sender; the sum is 1048576"
 
 
-def test_endpoint_exchange_example() -> None:
-    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as crew:
-        url = start_coordinator(crew)
-        child = crew.start("example", str(EXAMPLES / "endpoint_exchange.py"), environment={COORDINATOR: url})
-        assert child.wait(DEADLINE_S) == 0, child.lines
-        assert child.lines == [
-            "node 1 is at 192.168.1.11:50051 by tcp",
-            "node 1 prefers rdma, and is still at 192.168.1.11:50051",
-            "nodes 0 and 1: rdma",
-            "nodes 0 and 2: tcp",
-            "nodes 1 and 2: tcp",
-        ]
+def test_endpoint_exchange_example(crew: Crew) -> None:
+    url = start_coordinator(crew)
+    child = crew.start("example", str(EXAMPLES / "endpoint_exchange.py"), environment={COORDINATOR: url})
+    assert child.wait(DEADLINE_S) == 0, child.lines
+    assert child.lines == [
+        "node 1 is at 192.168.1.11:50051 by tcp",
+        "node 1 prefers rdma, and is still at 192.168.1.11:50051",
+        "nodes 0 and 1: rdma",
+        "nodes 0 and 2: tcp",
+        "nodes 1 and 2: tcp",
+    ]
 
 
 def test_http_tour() -> None:
@@ -101,34 +100,31 @@ def test_http_tour() -> None:
     assert '"routing_state":"primary"' in tour.stdout
 
 
-def test_two_pagers_example() -> None:
-    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as crew:
-        url = start_coordinator(crew)
-        child = crew.start("example", str(EXAMPLES / "pager_two_nodes.py"), environment={COORDINATOR: url})
+def test_two_pagers_example(crew: Crew) -> None:
+    url = start_coordinator(crew)
+    child = crew.start("example", str(EXAMPLES / "pager_two_nodes.py"), environment={COORDINATOR: url})
 
-        assert child.wait(DEADLINE_S) == 0, child.lines
-        assert child.lines[0] == "hello from page 3 of node 1"
-        assert child.lines[-1] == "page 3 belongs to Remote(node_id=1)"
-
-
-def test_cache_blocks_example() -> None:
-    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as crew:
-        child = crew.start("example", str(EXAMPLES / "kv_blocks.py"))
-
-        assert child.wait(DEADLINE_S) == 0, child.lines
-        assert child.lines[0] == "decode fetched 24 blocks, 196608 bytes, by ipc"
+    assert child.wait(DEADLINE_S) == 0, child.lines
+    assert child.lines[0] == "hello from page 3 of node 1"
+    assert child.lines[-1] == "page 3 belongs to Remote(node_id=1)"
 
 
-def test_torch_tensor_example() -> None:
+def test_cache_blocks_example(crew: Crew) -> None:
+    child = crew.start("example", str(EXAMPLES / "kv_blocks.py"))
+
+    assert child.wait(DEADLINE_S) == 0, child.lines
+    assert child.lines[0] == "decode fetched 24 blocks, 196608 bytes, by ipc"
+
+
+def test_torch_tensor_example(crew: Crew) -> None:
     pytest.importorskip("torch", reason="torch is not installed; tests/dataplane/test_tensors.py takes the same path")
-    with Crew({"WEFT_SECRET": "a secret for tests"}, without=OWN_SETTINGS) as crew:
-        child = crew.start("example", str(EXAMPLES / "torch_tensor.py"))
+    child = crew.start("example", str(EXAMPLES / "torch_tensor.py"))
 
-        assert child.wait(2 * DEADLINE_S) == 0, child.lines
-        assert child.lines == [
-            "worker read weights of 1048576 bytes, by ipc",
-            "keeper received a gradient of 2097152 bytes from worker",
-        ]
+    assert child.wait(2 * DEADLINE_S) == 0, child.lines
+    assert child.lines == [
+        "worker read weights of 1048576 bytes, by ipc",
+        "keeper received a gradient of 2097152 bytes from worker",
+    ]
 
 
 def test_torch_example_without_torch_names_package() -> None:

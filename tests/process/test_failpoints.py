@@ -1,17 +1,14 @@
 """Kills the coordinator at every step of appending, acknowledging, snapshots and compaction."""
 
-import subprocess
-import sys
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 
+from tests.api_client import node_body
 from tests.process.failpoints import STEPS
-from tests.process.test_coordinator_process import Process, environment, node_body, processor_s
+from tests.process.servers import Coordinator
 
 pytestmark = pytest.mark.process
 
@@ -21,19 +18,8 @@ NODES = 130
 """Enough for thirty appends, even if each batch has four nodes."""
 
 
-class KilledCoordinator:
+class KilledCoordinator(Coordinator):
     """A coordinator that kills itself at a step."""
-
-    def __init__(self, directory: Path, step: str, count: int) -> None:
-        self.child = subprocess.Popen(
-            [sys.executable, str(PROGRAM), step, str(count), "--port", "0", "--data-dir", str(directory)],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            env=environment(),
-        )
-        assert self.child.stdout is not None
-        self.url = self.child.stdout.readline().strip().removeprefix("weft coordinator listening on ")
 
     def register_nodes(self) -> set[int]:
         """Register nodes, four at a time, until the coordinator dies, and return those acknowledged."""
@@ -42,46 +28,31 @@ class KilledCoordinator:
         def register(number: int) -> None:
             headers = {"weft-request-id": f"load-{number}"}
             try:
-                answer = client.post(f"{self.url}/nodes", json=node_body(number), headers=headers)
+                answer = self.post("/nodes", node_body(number), **headers)
             except httpx.HTTPError:
                 return
             if answer.status_code == 200:
                 answered.add(number)
 
-        with httpx.Client(timeout=5, trust_env=False) as client, ThreadPoolExecutor(4) as pool:
-            client.post(f"{self.url}/cluster", json={"name": "c"})
+        with ThreadPoolExecutor(4) as pool:
+            self.post("/cluster", {"name": "c"})
             list(pool.map(register, range(NODES)))
         return answered
 
 
-@pytest.fixture
-def processes() -> Iterator[list[Any]]:
-    """Processes to end after the test."""
-    started: list[Any] = []
-    yield started
-    for process in started:
-        if process.child.poll() is None:
-            process.child.kill()
-        process.child.communicate(timeout=20)
-        if isinstance(process, Process):
-            process.client.close()
-
-
 @pytest.mark.parametrize("step", STEPS)
-def test_kill_loses_no_acknowledged_write(tmp_path: Path, step: str, processes: list[Any]) -> None:
+def test_kill_loses_no_acknowledged_write(tmp_path: Path, step: str) -> None:
     count = 30 if step.startswith("append") else 3 if not step.startswith("trim") else 1
-    doomed = KilledCoordinator(tmp_path, step, count)
-    processes.append(doomed)
+    doomed = KilledCoordinator(tmp_path, program=(str(PROGRAM), step, str(count)))
     answered = doomed.register_nodes()
     assert doomed.child.wait(timeout=20) == -9, "the coordinator did not end at the step"
-    again = Process(tmp_path)
-    processes.append(again)
-    assert processor_s(again.child) < RESTART_S_MAX
-    nodes = {int(member["node_id"]) for member in again.client.get("/cluster").json()["members"]}
+    again = Coordinator(tmp_path)
+    assert again.processor_s() < RESTART_S_MAX
+    nodes = {int(member["node_id"]) for member in again.get("/cluster")["members"]}
     assert answered <= nodes
     assert len(answered) > 5
     assert again.client.post("/state/rebuild", json={}).json()["same"]
     for number in {*range(5), *(set(range(NODES)) - answered)}:
         repeat = again.post("/nodes", node_body(number), **{"weft-request-id": f"load-{number}"})
         assert repeat.status_code == 200, "a retried request was refused"
-    assert again.client.get("/cluster").json()["nodes"] == NODES
+    assert again.get("/cluster")["nodes"] == NODES

@@ -7,15 +7,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.api_client import node_body
 from tests.availability.lab import list_as_earlier_version
 from tests.fakes import FakeClock
-from tests.process.test_coordinator_process import Process, environment, node_body
+from tests.process.servers import Coordinator, attempt, emergency_server, environment, run_module
 from weft.availability.layers import EmergencyLayer, HttpxHttp
 from weft.journal import SqliteJournal
 from weft.journal.envelope import Kind, wrap
@@ -26,32 +27,13 @@ pytestmark = pytest.mark.process
 
 SECRET = secrets.token_hex(32)
 KEY = SigningKey.from_secret(SECRET.encode(), Domain.PUBLISHER)
+weft = partial(run_module, "weft.cli")
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[str]:
-    """The emergency server, as a process."""
-    child = subprocess.Popen(
-        [
-            sys.executable,
-            "-m",
-            "weft.availability.server",
-            "emergency",
-            "--port",
-            "0",
-            "--data",
-            str(tmp_path / "blobs"),
-        ],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        text=True,
-        env=environment(),
-    )
-    assert child.stdout is not None
-    url = child.stdout.readline().strip().removeprefix("weft witness emergency listening on ")
-    yield url
-    child.kill()
-    child.communicate(timeout=20)
+def server(tmp_path: Path) -> str:
+    """The URL of an emergency server."""
+    return emergency_server(tmp_path / "blobs").url
 
 
 def layer_settings(url: str) -> dict[str, str]:
@@ -81,35 +63,24 @@ def publish(directory: Path, url: str, upto: int | None = None) -> int:
     return asyncio.run(put_all())
 
 
-def weft(*arguments: str, **env: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "weft.cli", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-        env=environment(**env),
-    )
-
-
 def run_coordinator(directory: Path, count: int = 40) -> tuple[dict[str, Any], dict[str, Any]]:
     """Run a coordinator that registers nodes, kill it, and return its last state and cluster."""
-    first = Process(directory, WEFT_SECRET=SECRET)
+    first = Coordinator(directory, WEFT_SECRET=SECRET)
     first.post("/cluster", {"name": "c"})
     for number in range(count):
         first.post("/nodes", node_body(number))
-    answers = first.client.get("/state").json(), first.client.get("/cluster").json()
+    answers = first.get("/state"), first.get("/cluster")
     first.kill()
     return answers
 
 
 def restart_and_verify(directory: Path) -> tuple[dict[str, Any], dict[str, Any]]:
-    again = Process(directory, WEFT_SECRET=SECRET)
+    again = Coordinator(directory, WEFT_SECRET=SECRET)
     verified = weft("ledger", "verify", WEFT_COORDINATOR=again.url, WEFT_SECRET=SECRET)
     assert (verified.returncode, verified.stderr) == (0, "")
     assert "the same as the live state" in verified.stdout
     shown = weft("ledger", "state", WEFT_COORDINATOR=again.url, WEFT_SECRET=SECRET)
-    answers = again.client.get("/state").json(), again.client.get("/cluster").json()
+    answers = again.get("/state"), again.get("/cluster")
     assert answers[0]["state_digest"] in shown.stdout
     again.kill()
     return answers
@@ -218,7 +189,7 @@ def test_rebuild_shows_progress_on_terminal(tmp_path: Path, server: str) -> None
 
 
 def test_rebuild_beside_running_coordinator_is_refused(tmp_path: Path, server: str) -> None:
-    running = Process(tmp_path / "disk", WEFT_SECRET=SECRET)
+    running = Coordinator(tmp_path / "disk", WEFT_SECRET=SECRET)
     refused = weft(
         "ledger", "rebuild", "--from", "emergency", "--data-dir", str(tmp_path / "disk"), **layer_settings(server)
     )
@@ -241,14 +212,7 @@ def test_killed_rebuild_leaves_no_partial_log(tmp_path: Path, server: str) -> No
         os.kill(child.pid, signal.SIGKILL)
         child.wait(timeout=20)
         if child.returncode != 0 and (fresh / "rebuilding").exists():
-            started = subprocess.run(
-                [sys.executable, "-m", "weft.coordinator", "--port", "0", "--data-dir", str(fresh)],
-                capture_output=True,
-                text=True,
-                timeout=20,
-                check=False,
-                env=environment(WEFT_SECRET=SECRET),
-            )
+            started = attempt("--port", "0", "--data-dir", str(fresh), WEFT_SECRET=SECRET)
             assert started.returncode == 1
             assert "a rebuild" in started.stderr
     rebuilt = weft("ledger", "rebuild", "--from", "emergency", "--data-dir", str(fresh), **layer_settings(server))
@@ -262,14 +226,14 @@ def test_restart_on_empty_disk_restores_log(tmp_path: Path, server: str) -> None
     disk = tmp_path / "disk"
     state, cluster = run_coordinator(disk, 5)
     publish(disk, server)
-    after = Process(tmp_path / "empty", **layer_settings(server))
-    assert is_unchanged(state, after.client.get("/state").json())
-    assert after.client.get("/cluster").json()["members"] == cluster["members"]
+    after = Coordinator(tmp_path / "empty", **layer_settings(server))
+    assert is_unchanged(state, after.get("/state"))
+    assert after.get("/cluster")["members"] == cluster["members"]
     after.kill()
     listed = weft("ledger", "rebuild", "--list", "--data-dir", str(tmp_path / "empty"), **layer_settings(server))
     assert f"cluster {state['cluster_id']}: up to position {state['position']}" in listed.stdout, listed.stderr
     begun = weft("ledger", "begin", "--data-dir", str(tmp_path / "new"), **layer_settings(server))
     assert begun.returncode == 0, begun.stderr
-    new = Process(tmp_path / "new", **layer_settings(server))
+    new = Coordinator(tmp_path / "new", **layer_settings(server))
     assert new.client.get("/cluster").status_code == 404
     new.kill()

@@ -5,19 +5,13 @@ Real processes: a coordinator, and two servers that keep blobs as its primary an
 killed and restarted; the coordinator kills itself at the step and is restarted on its disk.
 """
 
-import os
-import re
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 
 from tests.process.failpoints import SHIPPING_STEPS
-from tests.process.test_coordinator_process import environment, processor_s
+from tests.process.servers import Coordinator, emergency_server
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
@@ -27,33 +21,7 @@ RESTART_S_MAX = 2.0
 COUNTS = {"ship": 6, "fall": 2, "bring": 3}
 
 
-class Server:
-    """A server that keeps blobs, and can be killed and restarted."""
-
-    def __init__(self, directory: Path, port: int = 0) -> None:
-        self.directory = directory
-        self.child = subprocess.Popen(
-            [
-                sys.executable,
-                "-m",
-                "weft.availability.server",
-                "emergency",
-                "--port",
-                str(port),
-                "--data",
-                str(directory),
-            ],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            env=environment(),
-        )
-        assert self.child.stdout is not None
-        self.url = self.child.stdout.readline().strip().rpartition(" ")[2]
-        self.port = int(re.findall(r":(\d+)$", self.url)[0])
-
-
-class Coordinator:
+class Shipper(Coordinator):
     """A coordinator with two servers as layers. It may kill itself at a step."""
 
     def __init__(self, directory: Path, primary: str, secondary: str, step: str = "-", count: int = 1) -> None:
@@ -65,19 +33,7 @@ class Coordinator:
             "RECONCILE_RETRY_DELAY_MS": "50",
             "RECONCILE_BATCH_SIZE": "3",
         }
-        self.child = subprocess.Popen(
-            [sys.executable, str(PROGRAM), step, str(count), "--port", "0", "--data-dir", str(directory)],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-            env={**environment(), **env, "PATH": os.environ["PATH"]},
-        )
-        assert self.child.stdout is not None
-        url = self.child.stdout.readline().strip().removeprefix("weft coordinator listening on ")
-        self.client = httpx.Client(base_url=url, timeout=10, trust_env=False)
-
-    def get(self, path: str) -> Any:
-        return self.client.get(path).json()
+        super().__init__(directory, program=(str(PROGRAM), step, str(count)), **env)
 
     def register(self, names: list[str]) -> list[str]:
         """Register nodes one by one until the coordinator dies, and return those acknowledged."""
@@ -101,36 +57,20 @@ class Coordinator:
         return self.child.poll() is None
 
 
-@pytest.fixture
-def started() -> Iterator[list[Any]]:
-    """Processes to end after the test."""
-    processes: list[Any] = []
-    yield processes
-    for process in processes:
-        if process.child.poll() is None:
-            process.child.kill()
-        process.child.communicate(timeout=20)
-        if isinstance(process, Coordinator):
-            process.client.close()
-
-
 @pytest.mark.parametrize("step", SHIPPING_STEPS)
-def test_kill_while_shipping_loses_no_acknowledged_write(tmp_path: Path, step: str, started: list[Any]) -> None:
-    primary, secondary = Server(tmp_path / "primary"), Server(tmp_path / "secondary")
+def test_kill_while_shipping_loses_no_acknowledged_write(tmp_path: Path, step: str) -> None:
+    primary, secondary = emergency_server(tmp_path / "primary"), emergency_server(tmp_path / "secondary")
     disk = tmp_path / "disk"
-    doomed = Coordinator(disk, primary.url, secondary.url, step, COUNTS[step.partition(".")[0]])
-    started += [primary, secondary, doomed]
+    doomed = Shipper(disk, primary.url, secondary.url, step, COUNTS[step.partition(".")[0]])
     acknowledged = doomed.register([f"before-{number}" for number in range(6)])
     primary.child.kill()
     acknowledged += doomed.register([f"during-{number}" for number in range(8)])
-    primary = Server(tmp_path / "primary", primary.port)
-    started.append(primary)
+    primary = emergency_server(tmp_path / "primary", primary.client.base_url.port)
     wait_until(lambda: not doomed.is_alive)
     assert doomed.child.wait(timeout=5) == -9, "the coordinator did not end at the step"
 
-    again = Coordinator(disk, primary.url, secondary.url)
-    started.append(again)
-    assert processor_s(again.child) < RESTART_S_MAX
+    again = Shipper(disk, primary.url, secondary.url)
+    assert again.processor_s() < RESTART_S_MAX
     acknowledged += again.register(["after"])
 
     wait_until(again.is_at_rest)

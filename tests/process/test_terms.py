@@ -1,22 +1,21 @@
 """Two coordinators on one journal, as processes: one writes, and the other takes over when it is killed or stopped."""
 
 import contextlib
+import itertools
 import os
 import secrets
 import signal
-import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import httpx
 import pytest
 
+from tests.api_client import node_body
 from tests.journal_servers import NatsServer, PostgresServer
-from tests.process.test_coordinator_process import environment, node_body
+from tests.process.servers import Coordinator, attempt
 from tests.waiting import seconds_until, wait_until
 from weft.client import Client
 
@@ -29,28 +28,8 @@ TAKEOVER_S_MAX = 10.0
 _names = iter(f"terms{number}" for number in range(1_000))
 
 
-class Coordinator:
+class Candidate(Coordinator):
     """A coordinator process on a shared journal."""
-
-    def __init__(self, directory: Path, journal: str, secret: str, lease_ms: int = LEASE_MS) -> None:
-        self.log = directory / "log"
-        self.environment = environment(WEFT_JOURNAL=journal, WEFT_SECRET=secret, WEFT_TERM_LEASE_MS=str(lease_ms))
-        with self.log.open("ab") as log:
-            self.child = subprocess.Popen(
-                [sys.executable, "-m", "weft.coordinator", "--port", "0", "--data-dir", str(directory)],
-                stdout=subprocess.PIPE,
-                stderr=log,
-                text=True,
-                env=self.environment,
-            )
-        assert self.child.stdout is not None
-        line = self.child.stdout.readline().strip()
-        assert line.startswith("weft coordinator listening on "), self.log.read_text()
-        self.url = line.removeprefix("weft coordinator listening on ")
-        self.client = httpx.Client(base_url=self.url, timeout=5, trust_env=False)
-
-    def post(self, path: str, body: Any, **headers: str) -> httpx.Response:
-        return self.client.post(path, json=body, headers=headers)
 
     def writes(self) -> bool:
         """Return whether it accepts commands. Removing a node that does not exist changes nothing."""
@@ -59,36 +38,24 @@ class Coordinator:
         return False
 
     def nodes(self) -> set[str]:
-        return {str(member["node_id"]) for member in self.client.get("/cluster").json()["members"]}
+        return {str(member["node_id"]) for member in self.get("/cluster")["members"]}
 
     def position(self) -> int:
         return int(self.client.get("/health").headers["weft-position"])
 
-    def end(self) -> None:
-        if self.child.poll() is None:
-            self.child.send_signal(signal.SIGCONT)
-            self.child.kill()
-        self.child.communicate(timeout=20)
-        self.client.close()
-
 
 @pytest.fixture(params=["nats", "postgres"])
-def start(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Callable[..., Coordinator]]:
-    """Start coordinators, each with a directory of its own, on one journal."""
+def start(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[..., Candidate]:
+    """Starts coordinators, each with a directory of its own, on one journal."""
     server: NatsServer | PostgresServer = request.getfixturevalue(f"{request.param}_server")
     name = next(_names)
     journal = f"{server.url}/{name}" if request.param == "nats" else f"{server.url}?schema={name}"
-    secret, started = secrets.token_hex(32), []
+    settings, numbers = {"WEFT_JOURNAL": journal, "WEFT_SECRET": secrets.token_hex(32)}, itertools.count()
 
-    def begin(lease_ms: int = LEASE_MS) -> Coordinator:
-        directory = tmp_path / str(len(started))
-        directory.mkdir()
-        started.append(Coordinator(directory, journal, secret, lease_ms))
-        return started[-1]
+    def begin(lease_ms: int = LEASE_MS) -> Candidate:
+        return Candidate(tmp_path / str(next(numbers)), WEFT_TERM_LEASE_MS=str(lease_ms), **settings)
 
-    yield begin
-    for coordinator in started:
-        coordinator.end()
+    return begin
 
 
 class Load:
@@ -129,7 +96,7 @@ class Load:
         return {str(number) for number in self.acknowledged}
 
 
-def test_follower_names_writer_and_rejects_writes(start: Callable[[], Coordinator]) -> None:
+def test_follower_names_writer_and_rejects_writes(start: Callable[[], Candidate]) -> None:
     first, second = start(), start()
     assert first.post("/cluster", {"name": "c"}).status_code == 201
     answer = first.post("/nodes", node_body(7))
@@ -141,7 +108,7 @@ def test_follower_names_writer_and_rejects_writes(start: Callable[[], Coordinato
     assert (refused.status_code, refused.json()["code"]) == (503, "NOT_THE_WRITER")
     assert first.url in second.post("/nodes", node_body(8)).json()["detail"]
     assert [each.client.get("/ready").status_code for each in (first, second)] == [200, 503]
-    health = second.client.get("/health").json()
+    health = second.get("/health")
     assert (health["status"], health["role"], health["writer"]) == ("healthy (following)", "follower", first.url)
     with Client(second.url) as client:
         client.register_storage_node(id="n9", zone="a", addr="10.0.0.1:50051", capacity_gb=1)
@@ -150,7 +117,7 @@ def test_follower_names_writer_and_rejects_writes(start: Callable[[], Coordinato
 
 
 def test_follower_takes_over_without_losing_acknowledged_writes(
-    start: Callable[[], Coordinator],
+    start: Callable[[], Candidate],
 ) -> None:
     first, second = start(), start()
     first.post("/cluster", {"name": "c"})
@@ -174,7 +141,7 @@ def test_follower_takes_over_without_losing_acknowledged_writes(
     assert len(registered) == len(nodes), "a retried request was applied twice"
 
 
-def test_resumed_writer_becomes_follower(start: Callable[[], Coordinator]) -> None:
+def test_resumed_writer_becomes_follower(start: Callable[[], Candidate]) -> None:
     first, second = start(), start()
     first.post("/cluster", {"name": "c"})
     first.post("/nodes", node_body(1))
@@ -191,7 +158,7 @@ def test_resumed_writer_becomes_follower(start: Callable[[], Coordinator]) -> No
     assert first.nodes() == second.nodes() == {"1", "2"}
 
 
-def test_idle_writer_keeps_its_term(start: Callable[[], Coordinator]) -> None:
+def test_idle_writer_keeps_its_term(start: Callable[[], Candidate]) -> None:
     first, second = start(), start()
     first.post("/cluster", {"name": "c"})
     position = first.position()
@@ -201,7 +168,7 @@ def test_idle_writer_keeps_its_term(start: Callable[[], Coordinator]) -> None:
     assert first.position() == second.position() == position
 
 
-def test_follower_takes_over_at_once_after_sigterm(start: Callable[..., Coordinator]) -> None:
+def test_follower_takes_over_at_once_after_sigterm(start: Callable[..., Candidate]) -> None:
     # A lease so long that the test would fail if the follower waited for its end.
     lease_ms = 60_000
     first, second = start(lease_ms), start(lease_ms)
@@ -211,7 +178,7 @@ def test_follower_takes_over_at_once_after_sigterm(start: Callable[..., Coordina
     wait_until(second.writes)
 
 
-def test_only_one_follower_takes_over(start: Callable[[], Coordinator]) -> None:
+def test_only_one_follower_takes_over(start: Callable[[], Candidate]) -> None:
     coordinators = [start() for _ in range(3)]
     coordinators[0].post("/cluster", {"name": "c"})
     coordinators[0].child.kill()
@@ -222,15 +189,8 @@ def test_only_one_follower_takes_over(start: Callable[[], Coordinator]) -> None:
     assert left[0].position() == left[1].position() == 3, "more than one term began"
 
 
-def test_coordinators_cannot_share_directory(start: Callable[[], Coordinator]) -> None:
+def test_coordinators_cannot_share_directory(start: Callable[..., Candidate]) -> None:
     first = start()
-    refused = subprocess.run(
-        [sys.executable, "-m", "weft.coordinator", "--port", "0", "--data-dir", str(first.log.parent)],
-        capture_output=True,
-        text=True,
-        timeout=20,
-        check=False,
-        env=first.environment,
-    )
+    refused = attempt("--port", "0", "--data-dir", str(first.directory), **first.settings)
     assert refused.returncode == 2
     assert f"process {first.child.pid}" in refused.stderr

@@ -10,7 +10,7 @@ import signal
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +18,6 @@ import pytest
 
 import weft
 from tests.process.conftest import stop
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
 from weft.model.errors import Busy, Closed, Failed, TimedOut
@@ -61,12 +60,6 @@ def chance() -> random.Random:
     seed = int(os.environ.get("WEFT_TEST_SEED", random.randrange(2**32)))
     print(f"seed {seed}")
     return random.Random(seed)
-
-
-@pytest.fixture
-def crew() -> Iterator[Crew]:
-    with Crew({}, without=OWN_SETTINGS) as made:
-        yield made
 
 
 class Load:

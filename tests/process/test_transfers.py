@@ -16,7 +16,6 @@ import pytest
 
 import weft
 from tests.process.conftest import state_of, stop
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.endpoint_metadata import Metadata
@@ -39,12 +38,6 @@ class Partner:
         self.peer: Peer = self.endpoint.connect(bytes.fromhex(metadata))
         self.advert = weft.Advert(bytes.fromhex(advert))
         assert self.peer.transport == transport
-
-
-@pytest.fixture
-def crew() -> Iterator[Crew]:
-    with Crew({}, without=OWN_SETTINGS) as made:
-        yield made
 
 
 @pytest.fixture(params=["tcp", "ipc", "ipc allocated"])
