@@ -1,5 +1,6 @@
 """Options of the whole test suite, and the coordinators, journal servers and GPU drivers that its tests share."""
 
+import gc
 import inspect
 import os
 from collections.abc import AsyncIterator, Iterator
@@ -25,6 +26,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the files that start processes first. They take longest, and a long file at the end leaves CPUs idle."""
     items.sort(key=lambda item: "process" not in item.path.parts)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the collector away from modules and collected tests. It would walk through them again and again."""
+    gc.freeze()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -18,10 +18,12 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner, Result
 
 import weft
 from tests.process.servers import Server
 from tests.rust_libraries import built_library
+from weft.cli.__main__ import weft as command_line
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.ports import PortBlock
@@ -62,6 +64,10 @@ class Pool:
     def run_module(self, module: str, *arguments: str) -> Child:
         """Start a module of Weft, such as `weft.cli`."""
         return self.crew.start(module, "-m", module, *arguments, environment={COORDINATOR: self.url})
+
+    def command(self, *arguments: str) -> Result:
+        """Run a `weft` command about this pool."""
+        return run_command(self.url, self.secret, *arguments)
 
     def filled(self, name: str, content: bytes) -> weft.Region:
         """Create a sealed region with this content."""
@@ -128,6 +134,12 @@ class SharedPool:
         except WeftError:
             return False
         return listed.free_bytes == 128 * MIB and [member.node_id for member in members] == ["a", "b"]
+
+
+def run_command(url: str, secret: str, *arguments: str) -> Result:
+    """Run a `weft` command in this process, which spares the half second that a new one takes to start."""
+    runner = CliRunner(env={COORDINATOR: url, "WEFT_SECRET": secret})
+    return runner.invoke(command_line, arguments, prog_name="weft", catch_exceptions=False)
 
 
 def lines_of_program(child: Child) -> list[str]:

@@ -6,8 +6,6 @@ requests as with a real one. `make test-rdma` tests with real verbs.
 
 import json
 import secrets
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -15,6 +13,7 @@ from typing import Any
 import pytest
 
 import weft
+from tests.process.conftest import run_command
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
@@ -50,8 +49,7 @@ class Cluster:
 
     def status(self) -> dict[str, Any]:
         """Return what `weft status --json` shows of every node."""
-        command = [sys.executable, "-m", "weft.cli", "status", "--json", "--coordinator", self.url]
-        shown = json.loads(subprocess.run(command, capture_output=True, check=True, timeout=30).stdout)
+        shown = json.loads(run_command(self.url, self.secret, "status", "--json").stdout)
         return {member["node_id"]: member for member in shown["cluster"]["members"]}
 
 

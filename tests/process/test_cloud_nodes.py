@@ -122,7 +122,7 @@ def test_killed_node_goes_offline_and_can_rejoin(cloud: Cloud) -> None:
     assert cloud.status("a") == "Online"
 
 
-@pytest.mark.parametrize("pause_s", [0.0, 0.2, 0.35, 0.5])
+@pytest.mark.parametrize("pause_s", [0.35, *(pytest.param(s, marks=pytest.mark.long) for s in (0.0, 0.2, 0.5))])
 def test_node_killed_during_registration_can_rejoin(cloud: Cloud, pause_s: float) -> None:
     cloud.start_coordinator()
     child = cloud.start_without_waiting("a")

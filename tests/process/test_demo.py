@@ -63,7 +63,7 @@ def test_region_demo_completes_and_cleans_up(tmp_path: Path) -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_interrupted_demo_ends_its_processes(number: signal.Signals) -> None:
     with tempfile.TemporaryDirectory() as temporary:
-        process = demo(temporary=Path(temporary))
+        process = demo("--size", "12MiB", temporary=Path(temporary))
         assert process.stdout is not None
         while "lending" not in process.stdout.readline():
             assert process.poll() is None, process.communicate()
@@ -80,7 +80,7 @@ def test_interrupted_demo_ends_its_processes(number: signal.Signals) -> None:
 
 def test_killed_demo_ends_its_processes() -> None:
     with tempfile.TemporaryDirectory() as temporary:
-        process = demo(temporary=Path(temporary))
+        process = demo("--size", "12MiB", temporary=Path(temporary))
         assert process.stdout is not None
         while "lending" not in process.stdout.readline():
             assert process.poll() is None, process.communicate()

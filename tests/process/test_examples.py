@@ -6,16 +6,12 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 
 import pytest
-from click.testing import CliRunner
 
 from tests.process.conftest import DEADLINE_S, Pool, content_of
-from weft.cli.__main__ import weft
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
 from weft.client.transfers.transfer_benchmark import measure_transfers
@@ -136,24 +132,10 @@ def test_torch_example_without_torch_names_package() -> None:
     assert done.stderr.count("\n") == 1
 
 
-def command(
-    pool: Pool, *arguments: str, environment: Mapping[str, str] = MappingProxyType({})
-) -> "subprocess.CompletedProcess[str]":
-    return subprocess.run(
-        [sys.executable, "-m", "weft.cli", *arguments, "--coordinator", pool.url],
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-        env={**os.environ, **environment},
-    )
-
-
 def test_transfer_bench_measures_every_size(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     # A thousand rounds of each size would take too long on a CPU that other tests use too.
     monkeypatch.setattr("weft.client.transfers.transfer_benchmark._ROUNDS_MAX", 8)
-    monkeypatch.setenv("WEFT_SECRET", pool.secret)
-    done = CliRunner().invoke(weft, ["bench", "transfer", "--to", "b", "--json", "--coordinator", pool.url])
+    done = pool.command("bench", "transfer", "--to", "b", "--json")
     assert done.exit_code == 0, done.output
     figures = json.loads(done.stdout)
     assert {figure["operation"] for figure in figures} == {"read", "write"}
@@ -162,8 +144,8 @@ def test_transfer_bench_measures_every_size(pool: Pool, monkeypatch: pytest.Monk
     assert carried == {("read", "ipc"), ("write", "tcp")}, "reads of a local node do not use ipc"
     assert all(figure["p50_us"] <= figure["p99_us"] for figure in figures)
     assert pool.cluster.regions() == []
-    refused = command(pool, "bench", "transfer", "--to", "nobody")
-    assert refused.returncode == 1
+    refused = pool.command("bench", "transfer", "--to", "nobody")
+    assert refused.exit_code == 1
     assert "there is no node 'nobody' in the cluster; its nodes are: a, b" in refused.stderr
 
 
@@ -176,24 +158,24 @@ def test_transfer_bench_respects_tcp_setting(pool: Pool, monkeypatch: pytest.Mon
 
 def test_transfer_bench_reports_dead_node(pool: Pool) -> None:
     pool.nodes["b"].child.kill()
-    done = command(pool, "bench", "transfer", "--to", "b", environment={"WEFT_SECRET": pool.secret})
-    assert done.returncode == 1
+    done = pool.command("bench", "transfer", "--to", "b")
+    assert done.exit_code == 1
     assert "node b does not answer at " in done.stderr
     assert pool.cluster.regions() == []
 
 
 def test_region_create_list_delete_commands(pool: Pool) -> None:
-    made = command(pool, "region", "create", "scratch", "8MiB")
-    assert (made.returncode, made.stdout) == (0, "region scratch, 8.0 MiB over a, b, is ready\n")
+    made = pool.command("region", "create", "scratch", "8MiB")
+    assert (made.exit_code, made.stdout) == (0, "region scratch, 8.0 MiB over a, b, is ready\n")
 
-    listed = json.loads(command(pool, "region", "list", "--json").stdout)
+    listed = json.loads(pool.command("region", "list", "--json").stdout)
     assert [region["name"] for region in listed["regions"]] == ["scratch"]
 
     with pool.cluster.region("scratch").attach("exclusive"):
-        refused = command(pool, "region", "delete", "scratch")
-        assert refused.returncode == 1
+        refused = pool.command("region", "delete", "scratch")
+        assert refused.exit_code == 1
         assert refused.stderr.endswith("; --force closes them, and loses what they did not flush\n")
-        assert command(pool, "region", "delete", "scratch", "--force").returncode == 0
+        assert pool.command("region", "delete", "scratch", "--force").exit_code == 0
 
 
 def test_region_detach_command_frees_dead_holder(pool: Pool) -> None:
@@ -201,14 +183,14 @@ def test_region_detach_command_frees_dead_holder(pool: Pool) -> None:
     pool.cluster.ask(pool.cluster.coordinator.attach("scratch", "exclusive", "gone"))
     with pytest.raises(AttachmentConflict, match="weft region detach scratch"):
         region.attach("exclusive")
-    wrong = command(pool, "region", "detach", "scratch", "--holder", "nobody")
-    assert (wrong.returncode, wrong.stderr) == (
+    wrong = pool.command("region", "detach", "scratch", "--holder", "nobody")
+    assert (wrong.exit_code, wrong.stderr) == (
         1,
         "weft: region scratch is not attached by nobody; it is attached by gone\n",
     )
 
-    assert command(pool, "region", "detach", "scratch").stdout == "region scratch: closed exclusive by gone\n"
-    assert command(pool, "region", "detach", "scratch").stdout == "region scratch is not attached\n"
+    assert pool.command("region", "detach", "scratch").stdout == "region scratch: closed exclusive by gone\n"
+    assert pool.command("region", "detach", "scratch").stdout == "region scratch is not attached\n"
     with region.attach("exclusive"):
         pass
 
@@ -216,15 +198,15 @@ def test_region_detach_command_frees_dead_holder(pool: Pool) -> None:
 def test_status_shows_nodes_and_regions(pool: Pool) -> None:
     pool.filled("sealed", content_of(1 << 20))
 
-    shown = json.loads(command(pool, "status", "--json").stdout)
+    shown = json.loads(pool.command("status", "--json").stdout)
     assert [member["node_id"] for member in shown["cluster"]["members"]] == ["a", "b"]
     assert shown["endpoints"]["a"]["tcp_port"] == pool.nodes["a"].port
-    assert command(pool, "status").stdout.count("64.0 MiB") >= 2
+    assert pool.command("status").stdout.count("64.0 MiB") >= 2
 
 
 def test_too_large_region_is_reported_in_one_line(pool: Pool) -> None:
-    refused = command(pool, "region", "create", "huge", "1TiB")
+    refused = pool.command("region", "create", "huge", "1TiB")
 
-    assert refused.returncode == 1
+    assert refused.exit_code == 1
     assert refused.stderr.count("\n") == 1
     assert "weft node --lend" in refused.stderr

@@ -40,7 +40,11 @@ class KilledCoordinator(Coordinator):
         return answered
 
 
-@pytest.mark.parametrize("step", STEPS)
+SAME_FILES = ("name.before", "sync.before", "remove.before")
+"""A kill at one of these steps leaves the files that a kill after the previous step leaves."""
+
+
+@pytest.mark.parametrize("step", [pytest.param(s, marks=pytest.mark.long) if s in SAME_FILES else s for s in STEPS])
 def test_kill_loses_no_acknowledged_write(tmp_path: Path, step: str) -> None:
     count = 30 if step.startswith("append") else 3 if not step.startswith("trim") else 1
     doomed = KilledCoordinator(tmp_path, program=(str(PROGRAM), step, str(count)))

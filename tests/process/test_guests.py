@@ -49,9 +49,18 @@ def linux(tmp_path_factory: pytest.TempPathFactory) -> SmallLinux:
         pytest.skip(f"no Linux for a guest: {missing}")
 
 
-def start_qemu(pool: Pool, linux: SmallLinux, name: str, *options: str) -> Child:
-    """Start a guest whose files are three times as large as what may be here, or continue one."""
-    return start(pool, "qemu", "--name", name, "--local", "16MiB", *options, "--", *linux.arguments(MEMORY_MIB, FILES))
+def start_qemu(
+    pool: Pool,
+    linux: SmallLinux,
+    name: str,
+    *options: str,
+    local: str = "16MiB",
+    files: int = FILES,
+    rest_s: float = 0.0,
+) -> Child:
+    """Start a guest that uses more memory than may be here, or continue one."""
+    machine = linux.arguments(MEMORY_MIB, files, rest_s=rest_s)
+    return start(pool, "qemu", "--name", name, "--local", local, *options, "--", *machine)
 
 
 def start(pool: Pool, *arguments: str) -> Child:
@@ -85,24 +94,30 @@ def await_checks(guest: Child, count: int) -> None:
 
 
 @needs_qemu
-def test_guest_survives_lender_hand_over_and_copying(pool: Pool, linux: SmallLinux) -> None:
+@pytest.mark.parametrize(
+    ("local", "files", "rest_s"), [("40MiB", 8, 0.5), pytest.param("16MiB", FILES, 0.0, marks=pytest.mark.long)]
+)
+def test_guest_survives_lender_hand_over_and_copying(
+    pool: Pool, linux: SmallLinux, local: str, files: int, rest_s: float
+) -> None:
+    start_guest = partial(start_qemu, pool, linux, local=local, files=files, rest_s=rest_s)
     for lender in ("c", "d", "e"):
         pool.lend(lender, 192)
-    here = start_qemu(pool, linux, "web", "--replicas", "2")
+    here = start_guest("web", "--replicas", "2")
     here.line_with("filled", BOOTED_S)
     assert pool.cluster.describe().vm_running
     pool.nodes["d"].child.kill()
-    await_checks(here, FILES)
-    there = start_qemu(pool, linux, "web", "--again", "--node", "there")
+    await_checks(here, files)
+    there = start_guest("web", "--again", "--node", "there")
     there.line_with("waiting for the guest", DEADLINE_S)
     assert "goes on at there" in ask(pool, "send", "web", "--to", "there")
     assert here.wait(DEADLINE_S) == 0
-    await_checks(there, FILES // 2)
+    await_checks(there, files // 2)
     assert "is saved in guest/web" in ask(pool, "save", "web")
     pool.cluster.region("guest/web").seal()
-    copies = [start_qemu(pool, linux, name, "--copy-of", "web") for name in ("one", "two")]
+    copies = [start_guest(name, "--copy-of", "web") for name in ("one", "two")]
     for copy in copies:
-        await_checks(copy, FILES // 4)
+        await_checks(copy, files // 4)
     listed = ask(pool, "list")
     assert all(re.search(rf"{name} .*a copy of web", listed) for name in ("one", "two")), listed
     for copy in copies:

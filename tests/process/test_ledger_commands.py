@@ -16,6 +16,7 @@ import pytest
 from tests.api_client import node_body
 from tests.availability.lab import list_as_earlier_version
 from tests.fakes import FakeClock
+from tests.process.conftest import run_command
 from tests.process.servers import Coordinator, attempt, emergency_server, environment, run_module
 from weft.availability.layers import EmergencyLayer, HttpxHttp
 from weft.journal import SqliteJournal
@@ -76,10 +77,10 @@ def run_coordinator(directory: Path, count: int = 40) -> tuple[dict[str, Any], d
 
 def restart_and_verify(directory: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     again = Coordinator(directory, WEFT_SECRET=SECRET)
-    verified = weft("ledger", "verify", WEFT_COORDINATOR=again.url, WEFT_SECRET=SECRET)
-    assert (verified.returncode, verified.stderr) == (0, "")
+    verified = run_command(again.url, SECRET, "ledger", "verify")
+    assert (verified.exit_code, verified.stderr) == (0, "")
     assert "the same as the live state" in verified.stdout
-    shown = weft("ledger", "state", WEFT_COORDINATOR=again.url, WEFT_SECRET=SECRET)
+    shown = run_command(again.url, SECRET, "ledger", "state")
     answers = again.get("/state"), again.get("/cluster")
     assert answers[0]["state_digest"] in shown.stdout
     again.kill()
@@ -198,12 +199,13 @@ def test_rebuild_beside_running_coordinator_is_refused(tmp_path: Path, server: s
     assert "is held by process" in refused.stderr
 
 
-def test_killed_rebuild_leaves_no_partial_log(tmp_path: Path, server: str) -> None:
+@pytest.mark.parametrize("kills", [2, pytest.param(6, marks=pytest.mark.long)])
+def test_killed_rebuild_leaves_no_partial_log(tmp_path: Path, server: str, kills: int) -> None:
     disk, fresh = tmp_path / "disk", tmp_path / "fresh"
     state, cluster = run_coordinator(disk, 120)
     publish(disk, server)
     arguments = [sys.executable, "-m", "weft.coordinator", "--rebuild-from", "emergency", "--data-dir", str(fresh)]
-    for _ in range(6):
+    for _ in range(kills):
         child = subprocess.Popen(arguments, stdout=subprocess.DEVNULL, env=environment(**layer_settings(server)))
         deadline_s = time.monotonic() + 20
         while not (fresh / "rebuilding" / "journal.sqlite").exists() and child.poll() is None:

@@ -154,6 +154,7 @@ def test_put_survives_node_failure() -> None:
 
         def kill_receiving_node() -> None:
             while not killed:
+                time.sleep(0.001)
                 for folder in incoming:
                     if any(path.stat().st_size > CHUNK_BYTES for path in folder.iterdir()):
                         killed.append(folder.parent.name)

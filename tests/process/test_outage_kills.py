@@ -57,7 +57,10 @@ class Shipper(Coordinator):
         return self.child.poll() is None
 
 
-@pytest.mark.parametrize("step", SHIPPING_STEPS)
+# A kill after a put is the harder case: the layer has a batch that its cursor does not know of.
+@pytest.mark.parametrize(
+    "step", [s if "after" in s else pytest.param(s, marks=pytest.mark.long) for s in SHIPPING_STEPS]
+)
 def test_kill_while_shipping_loses_no_acknowledged_write(tmp_path: Path, step: str) -> None:
     primary, secondary = emergency_server(tmp_path / "primary"), emergency_server(tmp_path / "secondary")
     disk = tmp_path / "disk"

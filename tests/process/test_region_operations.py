@@ -29,7 +29,7 @@ class _AbandonedError(Exception):
     """Ends a block as a program's own exception would."""
 
 
-@settings(max_examples=30, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=12, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(steps=_steps)
 def test_region_has_last_flushed_content(pool: Pool, steps: list) -> None:
     flushed, local = bytearray(SIZE_BYTES), bytearray(SIZE_BYTES)

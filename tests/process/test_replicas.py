@@ -44,7 +44,7 @@ def has_replicas(region: weft.Region, count: int, *without: str) -> bool:
 def describe(pool: Pool, region: weft.Region) -> str:
     """Return where the extents are, what the log last says of them, and what the nodes said last."""
     said = [f"{name}: {line}" for name, node in pool.nodes.items() for line in node.child.lines[-8:]]
-    events = weft_command(pool, "events").stdout.splitlines()[-60:]
+    events = pool.command("events").stdout.splitlines()[-60:]
     return "\n".join([str(holders(region)), *events, *said])
 
 
@@ -103,8 +103,8 @@ def test_drain_moves_memory_while_a_program_writes(three: Pool) -> None:
     region = three.cluster.region("far", size=REGION_MIB * MIB)
     child = three.run("sort_far", "far", 3, WEFT_TRANSPORT="tcp")
     child.line_with("sorting 0", DEADLINE_S)
-    done = weft_command(three, "node", "drain", "b", "--wait")
-    assert (done.returncode, "the machine may go" in done.stdout) == (0, True), done.stderr
+    done = three.command("node", "drain", "b", "--wait")
+    assert (done.exit_code, "the machine may go" in done.stdout) == (0, True), done.stderr
     assert has_replicas(region, 1, "b")
     three.nodes["b"].child.kill()
     child.line_with("right", 2 * DEADLINE_S)
@@ -118,7 +118,8 @@ def test_drain_keeps_flushed_content_until_next_flush(three: Pool) -> None:
     region = three.filled("far", content).unseal()
     memory = region.attach("exclusive", local="8MiB")
     memory.numpy()[:] = 1
-    command, environment = command_line(three, "node", "drain", "b", "--wait")
+    command = [sys.executable, "-m", "weft.cli", "node", "drain", "b", "--wait", "--coordinator", three.url]
+    environment = {**os.environ, "WEFT_SECRET": three.secret}
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as drain:
         assert drain.stderr is not None
         assert "until the programs that write to it flush" in drain.stderr.readline()
@@ -130,27 +131,27 @@ def test_drain_keeps_flushed_content_until_next_flush(three: Pool) -> None:
 
 
 def test_drain_reports_regions_without_room_elsewhere(pool: Pool) -> None:
-    pool.cluster.region("far", size=96 * MIB)
-    failed = weft_command(pool, "node", "drain", "b", "--wait")
-    assert failed.returncode == 1
+    pool.cluster.region("far", size=96 * MIB).wait_ready()
+    failed = pool.command("node", "drain", "b", "--wait")
+    assert failed.exit_code == 1
     assert "no other node has room" in failed.stderr
     assert "far (" in failed.stderr
     assert "weft node resume b" in failed.stderr
 
 
 def test_running_node_is_removed_with_its_memory_only_by_force(pool: Pool) -> None:
-    region = pool.cluster.region("far", size=4 * MIB)
-    refused = weft_command(pool, "node", "remove", "b")
-    assert refused.returncode == 1
+    region = pool.cluster.region("far", size=4 * MIB).wait_ready()
+    refused = pool.command("node", "remove", "b")
+    assert refused.exit_code == 1
     assert "far (1); `weft node drain b --wait` moves them" in refused.stderr
     assert region.refresh().state == "ready"
-    assert weft_command(pool, "node", "remove", "b", "--force").returncode == 0
+    assert pool.command("node", "remove", "b", "--force").exit_code == 0
 
 
 def test_drain_asks_for_a_machine_when_each_other_has_a_replica(pool: Pool) -> None:
-    pool.cluster.region("far", size=4 * MIB, replicas=2)
-    failed = weft_command(pool, "node", "drain", "b", "--wait")
-    assert failed.returncode == 1
+    pool.cluster.region("far", size=4 * MIB, replicas=2).wait_ready()
+    failed = pool.command("node", "drain", "b", "--wait")
+    assert failed.exit_code == 1
     assert "without b the cluster has 1 lender; add a machine" in failed.stderr
 
 
@@ -186,25 +187,14 @@ def test_region_is_loaded_copied_and_saved(pool: Pool, tmp_path: Path) -> None:
         ("save", "data/other", str(target)),
         ("unseal", "data/train"),
     ):
-        done = weft_command(pool, "region", *command)
-        assert done.returncode == 0, done.stderr
+        done = pool.command("region", *command)
+        assert done.exit_code == 0, done.stderr
     assert target.read_bytes() == source.read_bytes()
-    refused = weft_command(pool, "region", "save", "data/other", str(tmp_path / "none/out"))
-    assert (refused.returncode, refused.stderr.count("\n")) == (1, 1), refused.stderr
+    refused = pool.command("region", "save", "data/other", str(tmp_path / "none/out"))
+    assert (refused.exit_code, refused.stderr.count("\n")) == (1, 1), refused.stderr
     assert "cannot be written: No such file or directory" in refused.stderr
     with pool.cluster.region("data/train").attach("exclusive") as memory:
         memory.write(0, b"again")
-    shown = weft_command(pool, "region", "list").stdout
+    shown = pool.command("region", "list").stdout
     assert "data/train" in shown
     assert "if this machine ends" in shown
-
-
-def weft_command(pool: Pool, *arguments: str) -> "subprocess.CompletedProcess[str]":
-    command, environment = command_line(pool, *arguments)
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
-
-
-def command_line(pool: Pool, *arguments: str) -> tuple[list[str], dict[str, str]]:
-    """Return a command about this pool, and its environment."""
-    command = [sys.executable, "-m", "weft.cli", *arguments, "--coordinator", pool.url]
-    return command, {**os.environ, "WEFT_SECRET": pool.secret}

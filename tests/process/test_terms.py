@@ -25,6 +25,10 @@ LEASE_MS = 1_000
 # Four leases, and what a busy machine adds.
 TAKEOVER_S_MAX = 10.0
 """One lease, one check of the log and one append, with room for a machine with two processors and other work."""
+on_one_journal = pytest.mark.parametrize(
+    "start", ["nats", pytest.param("postgres", marks=pytest.mark.long)], indirect=True
+)
+"""For rules in which the kind of journal plays no part."""
 _names = iter(f"terms{number}" for number in range(1_000))
 
 
@@ -96,6 +100,7 @@ class Load:
         return {str(number) for number in self.acknowledged}
 
 
+@on_one_journal
 def test_follower_names_writer_and_rejects_writes(start: Callable[[], Candidate]) -> None:
     first, second = start(), start()
     assert first.post("/cluster", {"name": "c"}).status_code == 201
@@ -189,6 +194,7 @@ def test_only_one_follower_takes_over(start: Callable[[], Candidate]) -> None:
     assert left[0].position() == left[1].position() == 3, "more than one term began"
 
 
+@on_one_journal
 def test_coordinators_cannot_share_directory(start: Callable[..., Candidate]) -> None:
     first = start()
     refused = attempt("--port", "0", "--data-dir", str(first.directory), **first.settings)

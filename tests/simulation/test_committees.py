@@ -10,7 +10,7 @@ from weft.coordinator.committee import ballots
 from weft.coordinator.committee.ballots import Ballot
 from weft.model.receipt import Claim, Statement
 
-SEEDS = [*range(1, 4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 201))]
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 201))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)

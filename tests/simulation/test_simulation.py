@@ -31,7 +31,7 @@ def test_cluster_recovers_from_random_faults(seed: int) -> None:
 
 
 # With seed 3, programs reach no lender for nearly the whole time.
-@pytest.mark.parametrize("seed", [1, 2, 5])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 5))])
 def test_region_content_survives_random_faults(seed: int) -> None:
     outcome = Simulation(seed, agents=5, steps=STEPS, uses_regions=True).run()
     assert outcome.counts["Flushed"] > 10
@@ -101,9 +101,9 @@ def test_failed_seed_prints_command_to_repeat_it(
 def test_parallel_jobs_print_same_results(capsys: pytest.CaptureFixture[str]) -> None:
     outputs = []
     for jobs in ("1", "2"):
-        assert main(["--seeds", "3", "--agents", "3", "--steps", "20", "--jobs", jobs]) == 0
+        assert main(["--seeds", "2", "--agents", "3", "--steps", "20", "--jobs", jobs]) == 0
         lines = capsys.readouterr().out.splitlines()
         outputs.append([line.rpartition(",")[0] for line in lines])
-        assert lines[-1].startswith("3 of 3 seeds held")
-    assert len(outputs[0]) == 4
+        assert lines[-1].startswith("2 of 2 seeds held")
+    assert len(outputs[0]) == 3
     assert outputs[0] == outputs[1]

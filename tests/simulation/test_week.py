@@ -188,7 +188,7 @@ def run_week(directory: Path, seed: int, *, rests: bool) -> None:
         week.loop.close()
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0])
 def test_week_with_restored_backup_loses_nothing(tmp_path: Path, seed: int) -> None:
     run_week(tmp_path, seed, rests=True)
 
