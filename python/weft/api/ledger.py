@@ -25,7 +25,7 @@ class BlobBody(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BlobPosted(msgspec.Struct, frozen=True, kw_only=True):
-    """A layer has stored the blob at this height. If that is a fallback, the blob is on the pending list too.
+    """A layer has stored the blob at this height. If that is a fallback, the blob is pending until the primary has it.
 
     `receipt_number` is there if a receipt was requested, which `GET /receipts/{commitment}` returns.
     """
@@ -186,7 +186,7 @@ class PendingLine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PendingLines(msgspec.Struct, frozen=True, kw_only=True):
-    """Part of the pending list, in the order in which blobs are copied to the primary, with the total counts."""
+    """Some of the pending blobs, in the order in which they are copied to the primary, with the total counts."""
 
     pending: int
     stuck: int
