@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from benches.peers.timing import free_port
 
-from tests.process.chaos_crew import free_port
 from weft.model.journal_address import JournalKind, JournalPlace
 
 DEADLINE_S = 20.0

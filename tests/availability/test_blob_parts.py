@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.availability.lab import KEY, POLICY, Lab, live
+from tests.availability.lab import KEY, POLICY, Lab
 from tests.availability.stages import CelestiaStage, check_health, open_stage
 from tests.availability.test_log_assembly import rebuild
 from tests.core_harness import CoreHarness, register_node
@@ -265,7 +265,8 @@ async def test_batch_is_split_again_after_refusal(lab: Lab) -> None:
     assert await layers_match_state(lab, P)
 
 
-def test_batch_is_split_again_into_as_many_parts(tmp_path: Path) -> None:
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_batch_is_split_again_into_as_many_parts(lab: Lab) -> None:
     accepted_bytes = 0
 
     class OptimisticLayer(MemoryLayer):
@@ -277,20 +278,16 @@ def test_batch_is_split_again_into_as_many_parts(tmp_path: Path) -> None:
                 raise BlobTooLarge("over size limit", layer=self.name, size_bytes=len(blob))
             return await super().put(blob)
 
-    async def scenario(lab: Lab) -> None:
-        nonlocal accepted_bytes
-        large = await write_large_batch(lab, LIMIT_BYTES)
-        (sealed,) = await lab.journal.read(Position(large - 1), 1)
-        for limit_bytes in range(LIMIT_BYTES, 2 * LIMIT_BYTES):
-            parts = wrap_batch(KEY, sealed, limit_bytes)
-            accepted_bytes = max(len(part) for part in parts) - 1
-            if len(parts) == len(wrap_batch(KEY, sealed, accepted_bytes)):
-                break
-        lab.primary.blob_bytes_max = limit_bytes  # type: ignore[misc]
-        lab.primary.__class__ = OptimisticLayer
-        await lab.serve()
-        await lab.register(100)
-        assert lab.availability.state.now.stuck == 0
-        assert await layers_match_state(lab, P)
-
-    live(scenario, roles=[P], directory=tmp_path)
+    large = await write_large_batch(lab, LIMIT_BYTES)
+    (sealed,) = await lab.journal.read(Position(large - 1), 1)
+    for limit_bytes in range(LIMIT_BYTES, 2 * LIMIT_BYTES):
+        parts = wrap_batch(KEY, sealed, limit_bytes)
+        accepted_bytes = max(len(part) for part in parts) - 1
+        if len(parts) == len(wrap_batch(KEY, sealed, accepted_bytes)):
+            break
+    lab.primary.blob_bytes_max = limit_bytes  # type: ignore[misc]
+    lab.primary.__class__ = OptimisticLayer
+    await lab.serve()
+    await lab.register(100)
+    assert lab.availability.state.now.stuck == 0
+    assert await layers_match_state(lab, P)

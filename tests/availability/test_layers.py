@@ -11,6 +11,7 @@ from tests.availability.stages import LocalServer, SystemClock, SystemRandom
 from weft.availability.layer import Cursor, LayerHealth
 from weft.availability.layers import EmergencyLayer, HttpxHttp, MemoryLayer, RetryingLayer
 from weft.model.errors import BlobDamaged, Disconnected, LayerFailed, LayerRefused, LayerUnknown, TimedOut, Unreachable
+from weft.runtime.closing import closing
 from weft.runtime.interfaces import Answer
 from weft.serve.asgi import Receive, Scope, Send
 from weft.testing.faults import Fault
@@ -142,12 +143,9 @@ def test_no_retry_after_timeout() -> None:
 
 def request(handler: Callable[[httpx.Request], Awaitable[httpx.Response]], **options: int) -> Answer:
     async def main() -> Answer:
-        http = HttpxHttp(transport=httpx.MockTransport(handler))
         limits = {"timeout_ms": 200, "answer_bytes_max": 10, **options}
-        try:
+        async with closing(HttpxHttp(transport=httpx.MockTransport(handler))) as http:
             return await http.send("GET", "http://server/", headers={}, body=b"", **limits)
-        finally:
-            await http.close()
 
     return asyncio.run(main())
 

@@ -178,9 +178,8 @@ async def test_old_checkpoint_does_not_apply_to_new_store(lab: Lab, tmp_path: Pa
     assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
 
-@pytest.mark.lab(roles=[P, S])
-async def test_reconciled_batches_are_shipped_to_new_store(lab: Lab, tmp_path: Path) -> None:
-    lab.directory = tmp_path
+@pytest.mark.lab(roles=[P, S], on_disk=True)
+async def test_reconciled_batches_are_shipped_to_new_store(lab: Lab) -> None:
     await lab.serve_cluster()
     lab.primary.is_down = True
     await lab.register_each(range(3))
@@ -206,9 +205,8 @@ async def test_replaced_fallback_gets_pending_batches(lab: Lab) -> None:
     assert lab.positions(P) + lab.positions(S) == list(range(1, await lab.journal.tail() + 1))
 
 
-@pytest.mark.lab(roles=[P])
-async def test_note_without_store_identity_applies_to_current_store(lab: Lab, tmp_path: Path) -> None:
-    lab.directory = tmp_path
+@pytest.mark.lab(roles=[P], on_disk=True)
+async def test_note_without_store_identity_applies_to_current_store(lab: Lab) -> None:
     await lab.serve_cluster()
     await lab.register(0)
 

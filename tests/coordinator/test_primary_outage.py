@@ -3,20 +3,20 @@
 import asyncio
 import json
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from tests.availability.lab import INTERVAL_MS, KEY, POLICY, KeptJournal, Lab, live, until
+from tests.availability.lab import INTERVAL_MS, KEY, POLICY, Lab, until
 from tests.coordinator.outages import E, P, S, outage
+from tests.coordinator.test_catching_up import read_log
 from tests.core_harness import append_all
 from weft.availability.log_assembly import Target, rebuild_from_layers
 from weft.coordinator.app import Limits
 from weft.core.state import state_digest
-from weft.journal import SqliteJournal
 from weft.model.availability import LayerStanding, ReconcilePolicy
 from weft.model.errors import NoLayer, NotAvailableYet
-from weft.model.ids import Position
 from weft.testing.faults import Fault
 
 
@@ -188,33 +188,24 @@ async def test_report_names_batch_that_fallback_has_lost(lab: Lab) -> None:
     assert detail.startswith(f"{lost}: emergency answers")
 
 
-def test_outage_of_earlier_version_is_finished(tmp_path: Path) -> None:
+@pytest.mark.lab(on_disk=True)
+async def test_outage_of_earlier_version_is_finished(lab: Lab, tmp_path: Path) -> None:
     # Commit d762e2e was killed during an outage. `layers.json` has what its layers held.
     with tarfile.open(Path(__file__).parents[1] / "data" / "outage" / "d762e2e.tar.xz") as stored:
         stored.extractall(tmp_path, filter="data")
     held = json.loads((tmp_path / "layers.json").read_text())
-    copied = KeptJournal()
-
-    async def copy_journal() -> None:
-        journal = SqliteJournal(tmp_path)
-        await append_all(copied, await journal.read(Position(0), 100))
-        await journal.close()
-
-    # SQLite's journal needs real threads, which virtual time has not.
-    asyncio.run(copy_journal())
-
-    async def scenario(lab: Lab) -> None:
-        for role, layer in lab.layers.items():
-            for blob in held[role.value]:
-                await layer.put(bytes.fromhex(blob))
-        lab.journal, lab.primary.is_down = copied, True
-        await lab.serve()
-        await lab.register(100)
-        pending = {(blob.source, blob.commitment) for blob in await lab.availability.pending(0, 100)}
-        assert pending == {(role, commitment) for role in (S, E) for commitment in lab.kept(role)}
-        await lab.recover()
-        assert set(lab.kept(P)) >= {*lab.kept(S), *lab.kept(E)}
-        assert len(lab.kept(P)) == await lab.journal.tail() + 1, "the log and one posted blob"
-        assert (await lab.availability.compare()).details == ()
-
-    live(scenario, directory=tmp_path)
+    # The journal's own thread does not run in virtual time.
+    with ThreadPoolExecutor(1) as thread:
+        await append_all(lab.journal, thread.submit(asyncio.run, read_log(tmp_path)).result())
+    for role, layer in lab.layers.items():
+        for blob in held[role.value]:
+            await layer.put(bytes.fromhex(blob))
+    lab.primary.is_down = True
+    await lab.serve()
+    await lab.register(100)
+    pending = {(blob.source, blob.commitment) for blob in await lab.availability.pending(0, 100)}
+    assert pending == {(role, commitment) for role in (S, E) for commitment in lab.kept(role)}
+    await lab.recover()
+    assert set(lab.kept(P)) >= {*lab.kept(S), *lab.kept(E)}
+    assert len(lab.kept(P)) == await lab.journal.tail() + 1, "the log and one posted blob"
+    assert (await lab.availability.compare()).details == ()

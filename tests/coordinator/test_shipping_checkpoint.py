@@ -55,9 +55,8 @@ async def test_takeover_does_not_ship_pruned_batches_again(lab: Lab, tmp_path: P
     assert lab.availability.state.now.available == await lab.journal.tail()
 
 
-@pytest.mark.lab(roles=[P], is_shared=True)
-async def test_clean_shutdown_writes_checkpoint(lab: Lab, tmp_path: Path) -> None:
-    lab.directory = tmp_path
+@pytest.mark.lab(roles=[P], is_shared=True, on_disk=True)
+async def test_clean_shutdown_writes_checkpoint(lab: Lab) -> None:
     await lab.serve_cluster()
     await lab.register(0)
     tail = await lab.journal.tail()
@@ -67,9 +66,8 @@ async def test_clean_shutdown_writes_checkpoint(lab: Lab, tmp_path: Path) -> Non
     assert await ShippingCheckpoint(lab.journal, "memory", Log(lab.log, lab.clock.now_ms)).read() == tail
 
 
-@pytest.mark.lab(roles=[P, S], is_shared=True)
-async def test_checkpoint_excludes_batches_only_on_fallback(lab: Lab, tmp_path: Path) -> None:
-    lab.directory = tmp_path
+@pytest.mark.lab(roles=[P, S], is_shared=True, on_disk=True)
+async def test_checkpoint_excludes_batches_only_on_fallback(lab: Lab) -> None:
     await lab.serve_cluster()
     on_primary = await lab.journal.tail()
     await lab.fail_over()
@@ -101,9 +99,8 @@ async def test_next_writer_ships_batches_left_on_fallback(lab: Lab, tmp_path: Pa
     assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
 
 
-@pytest.mark.lab(roles=[P], is_shared=True)
-async def test_checkpoint_of_other_log_or_layer_is_ignored(lab: Lab, tmp_path: Path) -> None:
-    lab.directory = tmp_path
+@pytest.mark.lab(roles=[P], is_shared=True, on_disk=True)
+async def test_checkpoint_of_other_log_or_layer_is_ignored(lab: Lab) -> None:
     await lab.serve_cluster()
     log, tail = Log(lab.log, lab.clock.now_ms), await lab.journal.tail()
     await ShippingCheckpoint(lab.journal, "memory", log).write(tail)

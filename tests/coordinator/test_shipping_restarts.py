@@ -125,7 +125,8 @@ async def test_new_disk_finds_shipped_batches_on_primary(lab: Lab) -> None:
     assert (counts.post_count, counts.get_count) == (2, 1), "two posts: the term and the write; one read of the rest"
 
 
-async def test_different_batch_at_same_position_does_not_count(lab: Lab) -> None:
+@pytest.mark.parametrize("differs_in", ["content", "cluster"])
+async def test_different_batch_at_same_position_does_not_count(lab: Lab, differs_in: str) -> None:
     await lab.serve_cluster()
     await lab.register_each(range(150))
     wrapped = lab.wrapped
@@ -134,7 +135,8 @@ async def test_different_batch_at_same_position_does_not_count(lab: Lab) -> None
     for sealed in await lab.journal.read(Position(0), 1_000):
         batch = sealed.batch
         rival = seal(msgspec.structs.replace(batch, at_ms=batch.at_ms + 1))
-        await lab.primary.put(wrapped(rival if batch.position > 2 else sealed))
+        foreign = wrap(KEY, CLUSTER, Kind.BATCH, batch.position, sealed.body)
+        await lab.primary.put(foreign if differs_in == "cluster" else wrapped(rival if batch.position > 2 else sealed))
     await lab.serve()
     await lab.register(150)
     held, log = set(lab.kept(P)), await lab.journal.read(Position(0), 1_000)
@@ -186,19 +188,6 @@ async def test_pending_batch_of_abandoned_log_never_reaches_primary(lab: Lab, tm
     await until(lab, LayerStanding.HEALTHY)
     assert commit_to(blob) not in lab.kept(P)
     assert lab.positions(P) == list(range(1, await lab.journal.tail() + 1))
-
-
-async def test_batches_of_other_cluster_do_not_count(lab: Lab) -> None:
-    await lab.serve_cluster()
-    await lab.register_each(range(150))
-    await lab.kill()
-    lab.layers[P] = MemoryLayer(lab.clock, Chance("another primary"))
-    for sealed in await lab.journal.read(Position(0), 1_000):
-        await lab.primary.put(wrap(KEY, CLUSTER, Kind.BATCH, sealed.batch.position, sealed.body))
-    await lab.serve()
-    await lab.register(150)
-    held, log = set(lab.kept(P)), await lab.journal.read(Position(0), 1_000)
-    assert [sealed.batch.position for sealed in log if commit_to(lab.wrapped(sealed)) not in held] == []
 
 
 async def test_hanging_primary_does_not_delay_start(lab: Lab) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import httpx
 import pytest
+from benches.peers.timing import free_port
 
 from tests.browser import BrowserPage, open_browser
-from tests.process.chaos_crew import free_port
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
 from weft.client import Client

@@ -5,21 +5,23 @@ double of a Celestia node. A process that ends by itself is restarted, for examp
 journal.
 """
 
-import ctypes
 import os
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
+from benches.peers.timing import free_port
+
+from weft.runtime.child_process import end_with_parent
 from weft.testing.celestia import mint_token
 
 COORDINATORS: Final = 2
@@ -30,11 +32,6 @@ _START_S_MAX: Final = 30.0
 _END_S_MAX: Final = 10.0
 _AGAIN_S: Final = 0.5
 """Delay before a process that ended by itself is restarted."""
-_PORT_FIRST: Final = 10_000
-_PORT_LAST: Final = 19_999
-_PORT_STEPS: Final = 9_000
-_SET_PARENT_DEATH_SIGNAL: Final = 1
-_LIBC: Final = ctypes.CDLL(None)
 
 
 class Child:
@@ -69,7 +66,7 @@ class Child:
                 stderr=log,
                 env=self._env,
                 cwd="/",
-                preexec_fn=_die_with_parent,
+                preexec_fn=partial(end_with_parent, signal.SIGKILL, os.getpid()),
             )
 
     def kill(self) -> None:
@@ -220,33 +217,6 @@ class Crew:
 
     def _add(self, name: str, arguments: Sequence[str], env: Mapping[str, str], health: str) -> None:
         self.children.append(Child(name, [sys.executable, *arguments], env, self.directory, health))
-
-
-def _die_with_parent() -> None:
-    """End the child when its parent is killed with SIGKILL: prctl(2), PR_SET_PDEATHSIG."""
-    _LIBC.prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL)
-
-
-def free_port() -> int:
-    """Return a port that no other caller gets, in any process, until this one ends.
-
-    It is below the range that the kernel uses for outgoing connections, so a server can be started on it later, and
-    repeatedly.
-    """
-    for port in range(_PORT_FIRST + os.getpid() % _PORT_STEPS, _PORT_LAST + 1):
-        # An abstract name belongs to the network namespace, like ports, and leaves no file.
-        held = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            held.bind(f"\0weft-tests-port-{port}")
-            with socket.socket() as probe:
-                probe.bind(("127.0.0.1", port))
-        except OSError:
-            held.close()
-            continue
-        # The name stays bound until this process ends.
-        held.detach()
-        return port
-    raise OSError(f"no port from {_PORT_FIRST} to {_PORT_LAST} is free")
 
 
 def find_nats_server() -> str | None:

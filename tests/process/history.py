@@ -13,15 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from weft.availability.layer import Cursor, Layer
+from weft.availability.layer import Layer, read_through
 from weft.core.replay import follow
 from weft.core.state import State, state_digest
 from weft.journal.envelope import Kind, unwrap
 from weft.model.batch import SealedBatch, unseal
 from weft.model.ids import NodeId, Position
 from weft.receipts import PublicKey
-
-_SCAN_BLOBS: int = 100
 
 
 class Asked(msgspec.Struct, kw_only=True):
@@ -85,17 +83,13 @@ class History:
 async def batches_of(layer: Layer, key: PublicKey) -> dict[Position, bytes]:
     """Return the batches of a layer by position. Raises `AssertionError` for two different ones at one position."""
     found: dict[Position, bytes] = {}
-    after = Cursor("")
-    while True:
-        scan = await layer.scan(after, _SCAN_BLOBS)
+    async for scan in read_through(layer):
         for kept in scan.kept:
             envelope = unwrap(kept.blob, [key])
             if envelope.kind is Kind.BATCH:
                 first = found.setdefault(Position(envelope.sequence), envelope.payload)
                 assert first == envelope.payload, f"{layer.name} has two batches for position {envelope.sequence}"
-        after = scan.after
-        if scan.is_end:
-            return found
+    return found
 
 
 def by_position(run: Iterable[SealedBatch]) -> dict[Position, bytes]:

@@ -1,7 +1,10 @@
 """A coordinator and nodes that keep objects, as real processes, whose stores tests can read and change."""
 
 import hashlib
+import os
 import secrets
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -48,6 +51,12 @@ class ObjectCluster:
         """Kill the coordinator, as a power cut would, and restart it on its disk and port."""
         self.coordinator.kill()
         self.coordinator, _ = start_coordinator(self.crew, self.url.rpartition(":")[2])
+
+    def command(self, *arguments: str) -> "subprocess.CompletedProcess[bytes]":
+        """Run a `weft` command about this cluster, as a process."""
+        environment = {**os.environ, "WEFT_SECRET": self.cluster.secret.decode(), "WEFT_COORDINATOR": self.url}
+        command = [sys.executable, "-m", "weft.cli", *arguments]
+        return subprocess.run(command, env=environment, capture_output=True, timeout=DEADLINE_S, check=False)
 
     def store_of(self, name: str) -> Path:
         return self.crew.folder / "objects" / name

@@ -5,12 +5,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from tests.process.conftest import DEADLINE_S
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 
@@ -39,92 +40,84 @@ def processes_mentioning(text: str) -> list[str]:
     return found
 
 
-def test_region_demo_completes_and_cleans_up(tmp_path: Path) -> None:
+@pytest.fixture
+def temporary() -> Iterator[Path]:
+    """A folder for a demo's files. Its path is short enough for sockets."""
+    with tempfile.TemporaryDirectory() as made:
+        yield Path(made)
+
+
+def check_demo(*arguments: str, temporary: Path, prints: Sequence[str]) -> None:
+    """Run a demo to its end, which must print these texts and leave nothing behind."""
+    process = demo(*arguments, temporary=temporary)
+    output, errors = process.communicate(timeout=2 * DEADLINE_S)
+    assert process.returncode == 0, output + errors
+    assert [part for part in prints if part not in " ".join(output.split())] == [], output
+    assert (list(temporary.iterdir()), processes_mentioning(str(temporary))) == ([], [])
+
+
+def running_demo(temporary: Path) -> "subprocess.Popen[str]":
+    """Start the demo, and wait until its first node lends memory."""
+    process = demo("--size", "12MiB", temporary=temporary)
+    assert process.stdout is not None
+    while "lending" not in process.stdout.readline():
+        assert process.poll() is None, process.communicate()
+    return process
+
+
+def test_region_demo_completes_and_cleans_up(tmp_path: Path, temporary: Path) -> None:
     file = tmp_path / "file"
     file.write_bytes(os.urandom(1_000_003))
-    with tempfile.TemporaryDirectory() as temporary:
-        process = demo(str(file), "--size", "12MiB", temporary=Path(temporary))
-        output, errors = process.communicate(timeout=2 * DEADLINE_S)
-
-        assert process.returncode == 0, output + errors
-        for part in (
-            "equal to the files read directly",
-            "at random",
-            "the values are in order, and their sum is that of the files",
-            "page lost: region demo",
-            "SIGBUS, Bus error",
-            "extent_lost",
-        ):
-            assert part in " ".join(output.split()), output
-        assert list(Path(temporary).iterdir()) == []
-        assert processes_mentioning(temporary) == []
+    parts = (
+        "equal to the files read directly",
+        "at random",
+        "the values are in order, and their sum is that of the files",
+        "page lost: region demo",
+        "SIGBUS, Bus error",
+        "extent_lost",
+    )
+    check_demo(str(file), "--size", "12MiB", temporary=temporary, prints=parts)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_interrupted_demo_ends_its_processes(number: signal.Signals) -> None:
-    with tempfile.TemporaryDirectory() as temporary:
-        process = demo("--size", "12MiB", temporary=Path(temporary))
-        assert process.stdout is not None
-        while "lending" not in process.stdout.readline():
-            assert process.poll() is None, process.communicate()
+def test_interrupted_demo_ends_its_processes(number: signal.Signals, temporary: Path) -> None:
+    process = running_demo(temporary)
 
-        process.send_signal(number)
-        _, errors = process.communicate(timeout=DEADLINE_S)
+    process.send_signal(number)
+    _, errors = process.communicate(timeout=DEADLINE_S)
 
-        assert process.returncode == 1
-        assert "Traceback" not in errors
-        assert "every process of the demo was ended" in errors
-        assert list(Path(temporary).iterdir()) == []
-        assert processes_mentioning(temporary) == []
+    assert process.returncode == 1
+    assert "Traceback" not in errors
+    assert "every process of the demo was ended" in errors
+    assert (list(temporary.iterdir()), processes_mentioning(str(temporary))) == ([], [])
 
 
-def test_killed_demo_ends_its_processes() -> None:
-    with tempfile.TemporaryDirectory() as temporary:
-        process = demo("--size", "12MiB", temporary=Path(temporary))
-        assert process.stdout is not None
-        while "lending" not in process.stdout.readline():
-            assert process.poll() is None, process.communicate()
+def test_killed_demo_ends_its_processes(temporary: Path) -> None:
+    process = running_demo(temporary)
 
-        process.kill()
-        process.communicate(timeout=DEADLINE_S)
+    process.kill()
+    process.communicate(timeout=DEADLINE_S)
 
-        ends_s = time.monotonic() + DEADLINE_S
-        while processes_mentioning(temporary) and time.monotonic() < ends_s:
-            time.sleep(0.05)
-        assert processes_mentioning(temporary) == []
+    wait_until(lambda: not processes_mentioning(str(temporary)), deadline_s=DEADLINE_S)
 
 
-def test_ledger_demo_recovers_from_layer_failures() -> None:
-    with tempfile.TemporaryDirectory() as temporary:
-        process = demo("ledger", temporary=Path(temporary))
-        output, errors = process.communicate(timeout=2 * DEADLINE_S)
-
-        assert process.returncode == 0, output + errors
-        for part in (
-            "fallback_secondary",
-            "fallback_emergency",
-            "1 reconciliation for 1 failover",
-            "and 0 lost",
-            "rebuilt from the primary alone is the same",
-            "compared byte for byte, 0 differ",
-        ):
-            assert part in " ".join(output.split()), output
-        assert list(Path(temporary).iterdir()) == []
-        assert processes_mentioning(temporary) == []
+def test_ledger_demo_recovers_from_layer_failures(temporary: Path) -> None:
+    parts = (
+        "fallback_secondary",
+        "fallback_emergency",
+        "1 reconciliation for 1 failover",
+        "and 0 lost",
+        "rebuilt from the primary alone is the same",
+        "compared byte for byte, 0 differ",
+    )
+    check_demo("ledger", temporary=temporary, prints=parts)
 
 
-def test_receipts_demo_tolerates_faulty_coordinators() -> None:
-    with tempfile.TemporaryDirectory() as temporary:
-        process = demo("receipts", temporary=Path(temporary))
-        output, errors = process.communicate(timeout=2 * DEADLINE_S)
-
-        assert process.returncode == 0, output + errors
-        for part in (
-            "three are left: receipt 2",
-            "was caught: combining signature shares failed because of member",
-            "nothing is signed: the receipt waits until three can sign again",
-            "signed by 3 of 4 coordinators",
-        ):
-            assert part in " ".join(output.split()), output
-        assert list(Path(temporary).iterdir()) == []
-        assert processes_mentioning(temporary) == []
+def test_receipts_demo_tolerates_faulty_coordinators(temporary: Path) -> None:
+    parts = (
+        "three are left: receipt 2",
+        "was caught: combining signature shares failed because of member",
+        "nothing is signed: the receipt waits until three can sign again",
+        "signed by 3 of 4 coordinators",
+    )
+    check_demo("receipts", temporary=temporary, prints=parts)

@@ -26,28 +26,18 @@ def one_node() -> Iterator[ObjectCluster]:
         yield nodes
 
 
-def command(nodes: ObjectCluster, *arguments: str) -> "subprocess.CompletedProcess[bytes]":
-    return subprocess.run(
-        [sys.executable, "-m", "weft.cli", *arguments, "--coordinator", nodes.url],
-        capture_output=True,
-        timeout=DEADLINE_S,
-        check=False,
-        env={**os.environ, "WEFT_SECRET": nodes.cluster.secret.decode()},
-    )
-
-
 def test_file_is_found_by_name_and_hash_prefix(one_node: ObjectCluster, tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(content_of(1, 100_000))
-    put = command(one_node, "put", str(tmp_path / "file"), "--name", "data/train.parquet")
+    put = one_node.command("put", str(tmp_path / "file"), "--name", "data/train.parquet")
     object_hash = put.stdout.decode().strip()
     assert object_hash == sha256_of(tmp_path / "file"), put.stderr
     for known_as in ("data/train.parquet", object_hash[:16], object_hash):
-        assert command(one_node, "get", known_as).stdout == content_of(1, 100_000)
-    part = command(one_node, "get", "data/train.parquet", "--offset", "1000", "--size", "1KiB")
+        assert one_node.command("get", known_as).stdout == content_of(1, 100_000)
+    part = one_node.command("get", "data/train.parquet", "--offset", "1000", "--size", "1KiB")
     assert part.stdout == content_of(1, 100_000)[1000:2024]
-    [listed] = json.loads(command(one_node, "object", "names", "data", "--json").stdout)
+    [listed] = json.loads(one_node.command("object", "names", "data", "--json").stdout)
     assert (listed["name"], listed["hash"], listed["size"]) == ("data/train.parquet", object_hash, 100_000)
-    assert command(one_node, "get", "data/none").stderr == b"weft: no object is named 'data/none'\n"
+    assert one_node.command("get", "data/none").stderr == b"weft: no object is named 'data/none'\n"
 
 
 def test_name_moves_and_old_object_stays(one_node: ObjectCluster) -> None:
@@ -67,11 +57,11 @@ def test_part_of_object_replaces_file_only_when_complete(one_node: ObjectCluster
     one_node.cluster.put(b"0123456789", name="digits")
     target = tmp_path / "part"
     target.write_bytes(b"earlier")
-    assert command(one_node, "get", "digitz", "--size", "4", "-o", str(target)).returncode == 1
+    assert one_node.command("get", "digitz", "--size", "4", "-o", str(target)).returncode == 1
     assert target.read_bytes() == b"earlier"
-    assert command(one_node, "get", "digits", "--offset", "2", "--size", "4", "-o", str(target)).returncode == 0
+    assert one_node.command("get", "digits", "--offset", "2", "--size", "4", "-o", str(target)).returncode == 0
     assert target.read_bytes() == b"2345"
-    failed = command(one_node, "get", "digits", "--size", "4", "-o", str(tmp_path / "missing" / "part"))
+    failed = one_node.command("get", "digits", "--size", "4", "-o", str(tmp_path / "missing" / "part"))
     assert failed.stderr.decode() == f"weft: {tmp_path}/missing/part cannot be written: No such file or directory\n"
 
 

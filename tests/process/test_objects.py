@@ -199,9 +199,8 @@ def test_single_node_stores_one_of_three_copies(one_node: ObjectCluster, tmp_pat
     source.write_bytes(b"wanted three times")
     stored = one_node.cluster.objects.put(source, 3)
     assert (stored.nodes, stored.wanted, stored.reasons) == (("a",), 3, {})
-    arguments = [sys.executable, "-m", "weft.cli", "put", str(source), "--coordinator", one_node.url]
-    environment = {**os.environ, "WEFT_SECRET": one_node.cluster.secret.decode()}
-    put = subprocess.run(arguments, env=environment, capture_output=True, timeout=DEADLINE_S, check=True)
+    put = one_node.command("put", str(source))
+    assert put.returncode == 0
     assert b"1 of 3 copies are stored" in put.stderr
 
 
@@ -379,11 +378,9 @@ def test_get_fails_when_stdout_cannot_be_written(one_node: ObjectCluster, tmp_pa
 def test_object_commands(two_nodes: ObjectCluster, tmp_path: Path) -> None:
     source, target = tmp_path / "source", tmp_path / "target"
     source.write_bytes(b"from the command line")
-    environment = {**os.environ, "WEFT_SECRET": two_nodes.cluster.secret.decode(), "WEFT_COORDINATOR": two_nodes.url}
 
     def weft_command(*arguments: str, status: int = 0) -> bytes:
-        command = [sys.executable, "-m", "weft.cli", *arguments]
-        done = subprocess.run(command, env=environment, capture_output=True, timeout=DEADLINE_S, check=False)
+        done = two_nodes.command(*arguments)
         assert done.returncode == status, done.stderr.decode()
         return done.stdout if status == 0 else done.stderr
 
