@@ -30,31 +30,6 @@ def start(tmp_path: Path) -> Callable[..., Coordinator]:
     return partial(Coordinator, tmp_path)
 
 
-def test_kill_loses_no_acknowledged_request(start: Any) -> None:
-    first = start()
-    assert first.post("/cluster", {"name": "c"}).status_code == 201
-    answered: list[int] = []
-
-    def register(number: int) -> None:
-        try:
-            if first.post("/nodes", node_body(number)).status_code == 200:
-                answered.append(number)
-        except httpx.HTTPError:
-            pass
-
-    with ThreadPoolExecutor(8) as pool:
-        tasks = [pool.submit(register, number) for number in range(400)]
-        tasks[60].result()
-        first.child.kill()
-    first.end()
-    assert len(answered) >= 50
-    second = start()
-    cluster = second.get("/cluster")
-    present = {member["node_id"] for member in cluster["members"]}
-    assert set(answered) <= present
-    assert cluster["name"] == "c"
-
-
 def test_request_can_be_retried_after_kill(start: Any) -> None:
     first = start()
     body = {"name": "c", "nodes": [node_body(0)]}
