@@ -146,25 +146,22 @@ def test_scrubbing_restores_deleted_file() -> None:
 
 
 def test_put_survives_node_failure() -> None:
-    content = content_of(3, 6 * CHUNK_BYTES)
+    content = content_of(3, 2 * CHUNK_BYTES + 1_000)
     with object_cluster("a", "b", "c", "d") as cluster:
         cluster.cluster.put(b"warm", replicas=4)
         incoming = [cluster.store_of(name) / "incoming" for name in "abcd"]
         killed: list[str] = []
+        lock = threading.Lock()
 
-        def kill_receiving_node() -> None:
-            while not killed:
-                time.sleep(0.001)
+        def kill_receiving_node(done_bytes: int, total_bytes: int) -> None:
+            """Each sender calls this before it sends a chunk."""
+            with lock:
                 for folder in incoming:
-                    if any(path.stat().st_size > CHUNK_BYTES for path in folder.iterdir()):
+                    if not killed and any(path.stat().st_size >= CHUNK_BYTES for path in folder.iterdir()):
                         killed.append(folder.parent.name)
                         cluster.kill(folder.parent.name)
-                        return
 
-        killer = threading.Thread(target=kill_receiving_node, daemon=True)
-        killer.start()
-        object_hash = cluster.cluster.put(content, replicas=3)
-        killer.join(DEADLINE_S)
+        object_hash = cluster.cluster.objects.put(content, 3, progress=kill_receiving_node).object_hash
         (dead,) = killed
 
         wait_until(lambda: dead not in cluster.holders(object_hash) and len(cluster.holders(object_hash)) == 3)
