@@ -101,6 +101,9 @@ pub struct Options {
     /// Whether forked children see the window as it was when they were made. Where this process lacks the right for it
     /// (`CAP_SYS_PTRACE`), they do not get the window. Only for [`Pager::over`](crate::Pager::over).
     pub serves_children: bool,
+    /// Whether the window grows on when no page has left for a fault's deadline, and the machine has nothing to spare. The
+    /// kernel may then end the process, as it would without a pager. Otherwise each fault waits for room first.
+    pub outgrows_machine: bool,
 }
 
 impl Default for Options {
@@ -116,6 +119,7 @@ impl Default for Options {
             reuses_pages: false,
             inline_faults: false,
             serves_children: false,
+            outgrows_machine: false,
         }
     }
 }

@@ -5,6 +5,7 @@ mod common;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use common::pinned::Pinned;
 use common::{Home, PAGE, Sink, Source, available, await_that, options, page_of, soon, touch, window};
 use weft_pager::{
     LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PagerError, PrivatePages, PrivateSink, PrivateSource, RegionMode,
@@ -290,4 +291,57 @@ fn tier_makes_room_for_pages_in_use_that_do_not_compress() {
         }
         pager.compressed().memory_bytes < LOCAL_BYTES_MIN / 3
     });
+}
+
+#[test]
+fn pinned_page_is_not_compressed_and_its_writes_are_flushed() {
+    const PINNED: u64 = 5;
+    let home = Home::fresh(PAGES);
+    let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
+    fill(&pager, PAGES, 8);
+    // Pinning brings the page back from the tier.
+    let mut pinned = match Pinned::new(page_of(&pager, PINNED)) {
+        Ok(pinned) => pinned,
+        Err(error) => return eprintln!("skipped: io_uring cannot be used here: {error}"),
+    };
+    let others_leave = || {
+        let compressed = pager.counters().pages_compressed.get();
+        await_that(|| {
+            (PINNED + 1..PAGES).for_each(|page| assert_eq!(touch(&pager, page), page + 1));
+            pager.counters().pages_compressed.get() > compressed + 2 * PAGES
+        });
+        await_that(|| pager.forget(0, 64 * PAGE as u64).is_ok());
+    };
+    pager.flush(soon()).expect("flush");
+    others_leave();
+    // If the page had left, this would go to memory that is not in the window any more.
+    pinned.read(&std::fs::File::open("/proc/self/exe").expect("this program"), page_of(&pager, PINNED));
+    assert_eq!(&read(&pager, PINNED)[..4], b"\x7fELF");
+    drop(pinned);
+    others_leave();
+    pager.flush(soon()).expect("flush");
+    assert_eq!((&read(&pager, PINNED)[..4], home.first_byte(PINNED)), (&b"\x7fELF"[..], 0x7f));
+}
+
+#[test]
+fn pages_in_use_stay_while_others_come_and_go() {
+    const HOT: u64 = 256;
+    const COLD_TOUCHES: u64 = 6 * LOCAL_PAGES;
+    let Some((pager, _)) = private(2 * PAGES, 0) else { return };
+    fill(&pager, 2 * PAGES, 8);
+    // Every 32nd page is hot, so that no block is hot as a whole.
+    let (mut word, mut left_again) = (1, 0);
+    let pagemap = Pagemap::open().expect("page map");
+    for _ in 0..COLD_TOUCHES {
+        word = next(word);
+        touch(&pager, (word >> 32) % (2 * PAGES));
+        let hot = (word >> 16) % HOT * 32;
+        let (start, mut is_here) = (page_of(&pager, hot).base() as u64, false);
+        pagemap.resident(start, start + PAGE as u64, |_, _| is_here = true).expect("scan");
+        left_again += u64::from(!is_here);
+        touch(&pager, hot);
+    }
+    // In order of arrival, each would leave once while as many pages come as there is room for.
+    let by_arrival = HOT * COLD_TOUCHES / LOCAL_PAGES;
+    assert!(left_again < by_arrival * 3 / 4, "{left_again} faults on hot pages, {by_arrival} in order of arrival");
 }

@@ -11,6 +11,7 @@ use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom};
 use crate::compressed::heirs::Heirs;
 use crate::compressed::incompressible::Incompressible;
 use crate::compressed::records::{Entry, Record, Records};
+use crate::compressed::refaults::Refaults;
 use crate::compressed::size_classes::SizeClasses;
 use crate::eviction::free_room::Budget;
 use crate::eviction::pages_in_transit::{bits_of, first_of};
@@ -65,6 +66,7 @@ pub(crate) struct Tier {
     charged: u64,
     heirs: Heirs,
     incompressible: Incompressible,
+    refaults: Refaults,
 }
 
 impl Tier {
@@ -86,6 +88,7 @@ impl Tier {
             charged: 0,
             heirs: Heirs::default(),
             incompressible: Incompressible::default(),
+            refaults: Refaults::default(),
         }
     }
 
@@ -213,7 +216,9 @@ impl Tier {
     /// A fault is about to bring a page back.
     pub fn note_near_fault(&mut self, page: u64, limit: u64) {
         if self.has(page) {
-            self.size.near_fault(self.entered.wrapping_sub(self.records.get(page).stamp).into(), limit);
+            let distance = self.entered.wrapping_sub(self.records.get(page).stamp).into();
+            self.size.near_fault(distance, limit);
+            self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         }
     }
 
@@ -222,11 +227,23 @@ impl Tier {
         let Record { entry: None, stamp: stamp @ 1.., has_passed } = self.records.get(page) else { return };
         self.records.set(page, Record::default());
         if has_passed {
-            self.size.passed_fault(self.entered.wrapping_sub(stamp).into(), waited_us, limit);
+            let distance = self.entered.wrapping_sub(stamp).into();
+            self.size.passed_fault(distance, waited_us, limit);
+            self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         } else {
             let ratio = self.pages as f64 / self.used_pages().max(1) as f64;
             self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, ratio, limit);
         }
+    }
+
+    /// The pages of a block that should stay in the window, because they are in use.
+    pub fn in_use(&mut self, block: u32, limit: u64) -> u64 {
+        self.refaults.staying(block, self.entered, limit.saturating_sub(self.charged))
+    }
+
+    /// Lets pages that are in use leave again. Returns whether there were any.
+    pub fn forget_use(&mut self) -> bool {
+        self.refaults.clear()
     }
 
     /// By how many pages of memory it is larger than it should be.

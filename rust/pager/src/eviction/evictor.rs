@@ -15,14 +15,13 @@
 //! * What if a flush sends the same page? Both send under one lock, so a page's writes reach its home in order.
 //! * Where do changed pages of a private window go? See [`crate::private_pages::space_on_lenders`].
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
-//!   some can leave, up to what the machine can spare.
+//!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]).
 //! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
 //! * Which pages are compressed instead of sent? See [`crate::compressed`].
 //! * What if a forked child shares the page? It leaves in a later round, once this process has a copy of its own.
 
 use std::cell::{Cell, LazyCell, RefCell};
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -32,13 +31,13 @@ use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_sys::memory_left_for_others;
 use weft_sys::pins;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
 use crate::calls::idle_channels::span_at;
 use crate::compressed::entering::{Entering, Staged};
+use crate::eviction::overflow::Overflow;
 use crate::eviction::pages_in_transit::{STAGED_BLOCKS, Staging, bits_between, bits_of, runs_of};
 use crate::eviction::window_eviction::{Exempt, LocalMemory};
 use crate::faults::lost_pages::warn;
@@ -120,7 +119,7 @@ impl Evictor {
         let local = target.local().expect("an evictor needs a budget");
         let _exempt = local.exempt(Exempt::Evictor);
         let mut next_look = clock::now();
-        let mut has_failed = false;
+        let (mut has_failed, mut overflow) = (false, Overflow::default());
         while !target.stopped() {
             let mut until_look = next_look.saturating_duration_since(clock::now());
             if until_look.is_zero() {
@@ -130,6 +129,7 @@ impl Evictor {
             local.charge_tier();
             let excess = local.budget.excess();
             if excess == 0 {
+                overflow.end();
                 local.budget.await_shortage(until_look, || target.stopped());
                 continue;
             }
@@ -144,11 +144,11 @@ impl Evictor {
             }
             match evicted {
                 _ if wanted == 0 || released > 0 || self.pages_tried(local) > tried => local.budget.enforce(),
+                Ok(0) if local.tier().is_some_and(|mut tier| tier.forget_use()) => {}
                 Ok(left) if left < wanted && self.await_room() => {}
                 Ok(0) | Err(_) => {
-                    // Better than faults that fail, as long as the kernel need not kill the program for it.
-                    let spare = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare() / 2);
-                    local.budget.exceed(spare / PAGE_BYTES);
+                    // Better than faults that fail.
+                    local.budget.exceed(overflow.allowed_pages(&target));
                     local.budget.pause(RETRY, || target.stopped());
                 }
                 Ok(_) => local.budget.enforce(),
@@ -198,11 +198,18 @@ impl Evictor {
     /// Drops pages of a read-only window; returns how many. Their home nodes have the same content for ever.
     fn drop_some(&self, local: &LocalMemory, next: Victims<'_>, pages_wanted: u64) -> u64 {
         let mut dropped = 0;
-        let mut locked = Vec::new();
+        let mut later = Vec::new();
         while dropped < pages_wanted {
             let Some((block, allowed)) = next() else { break };
             let first = u64::from(block) * BLOCK_PAGES;
-            let pages = self.target.share().bits(block) & allowed;
+            let (here, in_use) = (self.target.share().bits(block) & allowed, self.in_use(local, block));
+            if here & in_use != 0 {
+                later.push(block);
+            }
+            let pages = here & !in_use;
+            if pages == 0 {
+                continue;
+            }
             let events = self.target.counters().events.get();
             let mut entering = self.entering(local, true).map(RefCell::borrow_mut);
             if let Some(entering) = &mut entering {
@@ -218,7 +225,7 @@ impl Evictor {
                     if span_at(address, u64::from(count) * PAGE_BYTES).discard().is_err() {
                         // The program has locked them.
                         self.target.share().add(block, bits);
-                        locked.push(block);
+                        later.push(block);
                         continue;
                     }
                     dropped += gone;
@@ -232,7 +239,7 @@ impl Evictor {
             }
             self.note_passed(local, block, pages);
         }
-        locked.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
+        later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
         self.target.counters().pages_evicted.add(dropped);
         dropped
     }
@@ -302,8 +309,9 @@ impl Evictor {
                 continue;
             }
             let incompressible = local.tier().map_or(0, |mut tier| tier.incompressible().bits(block));
-            let here = self.target.share().bits(block) & allowed & !incompressible;
-            if here == 0 && incompressible != 0 {
+            let staying = incompressible | if round.retries { self.in_use(local, block) } else { 0 };
+            let here = self.target.share().bits(block) & allowed & !staying;
+            if here == 0 && self.target.share().bits(block) & staying != 0 {
                 round.later.push(block);
                 continue;
             }
@@ -337,6 +345,12 @@ impl Evictor {
             }
         }
         Ok(())
+    }
+
+    /// The pages of a block that stay because they are in use. A caller that names its pages gets all of them.
+    fn in_use(&self, local: &LocalMemory, block: u32) -> u64 {
+        let tier = local.tier().filter(|_| self.entering.is_some());
+        tier.map_or(0, |mut tier| tier.in_use(block, local.budget.limit()))
     }
 
     /// Puts pages that have left the window into the tier. Returns those that need not be sent any more.

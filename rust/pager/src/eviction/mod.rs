@@ -2,6 +2,7 @@
 
 pub(crate) mod evictor;
 pub(crate) mod free_room;
+mod overflow;
 pub(crate) mod pages_in_transit;
 pub(crate) mod share_of_free_memory;
 mod tier_shrinking;

@@ -48,6 +48,8 @@ pub(crate) struct LocalMemory {
     pub staging: Option<Staging>,
     /// The compressed pages; `None` if pages are not compressed.
     pub compressed: Option<Arc<Mutex<Tier>>>,
+    /// See [`Options::outgrows_machine`].
+    pub outgrows_machine: bool,
     /// Whether pages need to be watched for writes.
     pub forecast: WriteForecast,
     /// Reads pages of the window, which could raise a signal if they were touched.
@@ -81,6 +83,7 @@ impl LocalMemory {
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
             home_checksums: HomeChecksums::new(if writable { pages } else { 0 }),
             staging: if writable { Some(Staging::new()?) } else { None },
+            outgrows_machine: options.outgrows_machine,
             forecast: WriteForecast::default(),
             memory: OwnMemory::open()?,
             exempt: [AtomicU32::new(0), AtomicU32::new(0)],

@@ -1,0 +1,45 @@
+//! Decides how far a window may exceed its budget while none of its pages can leave.
+
+use std::path::Path;
+use std::time::Instant;
+
+use weft_paging::PAGE_BYTES;
+use weft_sys::{clock, memory_left_for_others};
+
+use crate::faults::lost_pages::warn;
+use crate::window_state::WindowState;
+
+/// With fewer spare pages than this, a program waits at nearly every fault.
+const SPARE_PAGES_MIN: u64 = 256;
+
+/// Remembers since when the machine has had nothing to spare.
+#[derive(Default)]
+pub(super) struct Overflow {
+    full_since: Option<Instant>,
+    has_warned: bool,
+}
+
+impl Overflow {
+    /// How many more pages the window may have: half of what the machine can spare, so that the kernel need not kill the
+    /// program. A program that would only crawl from then on is let go, if its options say so.
+    pub fn allowed_pages(&mut self, target: &WindowState) -> u64 {
+        let spare = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare() / 2 / PAGE_BYTES);
+        if spare >= SPARE_PAGES_MIN || target.local().is_none_or(|local| !local.outgrows_machine) {
+            self.end();
+            return spare;
+        }
+        if clock::since(*self.full_since.get_or_insert_with(clock::now)) < target.fault_deadline() {
+            return spare;
+        }
+        if !std::mem::replace(&mut self.has_warned, true) {
+            let what = "no page can leave, and this machine is nearly out of memory; the kernel may end the program";
+            warn(target.lost().region(), what);
+        }
+        u64::MAX
+    }
+
+    /// The window is within its budget again.
+    pub fn end(&mut self) {
+        self.full_since = None;
+    }
+}
