@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -10,17 +11,20 @@ import numpy as np
 import pytest
 
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool
+from tests.process.ordinary_user import HOME, as_ordinary_user
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.cli.run.control_group import new_group
 from weft.cli.run.unservable_programs import find_obstacle
 from weft.client import Client
 from weft.model.grant import http_token
+from weft.model.remedy import ALLOW_PAGE_FAULTS
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
 ]
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="forks and network namespaces need root")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="forks and namespaces need root")
 
 RUN = (sys.executable, "-m", "weft.cli", "run", "--local", "16MiB")
 WHOLE_S = 4 * DEADLINE_S
@@ -34,12 +38,25 @@ def churn(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(path)
 
 
-def run_alone(home: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
-    """Run `weft run` as a new user does, on a machine whose loopback nothing listens on."""
+@pytest.fixture(scope="module")
+def bomb(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """The program that fills memory as fast as it can."""
+    path = tmp_path_factory.mktemp("bomb") / "bomb"
+    subprocess.run(["cc", "-O2", PROGRAMS / "bomb.c", "-o", path], check=True)
+    return str(path)
+
+
+def run_alone(*arguments: str, may_serve_faults: bool = True, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run `weft run` as a new user does: without root, on a machine whose loopback nothing listens on."""
+    return run_after(as_ordinary_user(may_serve_faults=may_serve_faults), arguments, WEFT_DATA_DIR=HOME, **variables)
+
+
+def run_after(before: list[str], arguments: tuple[str, ...], **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run `weft run` after these words, without the settings of any cluster."""
     environment = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
     return subprocess.run(
-        ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh", *RUN, *arguments],
-        env=environment | {"WEFT_DATA_DIR": str(home)} | variables,
+        [*before, *RUN, *arguments],
+        env=environment | variables,
         capture_output=True,
         text=True,
         timeout=WHOLE_S,
@@ -48,12 +65,36 @@ def run_alone(home: Path, *arguments: str, **variables: str) -> subprocess.Compl
 
 
 @needs_root
-def test_program_of_twice_its_local_memory_runs_without_a_cluster(tmp_path: Path) -> None:
+def test_program_of_twice_its_local_memory_runs_without_a_cluster_or_root() -> None:
     # The objects take 50 MiB, with the interpreter. The program prints how much it has here.
-    done = run_alone(tmp_path, "--local", "24MiB", "--", "python3", str(PROGRAMS / "objects.py"), "160000", "36")
+    done = run_alone("--local", "24MiB", "--", sys.executable, str(PROGRAMS / "objects.py"), "160000", "30")
     assert done.returncode == 0, done.stderr
-    assert int(done.stdout.split()[0]) <= 36
+    assert int(done.stdout.split()[0]) <= 30
     assert "there is no cluster" in done.stderr
+
+
+@needs_root
+@pytest.mark.skipif(Path("/proc/sys/vm/unprivileged_userfaultfd").read_text() != "0\n", reason="every user may here")
+def test_user_who_may_not_serve_faults_is_told_the_line() -> None:
+    done = run_alone("--", "echo", "started", may_serve_faults=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert ALLOW_PAGE_FAULTS in done.stderr
+
+
+# One large piece is noticed by looking at it, and a busy machine may look late. The pieces of the others are waited
+# for.
+@pytest.mark.parametrize(("piece_kib", "peak_mib_max"), [(64, 44), (16 << 10, 60), (320 << 10, 120)])
+def test_program_cannot_fill_memory_faster_than_it_is_compressed(bomb: str, piece_kib: int, peak_mib_max: int) -> None:
+    done = run_after([], ("--local", "32MiB", "--remote", "0", "--", bomb, "320", str(piece_kib)))
+    assert done.returncode == 0, done.stderr
+    assert int(done.stdout) <= peak_mib_max
+
+
+@needs_root
+def test_user_can_fork_while_reserved_memory_is_unused() -> None:
+    reserve = "import mmap, os, time; kept = mmap.mmap(-1, 1 << 28, mmap.MAP_PRIVATE); time.sleep(0.3); os.fork()"
+    done = run_alone("--local", "64MiB", "--", sys.executable, "-c", reserve)
+    assert done.returncode == 0, done.stderr
 
 
 @needs_root
@@ -62,10 +103,8 @@ def test_program_of_twice_its_local_memory_runs_without_a_cluster(tmp_path: Path
     [(("--remote", "64MiB"), {}), ((), {"WEFT_COORDINATOR": "http://127.0.0.1:8081"})],
     ids=["remote", "named"],
 )
-def test_cluster_that_is_counted_on_must_answer(
-    tmp_path: Path, arguments: tuple[str, ...], variables: dict[str, str]
-) -> None:
-    done = run_alone(tmp_path, *arguments, "--", "echo", "started", **variables)
+def test_cluster_that_is_counted_on_must_answer(arguments: tuple[str, ...], variables: dict[str, str]) -> None:
+    done = run_alone(*arguments, "--", "echo", "started", may_serve_faults=True, **variables)
     assert (done.returncode, done.stdout) == (1, "")
     assert "no coordinator answers" in done.stderr
 
@@ -77,10 +116,27 @@ def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
     assert child.process.poll() is None
 
 
+@needs_root
+def test_program_that_fills_its_control_group_ends_and_does_not_hang() -> None:
+    group = new_group(f"weft-test-{os.getpid()}")
+    group.folder.mkdir()
+    enter = f'echo $$ >{group.folder}/cgroup.procs && exec "$@"'
+    fill = "import os; kept = [os.urandom(1 << 20) for _ in range(160)]"
+    try:
+        limits = (group.folder / name for name in ("memory.max", "memory.limit_in_bytes"))
+        next(path for path in limits if path.exists()).write_text(str(80 * MIB))
+        done = run_after([], ("--remote", "0", "--", "sh", "-c", enter, "sh", sys.executable, "-c", fill))
+    finally:
+        group.end()
+    # A machine that has swap lets it finish.
+    assert done.returncode in (0, 128 + signal.SIGKILL), done.stderr
+    assert "the kernel may end the program" in done.stderr
+
+
 @pytest.mark.long
 @needs_root
-def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: str, tmp_path: Path) -> None:
-    done = run_alone(tmp_path, "--remote", "0", "--", churn, "28", "300", "1")
+def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: str) -> None:
+    done = run_after([], ("--remote", "0", "--", churn, "28", "300", "1"))
     assert (done.returncode, done.stdout) == (0, "0 wrong words\n"), done.stderr
 
 
@@ -88,6 +144,18 @@ def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: st
 def test_children_drops_and_pipes_find_their_content_at_lenders(pool: Pool, churn: str) -> None:
     child = pool.run_module(*RUN[2:], "--remote", "120MiB", "--", churn, "40", "200", "2", "random")
     assert (child.wait(WHOLE_S), child.last_line) == (0, "0 wrong words"), child.lines
+
+
+def test_lenders_hold_twice_what_a_program_may_take_of_them(pool: Pool) -> None:
+    # Each number is there four times, so 128 MiB do not fit into both sizes unless the lenders keep them compressed.
+    fill = (
+        "import array, re; kept = [array.array('Q', (n >> 2 for n in range(1 << 17)))]; "
+        "kept += [kept[0][:] for _ in range(127)]; assert all(each == kept[0] for each in kept); "
+        "print(int(re.search(r'VmHWM:\\s*(\\d+)', open('/proc/self/status').read())[1]) >> 10)"
+    )
+    child = pool.run_module(*RUN[2:], "--remote", "56MiB", "--", sys.executable, "-c", fill)
+    assert child.wait(WHOLE_S) == 0, child.lines
+    assert int(child.last_line) <= 44, child.lines
 
 
 def test_region_says_what_is_plain_compressed_and_away(pool: Pool) -> None:

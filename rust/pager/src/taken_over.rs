@@ -91,6 +91,13 @@ impl Pager {
         Ok(here)
     }
 
+    /// Returns when no more pages are here than the budget allows, or no more can leave; at the latest at the deadline.
+    pub fn await_budget(&self, deadline: Instant) {
+        if let Some(local) = self.target.local() {
+            local.budget.take(0, deadline);
+        }
+    }
+
     /// Whether forked children see this memory as it was when they were made.
     pub fn serves_children(&self) -> bool {
         self.target.uffd().features().has(Features::EVENT_FORK)

@@ -1,7 +1,12 @@
 //! Follows the growth of the program's memory, and hands its oldest part to the pager once it outgrows its share.
 //!
 //! Until then there is no pager, and a process that stays small never asks `weft run` for anything. The newest part stays
-//! ordinary memory, so that first touches cost what they always do.
+//! ordinary memory, so that first touches cost what they always do. It is small, and a thread that takes more waits until
+//! older pages have left ([`crate::throttle`]).
+//!
+//! What if the program takes more than its share at once, before any page had to leave? It may never use that memory, and
+//! without `CAP_SYS_PTRACE` it could not fork once the pager serves it. So the pager is only made ready, and the follower looks
+//! at the memory every few milliseconds. The program exceeds its share by what it fills between two looks.
 //!
 //! A forked child begins with what its parent had, which its parent's pager serves. Only what the child takes afterwards
 //! counts as its own, and gets a pager of its own.
@@ -23,11 +28,11 @@ use weft_sys::pagemap::Pagemap;
 use crate::messages::{Heard, Said, Use};
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
-use crate::{replaced, reserved_range, threads};
+use crate::{replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
-/// Memory is handed over in steps of this size, which huge pages have.
+/// While the program grows, memory is handed over in steps of this size, which huge pages have.
 const STEP_BYTES: u64 = 2 << 20;
 /// The part of its share that stays ordinary memory, and its limits.
 const FRESH_PART: u64 = 8;
@@ -35,6 +40,10 @@ const FRESH_BYTES_MAX: u64 = 64 << 20;
 /// Looking at the newest part takes at most this part of a CPU.
 const LOOK_PART: u32 = 30;
 const LOOK_MIN: Duration = Duration::from_millis(2);
+/// After this long without growth, the newest part is handed over too.
+const SETTLED: Duration = Duration::from_millis(200);
+/// How long the program is held back while pages do not leave. Then it gets the next part anyway.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often `weft run` learns what the process uses.
 const REPORTED: Duration = Duration::from_millis(500);
 
@@ -60,14 +69,14 @@ pub fn begin(supervisor: String, token: String, local_bytes: u64) {
     let _ = SUPERVISOR.set((supervisor, token));
     LOCAL_BYTES.store(local_bytes, Ordering::Relaxed);
     ASKS_AT.store(local_bytes / ASKS_AT_PART, Ordering::Release);
+    throttle::allow(local_bytes);
     reserved_range::tell(used);
 }
 
 /// The program uses the room up to `until` now. Called while its heap is locked.
 fn used(until: u64) {
     if until > WAKES_AT.load(Ordering::Relaxed) {
-        WOKEN.fetch_add(1, Ordering::Release);
-        let _ = futex::wake(&WOKEN, futex::Flags::PRIVATE, 1);
+        wake_follower();
     }
     let asks_at = ASKS_AT.load(Ordering::Relaxed);
     if until > asks_at && ASKS_AT.compare_exchange(asks_at, u64::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
@@ -76,6 +85,12 @@ fn used(until: u64) {
         threads::start(follow);
         threads::set_ours(was_ours);
     }
+    throttle::await_allowed(until, wake_follower);
+}
+
+fn wake_follower() {
+    WOKEN.fetch_add(1, Ordering::Release);
+    let _ = futex::wake(&WOKEN, futex::Flags::PRIVATE, 1);
 }
 
 fn process_id() -> i32 {
@@ -97,17 +112,16 @@ pub fn begin_anew() {
     }
     if SUPERVISOR.get().is_some() {
         WAKES_AT.store(u64::MAX, Ordering::Relaxed);
-        ASKS_AT.store(
-            reserved_range::used_until() + LOCAL_BYTES.load(Ordering::Relaxed) / ASKS_AT_PART,
-            Ordering::Relaxed,
-        );
+        let (until, local_bytes) = (reserved_range::used_until(), LOCAL_BYTES.load(Ordering::Relaxed));
+        ASKS_AT.store(until + local_bytes / ASKS_AT_PART, Ordering::Relaxed);
+        throttle::allow(until + local_bytes);
     }
 }
 
 /// Whether a child would find zeros where pages are away, because this process may not serve children.
 pub fn forbids_fork() -> bool {
-    let Some(pager) = heap().and_then(|heap| heap.served.get()).map(|served| &served.pager) else { return false };
-    if pager.serves_children() {
+    let served = heap().filter(|heap| heap.has_handed_over()).and_then(|heap| heap.served.get());
+    if served.is_none_or(|served| served.pager.serves_children()) {
         return false;
     }
     warn(
@@ -149,6 +163,8 @@ struct Served {
     pager: Pager,
     pages: Arc<PrivatePages>,
     places: Places,
+    /// The budget that the pager was last given; 0 before it serves anything.
+    budget_bytes: AtomicU64,
 }
 
 /// The thread that follows the growth.
@@ -158,6 +174,7 @@ extern "C-unwind" fn follow(_: *mut c_void) -> *mut c_void {
         Ok(()) => {}
         Err(error) => warn(&format!("the program's memory stays on this machine: {error}")),
     }
+    throttle::allow(u64::MAX);
     null_mut()
 }
 
@@ -172,7 +189,7 @@ fn connect() -> io::Result<&'static Heap> {
         handed_over: AtomicU64::new(own_from),
         served: OnceLock::new(),
     }));
-    spawn("weft-listen", || heap.listen()).map_err(io::Error::other)?;
+    throttle::starting_threads(|| spawn("weft-listen", || heap.listen())).map_err(io::Error::other)?;
     HEAP.store((&raw const *heap).cast_mut(), Ordering::Release);
     Ok(heap)
 }
@@ -183,8 +200,13 @@ impl Heap {
         (self.share.load(Ordering::Relaxed) / FRESH_PART).clamp(STEP_BYTES, FRESH_BYTES_MAX)
     }
 
-    fn budget(&self) -> LocalBudget {
-        LocalBudget::Bytes(self.share.load(Ordering::Relaxed).saturating_sub(self.fresh_bytes()).max(LOCAL_BYTES_MIN))
+    /// What is left for the pager beside so much ordinary memory.
+    fn budget_bytes(&self, ordinary_bytes: u64) -> u64 {
+        self.share.load(Ordering::Relaxed).saturating_sub(ordinary_bytes).max(LOCAL_BYTES_MIN)
+    }
+
+    fn has_handed_over(&self) -> bool {
+        self.handed_over.load(Ordering::Acquire) > self.own_from
     }
 
     /// Hands memory to the pager as the program grows. Returns only with an error.
@@ -192,26 +214,41 @@ impl Heap {
         let pagemap = Pagemap::open()?;
         let mut runs = Vec::new();
         let mut reported = clock::now();
+        let (mut known_until, mut grew) = (0, reported);
         loop {
             let woken = WOKEN.load(Ordering::Acquire);
-            let began = clock::now();
-            let (handed_over, until) = (self.handed_over.load(Ordering::Relaxed), reserved_range::used_until());
-            let fresh = self.fresh_bytes();
-            let here = if until > handed_over + fresh / 2 { self.look(&pagemap, &mut runs)? } else { 0 };
-            let served = self.served.get().map_or(0, |served| served.pager.resident_bytes().unwrap_or(0));
-            if here > fresh && served + here > self.share.load(Ordering::Relaxed) - fresh / 2 {
-                self.hand_over(
-                    newest(&runs, fresh / 2).next_multiple_of(STEP_BYTES).min(until / STEP_BYTES * STEP_BYTES),
-                )?;
+            let (until, share, fresh) =
+                (reserved_range::used_until(), self.share.load(Ordering::Relaxed), self.fresh_bytes());
+            if until > known_until {
+                (known_until, grew) = (until, clock::now());
             }
+            let may_outgrow = until - self.own_from > share - fresh / 2;
+            let served = if may_outgrow { Some(self.served()?) } else { self.served.get() };
+            let began = clock::now();
+            let mut here = self.look(&pagemap, &mut runs)?;
+            let (allowed, pause) = match served {
+                Some(served) if self.has_handed_over() || here > share - fresh / 2 => {
+                    // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
+                    let kept = if clock::since(grew) < SETTLED { fresh } else { 0 };
+                    let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
+                    let allowed = until + fresh / 4;
+                    self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;
+                    here = self.look(&pagemap, &mut runs)?;
+                    (allowed, if kept == 0 { REPORTED } else { SETTLED })
+                }
+                // Memory that was taken and not touched may fill up at any time.
+                _ if may_outgrow => {
+                    (until + share.saturating_sub(here), (clock::since(began) * LOOK_PART).clamp(LOOK_MIN, REPORTED))
+                }
+                _ => (self.own_from + share, REPORTED),
+            };
+            throttle::allow(allowed);
             if clock::since(reported) > REPORTED {
                 reported = clock::now();
-                self.report(served + here)?;
+                self.report(here + served.map_or(0, |served| served.pager.resident_bytes().unwrap_or(0)))?;
             }
-            // Memory that was taken and not touched may fill up at any time; otherwise the program has to take more first.
-            let may_fill = until > self.handed_over.load(Ordering::Relaxed) + fresh;
-            let pause = if may_fill { (clock::since(began) * LOOK_PART).max(LOOK_MIN) } else { REPORTED };
-            WAKES_AT.store(until, Ordering::Release);
+            // Before the program has to wait.
+            WAKES_AT.store(until.max(allowed - fresh / 2), Ordering::Release);
             sleep(woken, pause);
             WAKES_AT.store(u64::MAX, Ordering::Release);
         }
@@ -232,22 +269,29 @@ impl Heap {
         Ok(here)
     }
 
-    fn hand_over(&'static self, until: u64) -> io::Result<()> {
-        if until <= self.handed_over.load(Ordering::Relaxed) {
-            return Ok(());
+    /// Has the pager serve the room up to `until`. Waits until it has made room for ordinary memory up to `allowed`.
+    fn hand_over(&self, served: &Served, until: u64, allowed: u64) -> io::Result<()> {
+        if until > self.handed_over.load(Ordering::Relaxed) {
+            replaced::hold(|| {
+                let parts = replaced::parts(self.handed_over.load(Ordering::Relaxed), until);
+                let ours = parts.iter().filter(|part| part.is_ours);
+                let ours: Vec<_> = ours.map(|part| (part.from - self.own_from, part.to - self.own_from)).collect();
+                served.pager.take_over(until - self.own_from, &ours)
+            })?;
+            self.handed_over.store(until, Ordering::Release);
         }
-        let served = match self.served.get() {
-            Some(served) => served,
-            None => self.serve()?,
-        };
-        replaced::hold(|| {
-            let parts = replaced::parts(self.handed_over.load(Ordering::Relaxed), until);
-            let ours = parts.iter().filter(|part| part.is_ours);
-            let ours: Vec<_> = ours.map(|part| (part.from - self.own_from, part.to - self.own_from)).collect();
-            served.pager.take_over(until - self.own_from, &ours)
-        })?;
-        self.handed_over.store(until, Ordering::Release);
+        let budget_bytes = self.budget_bytes(allowed - self.handed_over.load(Ordering::Relaxed));
+        // Setting it again would undo what the pager has given up for a machine that is short of memory.
+        if served.budget_bytes.swap(budget_bytes, Ordering::Relaxed) != budget_bytes {
+            served.pager.set_local(LocalBudget::Bytes(budget_bytes)).map_err(io::Error::other)?;
+        }
+        served.pager.await_budget(clock::now() + ROOM_WAIT_MAX);
         Ok(())
+    }
+
+    /// The pager, which is started at the first call.
+    fn served(&'static self) -> io::Result<&'static Served> {
+        self.served.get().map_or_else(|| throttle::starting_threads(|| self.serve()), Ok)
     }
 
     fn serve(&'static self) -> io::Result<&'static Served> {
@@ -255,7 +299,8 @@ impl Heap {
         let own_from = self.own_from as usize;
         // SAFETY: the room is never unmapped.
         let span = unsafe { Span::from_raw(base.add(own_from), len - own_from) };
-        let options = Options { local: self.budget(), serves_children: true, ..Options::default() };
+        let local = LocalBudget::Bytes(self.budget_bytes(self.fresh_bytes()));
+        let options = Options { local, serves_children: true, outgrows_machine: true, ..Options::default() };
         let watch = Some(Arc::new(Watch(self)) as Arc<dyn ChildWatch>);
         let (pager, pages) = Pager::over("the program's memory", span, watch, &options).map_err(io::Error::other)?;
         if !pager.serves_system_calls() {
@@ -263,7 +308,12 @@ impl Heap {
             return Err(io::Error::other(what));
         }
         spawn("weft-places", move || self.ask_for_places()).map_err(io::Error::other)?;
-        Ok(self.served.get_or_init(|| Served { pager, pages, places: Places::default() }))
+        Ok(self.served.get_or_init(|| Served {
+            pager,
+            pages,
+            places: Places::default(),
+            budget_bytes: AtomicU64::new(0),
+        }))
     }
 
     fn ask_for_places(&self) {
@@ -319,8 +369,8 @@ impl Heap {
     fn heed(&self, heard: Heard) -> io::Result<()> {
         if let Heard::Local { size_bytes } = heard {
             self.share.store(size_bytes, Ordering::Relaxed);
-            let served = self.served.get();
-            return served.map_or(Ok(()), |served| served.pager.set_local(self.budget()).map_err(io::Error::other));
+            wake_follower();
+            return Ok(());
         }
         // All others answer a request of the pager.
         let Some(Served { pages, places, .. }) = self.served.get() else { return Ok(()) };

@@ -30,6 +30,7 @@ mod reserved_range;
 mod supervisor;
 mod temporary_regions;
 mod threads;
+mod throttle;
 
 use std::env;
 use std::ffi::{CStr, c_int, c_void};

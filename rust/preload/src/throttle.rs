@@ -1,0 +1,61 @@
+//! Makes a thread of the program wait when it takes memory faster than other pages leave.
+//!
+//! The kernel fills new memory several times as fast as pages are compressed or sent, and no fault of ours slows that down.
+//! So the thread that follows the growth says how much of the room may be used, and a thread that takes more waits for it.
+//!
+//! * What if the waiting thread holds the loader's lock, as OpenBLAS does? The follower needs that lock to start threads, so
+//!   the wait is short while it does.
+//! * What if the follower is stuck, or a child of a raw `clone` has none? One wait ends at its deadline, and no thread waits
+//!   again until the follower is back.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
+
+use rustix::thread::futex;
+use rustix::time::Timespec;
+use weft_sys::clock;
+
+/// How long a thread sleeps before it checks whether waiting still makes sense.
+const SLICE: Duration = Duration::from_millis(100);
+/// When it gives up: later than the follower, which waits for pages to leave.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// How much of the room may be used.
+static ALLOWED_UNTIL: AtomicU64 = AtomicU64::new(u64::MAX);
+/// Changes whenever that is set.
+static VERSION: AtomicU32 = AtomicU32::new(0);
+static STARTS_THREADS: AtomicBool = AtomicBool::new(false);
+
+/// Lets the program use the room up to `until`.
+pub fn allow(until: u64) {
+    ALLOWED_UNTIL.store(until, Ordering::SeqCst);
+    VERSION.fetch_add(1, Ordering::SeqCst);
+    let _ = futex::wake(&VERSION, futex::Flags::PRIVATE, i32::MAX.cast_unsigned());
+}
+
+/// Calls `body`, which starts threads and may wait for the loader's lock.
+pub fn starting_threads<T>(body: impl FnOnce() -> T) -> T {
+    STARTS_THREADS.store(true, Ordering::Relaxed);
+    let result = body();
+    STARTS_THREADS.store(false, Ordering::Relaxed);
+    result
+}
+
+/// Returns when the room may be used up to `until`. Calls `wake_follower` before each sleep. Allocates nothing.
+pub fn await_allowed(until: u64, wake_follower: impl Fn()) {
+    let slice = Timespec::try_from(SLICE).expect("less than a second");
+    let mut waited = Duration::ZERO;
+    loop {
+        let version = VERSION.load(Ordering::SeqCst);
+        if until <= ALLOWED_UNTIL.load(Ordering::SeqCst) {
+            return;
+        }
+        wake_follower();
+        let began = clock::now();
+        let _ = futex::wait(&VERSION, futex::Flags::PRIVATE, version, Some(&slice));
+        waited += clock::since(began).min(SLICE);
+        if waited >= if STARTS_THREADS.load(Ordering::Relaxed) { SLICE } else { WAIT_MAX } {
+            return allow(u64::MAX);
+        }
+    }
+}

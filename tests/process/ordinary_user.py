@@ -1,0 +1,47 @@
+"""Runs a command as a user without any privilege, in namespaces that leave this machine as it is."""
+
+import os
+import shlex
+import stat
+import sys
+from pathlib import Path
+
+import weft
+
+USER = 65534
+HOME = "/mnt/home"
+"""Exists only for the command, and belongs to its user."""
+_DEVICE = Path("/dev/userfaultfd")
+
+
+def as_ordinary_user(*, may_serve_faults: bool) -> list[str]:
+    """The words before such a command. It has a loopback of its own, on which nothing listens. Needs root.
+
+    With `may_serve_faults` the user may open /dev/userfaultfd, as after the `setfacl` of the recipe.
+    """
+    steps = ["ip link set lo up", "mount -t tmpfs -o mode=755 scratch /mnt", f"install -d -o {USER} {HOME}"]
+    number = _DEVICE.stat().st_rdev
+    steps += [
+        f"mknod -m 600 /mnt/device c {os.major(number)} {os.minor(number)}",
+        f"chown {USER if may_serve_faults else 0} /mnt/device",
+        f"mount --bind /mnt/device {_DEVICE}",
+        *_reveal([Path(sys.base_prefix), Path(sys.prefix), Path(weft.__file__).parents[2]]),
+        f"cd {HOME}",
+        f'exec setpriv --reuid {USER} --regid {USER} --clear-groups env HOME={HOME} "$@"',
+    ]
+    return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join(steps), "sh"]
+
+
+def _reveal(folders: list[Path]) -> list[str]:
+    """Commands that replace closed parents of these folders, such as root's home, by open ones with nothing else."""
+    closed = {parent for folder in folders for parent in folder.parents if not parent.stat().st_mode & stat.S_IXOTH}
+    hidden = [shlex.quote(str(folder)) for folder in folders if closed & set(folder.parents)]
+    return [
+        *(f"mkdir /mnt/{index} && mount --bind {folder} /mnt/{index}" for index, folder in enumerate(hidden)),
+        *(f"mkdir -p {name} && mount -t tmpfs -o mode=755 open {name}" for name in sorted(map(_quoted, closed))),
+        *(f"mkdir -p {folder} && mount --bind /mnt/{index} {folder}" for index, folder in enumerate(hidden)),
+    ]
+
+
+def _quoted(path: Path) -> str:
+    return shlex.quote(str(path))
