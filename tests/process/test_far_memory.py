@@ -52,11 +52,12 @@ def test_array_larger_than_local_memory_is_sorted(pool: Pool) -> None:
         assert int(memory.numpy("i8").sum()) == total
 
 
-def test_killed_writer_leaves_last_flush(pool: Pool) -> None:
+@pytest.mark.parametrize("tier", ["on", "off"])
+def test_killed_writer_leaves_last_flush(pool: Pool, tier: str) -> None:
     region = pool.cluster.region("far", size=REGION_MIB * MIB)
     with region.attach("exclusive") as memory:
         memory.numpy()[:] = 1
-    child = pool.run("outgrow", "far", 2, WEFT_COMPRESSED_TIER="off")
+    child = pool.run("outgrow", "far", WEFT_COMPRESSED_TIER=tier)
     assert int(child.line_with("written", DEADLINE_S).split()[-1]) > 0
     child.kill()
     with region.attach("exclusive", local=LOCAL) as memory:

@@ -7,6 +7,7 @@ import numpy
 import pytest
 
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.process
 
@@ -71,23 +72,24 @@ def test_temporary_region_of_killed_program_is_deleted(pool: Pool) -> None:
     _wait_for_no_private_regions(pool)
 
 
-def test_private_changes_survive_killed_lender(pool: Pool) -> None:
+@pytest.mark.parametrize("repeats", [1, 4], ids=["plain", "compressed"])
+def test_private_changes_survive_killed_lender(pool: Pool, repeats: int) -> None:
     pool.lend("c")
-    region = pool.cluster.region("data", size=16 * MIB, replicas=2)
-    with region.attach("exclusive") as memory:
-        memory.numpy()[:] = 1
-    region.seal()
+    region = pool.cluster.region("data", size=24 * MIB, replicas=2).seal()
+    words = numpy.frombuffer(content_of(region.size_bytes // repeats), "u8").repeat(repeats)
     with region.attach("private", local=LOCAL) as memory:
         values = memory.numpy("u8")
-        values[:] = numpy.arange(len(values))
-        pool.nodes["c"].child.kill()
+        values[:] = words
+        wait_until(lambda: memory.stats().counters["bytes_evicted"] > MIB)
+        place = pool.cluster.region(_private_regions(pool)[0])
+        pool.nodes[place.layout.bands[0].extents[0].replicas[0].node_id].child.kill()
         values += 1
-        assert (values == numpy.arange(1, len(values) + 1)).all()
+        assert (values == words + 1).all()
         ends_at = time.monotonic() + DEADLINE_S
         while memory.stats().resident_bytes > 9 * MIB:
             assert time.monotonic() < ends_at, "pages still wait for the dead lender"
             time.sleep(0.05)
-        assert (values == numpy.arange(1, len(values) + 1)).all()
+        assert (values == words + 1).all()
         del values
 
 

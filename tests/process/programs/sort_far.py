@@ -13,5 +13,7 @@ with weft.connect().region(sys.argv[1]).attach("exclusive", local="8MiB") as mem
         print("sorting", turn, flush=True)
         values.sort()
         assert (values == numpy.arange(len(values))).all(), "the output is wrong"
+    # The tests that use this take lenders away, which shows nothing if the compressed tier holds the pages.
+    assert memory.stats().counters["bytes_fetched"] > values.nbytes, "the pages did not come from lenders"
     del values
 print("right", flush=True)
