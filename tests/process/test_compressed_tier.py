@@ -90,6 +90,17 @@ def test_program_cannot_fill_memory_faster_than_it_is_compressed(bomb: str, piec
     assert int(done.stdout) <= peak_mib_max
 
 
+def test_idle_program_gives_back_what_it_has_freed(pool: Pool) -> None:
+    free = (
+        "import array, signal; one = array.array('Q', (n >> 2 for n in range(1 << 17))); "
+        "kept = [one[:] for _ in range(70)]; del kept; print('freed', flush=True); signal.pause()"
+    )
+    child = pool.run_module(*RUN[2:], "--local", "32MiB", "--remote", "0", "--", sys.executable, "-c", free)
+    child.line_with("freed", WHOLE_S)
+    status = Path("/proc", Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text().strip(), "status")
+    wait_until(lambda: int(status.read_text().partition("RssAnon:")[2].split()[0]) < 18 << 10, deadline_s=DEADLINE_S)
+
+
 @needs_root
 def test_user_can_fork_while_reserved_memory_is_unused() -> None:
     reserve = "import mmap, os, time; kept = mmap.mmap(-1, 1 << 28, mmap.MAP_PRIVATE); time.sleep(0.3); os.fork()"

@@ -6,7 +6,7 @@
 //!
 //! What if the program takes more than its share at once, before any page had to leave? It may never use that memory, and
 //! without `CAP_SYS_PTRACE` it could not fork once the pager serves it. So the pager is only made ready, and the follower looks
-//! at the memory every few milliseconds. The program exceeds its share by what it fills between two looks.
+//! at the memory more often the fuller it is. The program exceeds its share by what it fills between two looks.
 //!
 //! A forked child begins with what its parent had, which its parent's pager serves. Only what the child takes afterwards
 //! counts as its own, and gets a pager of its own.
@@ -28,7 +28,7 @@ use weft_sys::pagemap::Pagemap;
 use crate::messages::{Heard, Said, Use};
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
-use crate::{replaced, reserved_range, threads, throttle};
+use crate::{program_heap, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -40,6 +40,8 @@ const FRESH_BYTES_MAX: u64 = 64 << 20;
 /// Looking at the newest part takes at most this part of a CPU.
 const LOOK_PART: u32 = 30;
 const LOOK_MIN: Duration = Duration::from_millis(2);
+/// How fast a program can fill memory: 4 GB/s.
+const FILLED_BYTES_PER_NS: u64 = 4;
 /// After this long without growth, the newest part is handed over too.
 const SETTLED: Duration = Duration::from_millis(200);
 /// How long the program is held back while pages do not leave. Then it gets the next part anyway.
@@ -238,7 +240,9 @@ impl Heap {
                 }
                 // Memory that was taken and not touched may fill up at any time.
                 _ if may_outgrow => {
-                    (until + share.saturating_sub(here), (clock::since(began) * LOOK_PART).clamp(LOOK_MIN, REPORTED))
+                    let left = share.saturating_sub(here);
+                    let pause = (clock::since(began) * LOOK_PART).max(Duration::from_nanos(left / FILLED_BYTES_PER_NS));
+                    (until + left, pause.clamp(LOOK_MIN, REPORTED))
                 }
                 _ => (self.own_from + share, REPORTED),
             };
@@ -308,6 +312,7 @@ impl Heap {
             return Err(io::Error::other(what));
         }
         spawn("weft-places", move || self.ask_for_places()).map_err(io::Error::other)?;
+        spawn("weft-purge", program_heap::purge_for_ever).map_err(io::Error::other)?;
         Ok(self.served.get_or_init(|| Served {
             pager,
             pages,

@@ -6,6 +6,7 @@
 use std::ffi::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tikv_jemalloc_sys as jemalloc;
 
@@ -149,6 +150,16 @@ fn make_arena() -> Option<u32> {
         control(&name, &value);
     }
     Some(arena)
+}
+
+/// Gives back what the program has freed, again and again. jemalloc does that only while the program allocates, so the garbage
+/// of an idle one would stay compressed or at lenders. This waits for locks of the heap, so it needs a thread of its own.
+pub fn purge_for_ever() {
+    loop {
+        std::thread::sleep(Duration::from_millis(KEPT_MS.cast_unsigned() as u64));
+        // SAFETY: this option takes no value. 4096 stands for all arenas.
+        unsafe { jemalloc::mallctl(c"arena.4096.decay".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
+    }
 }
 
 /// Sets an option of jemalloc.
