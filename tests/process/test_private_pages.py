@@ -75,7 +75,9 @@ def test_temporary_region_of_killed_program_is_deleted(pool: Pool) -> None:
 @pytest.mark.parametrize("repeats", [1, 4], ids=["plain", "compressed"])
 def test_private_changes_survive_killed_lender(pool: Pool, repeats: int) -> None:
     pool.lend("c")
-    region = pool.cluster.region("data", size=24 * MIB, replicas=2).seal()
+    region = pool.cluster.region("data", size=24 * MIB, replicas=2)
+    region.wait_ready()
+    region.seal()
     words = numpy.frombuffer(content_of(region.size_bytes // repeats), "u8").repeat(repeats)
     with region.attach("private", local=LOCAL) as memory:
         values = memory.numpy("u8")
