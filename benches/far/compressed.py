@@ -3,11 +3,11 @@
     python -m benches.far.compressed [--megabits 1000] [--zram] [--share 0.5]... [PROGRAM]...
 
 Lenders are on this machine, or behind a link of 1 Gbit/s between two network namespaces. CPU time is that of the
-program with its pager, without the lenders. zram's own memory is not counted by a control group, so the group's limit
-is lowered by what zram took in a first run.
+program with its pager, without the lenders. With `--zram`, swap to zram takes the place of the runs without the tier.
 """
 
 import argparse
+import math
 import os
 import statistics
 import sys
@@ -19,9 +19,10 @@ from pathlib import Path
 
 from benches.far import unchanged
 from benches.far.suite import PEAK_MIB, Environment, ended_by_signals, two_lenders
-from benches.far.swap import swapped_to, zram_area
+from benches.far.swap import zram_area
 from benches.far.unavailable import Unavailable
 from benches.far.unchanged import LOCAL_BYTES_MIN, ROUNDS, RUN_S_MAX, SHARES, ProgramFailed, Ran, TooSlow
+from benches.far.zram import run_with_zram
 from benches.links import network
 from benches.links.lender import lenders
 from benches.rounds import Row, figure
@@ -32,27 +33,39 @@ PROGRAMS[RANDOM] = "./noise"
 THIRD = "≤ 0.33"
 PROMISED = {"python objects": THIRD, "c, 2 threads": THIRD, RANDOM: "≤ 1.03"}
 """The time with the tier, divided by the time without it."""
-WAYS = {"without": "off", "with tier": "on"}
+ZRAM_PROMISED = "≤ 1.20"
+TIER = "with tier"
 LINK_MEGABITS = 1000
-_ZRAM_PEAK = 4
-"""The place of `mem_used_max` in `mm_stat`."""
-_ZRAM_PLAIN_BYTES_MIN = 4 << 20
+KILLED = Ran(math.inf, "", math.inf)
+"""A run that the kernel ended for lack of memory."""
 
 
 def run() -> list[Row]:
-    """Run every program over loopback, and with half of its memory over the link."""
-    rows = compare(list(PROGRAMS), SHARES, 0, with_zram=True)
+    """Run every program over loopback, and with half of its memory over the link and beside zram."""
+    rows = compare(list(PROGRAMS), SHARES)
+    with _if_available("the link"):
+        rows += compare([name for name in PROGRAMS if name != RANDOM], (0.5,), megabits=LINK_MEGABITS)
+    with _if_available("zram"):
+        rows += compare(list(PROGRAMS), (0.5,), with_zram=True)
+    return rows
+
+
+@contextmanager
+def _if_available(what: str) -> Iterator[None]:
     try:
-        return rows + compare([name for name in PROGRAMS if name != RANDOM], (0.5,), LINK_MEGABITS)
+        yield
     except Unavailable as why:
-        print(f"the link is left out: {why}")
-        return rows
+        print(f"{what} is left out: {why}")
 
 
-def compare(names: Sequence[str], shares: Sequence[float], megabits: int, *, with_zram: bool = False) -> list[Row]:
+def compare(names: Sequence[str], shares: Sequence[float], *, megabits: int = 0, with_zram: bool = False) -> list[Row]:
     """Print a line for each program and share. Without `megabits`, the lenders are reached over loopback."""
+    if with_zram:
+        with zram_area(LOCAL_BYTES_MIN):
+            pass  # Raises before anything is prepared.
+    other = "zram" if with_zram else "without"
     print(f"\nthe compressed tier, {f'{megabits} Mbit/s' if megabits else 'loopback'}; seconds (of CPU time)")
-    print(f"{'':<28}" + "".join(f"{way:>18}" for way in ("ordinary", *WAYS)) + f"{'ratio':>8}")
+    print(f"{'':<34}" + "".join(f"{way:>18}" for way in ("ordinary", other, TIER)) + f"{'ratio':>8}", flush=True)
     rows = []
     with (
         ended_by_signals(),
@@ -65,17 +78,20 @@ def compare(names: Sequence[str], shares: Sequence[float], megabits: int, *, wit
             if (needed := unchanged.missing(folder, PROGRAMS[program])) is not None:
                 print(f"{program} is left out: {needed} is not installed")
                 continue
+            run_it = partial(unchanged.run_timed, folder, PROGRAMS[program])
             peak_bytes = unchanged.peak_bytes_of(folder, PROGRAMS[program])
+            bound = THIRD if megabits and program != RANDOM else PROMISED.get(program, "")
             for share in shares:
                 local_bytes = max(LOCAL_BYTES_MIN, int(peak_bytes * share) & -4096)
                 sizes = ("--local", str(local_bytes), "--remote", str(2 * peak_bytes))
                 under = [*before, sys.executable, "-m", "weft.cli", "run", "--library", *sizes, "--"]
-                runs = _in_turn(folder, PROGRAMS[program], under, environment)
-                bound = THIRD if megabits and program != RANDOM else PROMISED.get(program, "")
-                rows.append(_show(f"{program}, {share:.0%}" + ", link" * bool(megabits), bound, runs))
-                if with_zram:
-                    run_it = partial(unchanged.run_timed, folder, PROGRAMS[program])
-                    rows += _beside_zram(rows[-1], run_it, local_bytes, peak_bytes)
+                without = partial(run_it, under, environment | {"WEFT_COMPRESSED_TIER": "off"})
+                ways: dict[str, Callable[[], Ran]] = {
+                    other: partial(_with_zram, run_it, local_bytes, peak_bytes) if with_zram else without,
+                    TIER: partial(run_it, under, environment | {"WEFT_COMPRESSED_TIER": "on"}),
+                }
+                label = f"{program}, {share:.0%}" + ", link" * bool(megabits) + ", zram" * with_zram
+                rows += _show(label, ZRAM_PROMISED if with_zram else bound, _in_turn(label, run_it, ways))
     return rows
 
 
@@ -92,56 +108,52 @@ def _cluster(megabits: int) -> Iterator[tuple[list[str], Environment]]:
             yield network.on(network.BORROWER), environment | {"WEFT_TRANSPORT": "tcp"}
 
 
-def _in_turn(folder: Path, command: str, under: list[str], environment: Environment) -> dict[str, list[Ran]]:
-    runs: dict[str, list[Ran]] = {way: [] for way in ("ordinary", *WAYS)}
-    for _ in range(ROUNDS):
-        plain = unchanged.run_timed(folder, command)
-        runs["ordinary"].append(plain)
-        for way, setting in WAYS.items():
-            ran = Ran(RUN_S_MAX, plain.digest, 0.0)
-            # What was too slow once is not waited for again.
-            if all(before.seconds < RUN_S_MAX for before in runs[way]):
-                try:
-                    ran = unchanged.run_timed(folder, command, under, environment | {"WEFT_COMPRESSED_TIER": setting})
-                except TooSlow:
-                    print(f"{command}, {way}: more than {RUN_S_MAX} s")
-            if ran.digest != plain.digest:
-                raise SystemExit(f"{command}, {way}: the output is not that of the ordinary run; please report it")
-            runs[way].append(ran)
-    return runs
-
-
-def _beside_zram(tier: Row, run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int) -> list[Row]:
-    """Run the program with swap to zram, in as much memory as the tier had."""
+def _with_zram(run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int) -> Ran:
     try:
-        with zram_area(2 * peak_bytes) as area, swapped_to(area):
-            on_top = unchanged.run_limited(local_bytes, run_it)
-            taken_bytes = int(Path("/sys/block", area.name, "mm_stat").read_text().split()[_ZRAM_PEAK])
-            # Each byte that the group loses goes to zram too, and takes this part of a byte there.
-            part = taken_bytes / max(1, peak_bytes - local_bytes)
-            plain_bytes = int((local_bytes - part * peak_bytes) / (1 - part)) & -4096 if part < 1 else 0
-            print(f"  zram with {taken_bytes >> 20} MiB on top: {figure(on_top.seconds)} ({figure(on_top.cpu_s)})")
-            if plain_bytes < _ZRAM_PLAIN_BYTES_MIN:
-                print("  zram within the limit: the program does not fit")
-                return []
-            runs = [unchanged.run_limited(plain_bytes, run_it) for _ in range(ROUNDS)]
-    except (Unavailable, ProgramFailed, TooSlow) as why:
-        print(f"  zram: {str(why)[:100] or 'too slow'}")
+        return run_with_zram(run_it, local_bytes, peak_bytes)
+    except ProgramFailed as why:
+        print(f"with zram, {str(why)[:200]}")
+        return KILLED
+
+
+def _in_turn(label: str, ordinary: Callable[[], Ran], ways: dict[str, Callable[[], Ran]]) -> list[list[Ran]]:
+    """The ordinary runs, and those of each way."""
+    runs: dict[str, list[Ran]] = {way: [] for way in ("ordinary", *ways)}
+    for _ in range(ROUNDS):
+        plain = ordinary()
+        runs["ordinary"].append(plain)
+        for way, run_so in ways.items():
+            # What was too slow or did not fit once is not tried again.
+            if runs[way] and runs[way][-1].seconds >= RUN_S_MAX:
+                runs[way].append(runs[way][-1])
+                continue
+            try:
+                ran = run_so()
+            except TooSlow:
+                ran = Ran(RUN_S_MAX, plain.digest, 0.0)
+            if ran != KILLED and ran.digest != plain.digest:
+                raise SystemExit(f"{label}, {way}: the output is not that of the ordinary run; please report it")
+            runs[way].append(ran)
+    return list(runs.values())
+
+
+def _show(name: str, bound: str, runs: list[list[Ran]]) -> list[Row]:
+    """Print a line. There is a row only if the program came to its end in both ways."""
+    line = f"{name:<34}" + "".join(f"{_median(each):>18}" for each in runs)
+    other, tier = ([ran.seconds for ran in each] for each in runs[1:])
+    if max(other + tier) >= RUN_S_MAX:
+        print(line, flush=True)
         return []
-    row = Row(f"{tier.name}, beside zram", "s", "≤ 1.20", [ran.seconds for ran in runs], tier.weft)
-    took = f"{figure(statistics.median(row.floor))} ({figure(statistics.median(ran.cpu_s for ran in runs))})"
-    print(f"  zram within the limit: {took}; ratio {figure(row.ratio)}" + "  MISSED" * (not row.kept), flush=True)
+    row = Row(name, "s", bound, other, tier)
+    print(f"{line}{figure(row.ratio):>8}" + "  MISSED" * (row.kept is False), flush=True)
     return [row]
 
 
-def _show(name: str, bound: str, runs: dict[str, list[Ran]]) -> Row:
-    row = Row(name, "s", bound, *([ran.seconds for ran in runs[way]] for way in WAYS))
-    line = f"{name:<28}"
-    for each in runs.values():
-        seconds, cpu_s = statistics.median(ran.seconds for ran in each), statistics.median(ran.cpu_s for ran in each)
-        line += f"{f'{figure(seconds)} ({figure(cpu_s)})':>18}"
-    print(f"{line}{figure(row.ratio):>8}" + "  MISSED" * (row.kept is False), flush=True)
-    return row
+def _median(runs: list[Ran]) -> str:
+    seconds, cpu_s = statistics.median(ran.seconds for ran in runs), statistics.median(ran.cpu_s for ran in runs)
+    if seconds >= RUN_S_MAX:
+        return "killed" if seconds == KILLED.seconds else f"> {RUN_S_MAX}"
+    return f"{figure(seconds)} ({figure(cpu_s)})"
 
 
 def main() -> None:
@@ -150,10 +162,11 @@ def main() -> None:
     parser.add_argument("programs", nargs="*", metavar="PROGRAM", help="; ".join(PROGRAMS))
     parser.add_argument("--share", type=float, action="append", help="the part of its peak that is local")
     parser.add_argument("--megabits", type=int, default=0, help="the speed of a link to the lenders")
-    parser.add_argument("--zram", action="store_true", help="also with swap to zram; needs root")
+    parser.add_argument("--zram", action="store_true", help="compare with swap to zram; needs root")
     chosen = parser.parse_args()
     names = [name for name in PROGRAMS if name.startswith(tuple(chosen.programs) or "")]
-    compare(names, chosen.share or SHARES, chosen.megabits, with_zram=chosen.zram)
+    with _if_available("the comparison"):
+        compare(names, chosen.share or SHARES, megabits=chosen.megabits, with_zram=chosen.zram)
 
 
 if __name__ == "__main__":

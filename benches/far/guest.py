@@ -1,8 +1,9 @@
 """Runs a command in a guest whose kernel has zram: `python -m benches.far.guest -- COMMAND`.
 
 The guest boots Debian's newest kernel in QEMU, has no network, and reads this machine's programs and this checkout
-through 9p. It needs the packages `qemu-system-x86`, `busybox-static` and `kmod`. Without /dev/kvm its CPUs are
-emulated, which distorts times (see the README).
+through 9p. It needs the packages `qemu-system-x86`, `busybox-static` and `kmod`. Without /dev/kvm it has one emulated
+CPU, whose clock counts instructions: other load does not disturb it, but caches and switches to the kernel cost
+nothing.
 """
 
 import argparse
@@ -20,6 +21,9 @@ BUILD = Path(".build/zram").absolute()
 MODULES = ("virtio_pci", "9pnet_virtio", "9p", "zram")
 MEMORY_MIB = 2048
 GUEST_S_MAX = 3600
+_WITH_KVM = ("-accel", "kvm", "-cpu", "host", "-smp", "2")
+# Without ERMS, a copy counts by words and not by bytes.
+_EMULATED = ("-accel", "tcg", "-icount", "shift=0", "-cpu", "max,-erms,-fsrm")
 _STATUS = "guest: the command ended with "
 
 _INIT = """#!/busybox sh
@@ -44,17 +48,18 @@ def main() -> int:
     """Boot the guest, print what the command prints, and return its status."""
     parser = argparse.ArgumentParser(prog="python -m benches.far.guest")
     parser.add_argument("command", nargs="+")
-    parser.add_argument("--cpus", type=int, default=2)
     chosen = parser.parse_args()
     _unpack_kernel()
     folders = _outermost([Path("/usr"), Path("/etc"), Path(sys.base_prefix), Path(sys.prefix), Path.cwd()])
     settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("WEFT_BENCH_")]
     command = ["/usr/bin/env", "PATH=/usr/sbin:/usr/bin", "HOME=/tmp", *settings, "WEFT_BENCH_OUT=/tmp"]
-    job = f"cd {shlex.quote(str(Path.cwd()))}; {shlex.join(command + chosen.command)}; "
-    job += f"echo {_STATUS}$?; /busybox poweroff -f"
+    # Files are slow to read for the first time, and a coordinator has only seconds to start.
+    warm_up = [sys.executable, "-c", "import weft.agent.__main__, weft.cli.run.command, weft.coordinator.__main__"]
+    steps = [["cd", str(Path.cwd())], command + warm_up, command + chosen.command]
+    job = "; ".join([*map(shlex.join, steps), f"echo {_STATUS}$?", "/busybox poweroff -f"])
     with tempfile.TemporaryDirectory() as name:
         root = _pack_root(Path(name), _INIT.format(folders=shlex.join(map(str, folders)), job=shlex.quote(job)))
-        return _boot(root, folders, chosen.cpus)
+        return _boot(root, folders)
 
 
 def _outermost(folders: list[Path]) -> list[Path]:
@@ -97,10 +102,10 @@ def _pack_root(folder: Path, init: str) -> Path:
     return folder / "root"
 
 
-def _boot(root: Path, folders: list[Path], cpus: int) -> int:
+def _boot(root: Path, folders: list[Path]) -> int:
     command = [
-        "timeout", str(GUEST_S_MAX), "qemu-system-x86_64", "-smp", str(cpus), "-m", str(MEMORY_MIB), "-cpu", "max",
-        "-accel", "kvm" if os.access("/dev/kvm", os.W_OK) else "tcg,thread=multi",
+        "timeout", str(GUEST_S_MAX), "qemu-system-x86_64", "-m", str(MEMORY_MIB),
+        *(_WITH_KVM if os.access("/dev/kvm", os.W_OK) else _EMULATED),
         "-nographic", "-no-reboot", "-nodefaults", "-nic", "none", "-serial", "stdio",
         "-kernel", str(BUILD / "kernel"), "-initrd", str(root),
         "-append", "console=ttyS0 loglevel=1 panic=-1 mitigations=off",

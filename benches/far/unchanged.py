@@ -41,7 +41,9 @@ RUN_S_MAX = 120
 PAGES_BYTES = 64 << 20
 LOCAL_BYTES_MIN = 16 << 20
 """The least that `weft run` accepts."""
-LINES = 2_000_000
+SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
+"""Divides the data of the programs, for a slow machine. Scripts read the variable themselves."""
+LINES = 2_000_000 // SMALLER
 
 SOURCES = Path(__file__).parent / "programs"
 PROGRAMS = {
@@ -56,8 +58,8 @@ PROGRAMS = {
 STATIC = {"go, static"}
 """No library can be loaded into these."""
 COMPILED = {
-    "hashes": ["cc", "-O2", "-pthread", str(SOURCES / "hashes.c"), "-o", "hashes"],
-    "noise": ["cc", "-O2", str(SOURCES / "noise.c"), "-o", "noise"],
+    "hashes": ["cc", "-O2", "-pthread", f"-DSMALLER={SMALLER}", str(SOURCES / "hashes.c"), "-o", "hashes"],
+    "noise": ["cc", "-O2", f"-DSMALLER={SMALLER}", str(SOURCES / "noise.c"), "-o", "noise"],
     "walk": ["go", "build", "-o", "walk", str(SOURCES / "walk.go")],
 }
 

@@ -1,9 +1,11 @@
 """Many small Python objects, read at random. A tenth of them gets nine tenths of the reads."""
 
+import os
 import random
 
-COUNT = 400_000
-READS = 600_000
+SMALLER = int(os.environ.get("WEFT_BENCH_SMALLER", "1"))
+COUNT = 400_000 // SMALLER
+READS = 600_000 // SMALLER
 
 chance = random.Random(1)
 objects = {number: [number, str(number)] for number in range(COUNT)}
