@@ -2,8 +2,11 @@
 
 The rest is on two lenders (`weft run`, in both of its ways), or in swap on this machine's disk. Each run's output must
 be that of the ordinary run. Times are those of the program alone, without what `weft run` needs to begin.
+
+    python -m benches.far.unchanged [--way file|swap|library]... [PROGRAM]...
 """
 
+import argparse
 import hashlib
 import os
 import secrets
@@ -15,7 +18,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -37,6 +40,7 @@ PROMISED = "≤ 1.50"
 FILE = "swap to a file"
 FAR = ("--swap", "--library")
 """The two ways of `weft run`."""
+WAYS = {"file": FILE, "swap": "--swap", "library": "--library"}
 RUN_S_MAX = 120
 PAGES_BYTES = 64 << 20
 LOCAL_BYTES_MIN = 16 << 20
@@ -80,8 +84,8 @@ class ProgramFailed(SystemExit):
     """A program ended with an error, or was killed."""
 
 
-def run() -> list[Row]:
-    """Run every program in every way, round after round."""
+def run(names: Collection[str] = PROGRAMS, chosen: Collection[str] = (FILE, *FAR)) -> list[Row]:
+    """Run these programs in these ways, round after round."""
     if (obstacle := find_swap_obstacle()) is not None:
         print(f"\nunchanged programs are left out: {obstacle}")
         return []
@@ -94,14 +98,15 @@ def run() -> list[Row]:
     ):
         folder = Path(name).absolute()
         prepare(folder)
-        show_page_times(folder, PAGES_BYTES, environment)
+        if "--swap" in chosen:
+            show_page_times(folder, PAGES_BYTES, environment)
         print(f"{'':<28}{'ordinary':>10}{FILE:>16}" + "".join(f"{way:>12}{'ratio':>7}" for way in FAR))
         with file_area(folder / "swap", 1 << 30) as area:
-            for program, command in PROGRAMS.items():
-                if (needed := missing(folder, command)) is not None:
+            for program in names:
+                if (needed := missing(folder, PROGRAMS[program])) is not None:
                     print(f"{program} is left out: {needed} is not installed")
                 else:
-                    rows += _compare(program, folder, command, area, environment)
+                    rows += _compare(program, folder, area, environment, chosen)
     return rows
 
 
@@ -138,7 +143,8 @@ def peak_bytes_of(folder: Path, command: str) -> int:
     return int(measured.stdout) << 10
 
 
-def _compare(program: str, folder: Path, command: str, area: Path, environment: Environment) -> list[Row]:
+def _compare(program: str, folder: Path, area: Path, environment: Environment, chosen: Collection[str]) -> list[Row]:
+    command = PROGRAMS[program]
     run_it = partial(run_timed, folder, command)
     peak_bytes = peak_bytes_of(folder, command)
     remote_bytes = max(LOCAL_BYTES_MIN, 2 * peak_bytes)
@@ -155,8 +161,7 @@ def _compare(program: str, folder: Path, command: str, area: Path, environment: 
         return run_it([sys.executable, "-m", "weft.cli", "run", way, *sizes, "--"], environment)
 
     ways: dict[str, Callable[[int], Ran]] = {FILE: swapped} | {way: partial(far, way) for way in FAR}
-    if program in STATIC:
-        del ways["--library"]
+    ways = {way: ways[way] for way in chosen if way != "--library" or program not in STATIC}
     rows, too_slow = [], set[str]()
     for share in SHARES:
         local_bytes = max(LOCAL_BYTES_MIN, int(peak_bytes * share) & -4096)
@@ -181,20 +186,21 @@ def _compare(program: str, folder: Path, command: str, area: Path, environment: 
 
 def _show(name: str, seconds: dict[str, list[float]]) -> list[Row]:
     """Print a line, and return a row for each way of `weft run` that can be compared with swap to a file."""
-    line = f"{name:<28}{_median(seconds['ordinary']):>10}{_median(seconds[FILE]):>16}"
+    swapped = seconds.get(FILE, [])
+    has_floor = bool(swapped) and max(swapped) < RUN_S_MAX
+    line = f"{name:<28}{_median(seconds['ordinary']):>10}{_median(swapped):>16}"
     rows = []
     for way in FAR:
-        if way not in seconds:
-            continue
-        row = Row(f"{name}, {way}", "s", PROMISED, seconds[FILE], seconds[way])
-        has_floor = max(seconds[FILE]) < RUN_S_MAX
-        line += f"{_median(seconds[way]):>12}{figure(row.ratio) if has_floor else '':>7}"
-        rows += [row] * has_floor
+        row = Row(f"{name}, {way}", "s", PROMISED, swapped, seconds[way]) if has_floor and way in seconds else None
+        line += f"{_median(seconds.get(way, [])):>12}{figure(row.ratio) if row else '':>7}"
+        rows += [row] if row else []
     print(line + "  MISSED" * any(row.kept is False for row in rows), flush=True)
     return rows
 
 
 def _median(seconds: list[float]) -> str:
+    if not seconds:
+        return ""
     median = statistics.median(seconds)
     return figure(median) if median < RUN_S_MAX else f"> {RUN_S_MAX}"
 
@@ -254,3 +260,17 @@ def run_timed(
     digest = hashlib.sha256((folder / "output").read_bytes()).hexdigest()
     seconds, user_s, system_s = map(float, lines[-1].split())
     return Ran(seconds, digest, user_s + system_s)
+
+
+def main() -> None:
+    """Run the programs whose names begin with the arguments."""
+    parser = argparse.ArgumentParser(prog="python -m benches.far.unchanged")
+    parser.add_argument("programs", nargs="*", metavar="PROGRAM", help="; ".join(PROGRAMS))
+    parser.add_argument("--way", choices=WAYS, action="append", help="swap to a file, or a way of `weft run`")
+    given = parser.parse_args()
+    names = [name for name in PROGRAMS if name.startswith(tuple(given.programs) or "")]
+    run(names, [WAYS[way] for way in given.way or WAYS])
+
+
+if __name__ == "__main__":
+    main()
