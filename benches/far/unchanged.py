@@ -258,7 +258,8 @@ def run_timed(
     if status != 0:
         raise ProgramFailed(f"{command} ended with {status}: {' '.join(lines)}")
     digest = hashlib.sha256((folder / "output").read_bytes()).hexdigest()
-    seconds, user_s, system_s = map(float, lines[-1].split())
+    # `weft run` may say something after the times.
+    seconds, user_s, system_s = map(float, [line for line in lines if not line.startswith("weft: ")][-1].split())
     return Ran(seconds, digest, user_s + system_s)
 
 
