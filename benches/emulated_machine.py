@@ -62,7 +62,7 @@ def start_guest(
     root = _pack_root(folder, init, _load_order(tree, release, [*_MODULES, *modules]))
     has_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK)
     command = [
-        "qemu-system-x86_64", "-accel", "kvm" if has_kvm else "tcg,thread=multi", "-cpu", "max", "-smp", str(cpus),
+        "qemu-system-x86_64", "-accel", "kvm" if has_kvm else "tcg", "-cpu", "max", "-smp", str(cpus),
         "-m", str(memory_mib), "-nographic", "-no-reboot", "-nodefaults", "-serial", "stdio", *qemu_flags,
         "-kernel", str(tree / "boot" / f"vmlinuz-{release}"), "-initrd", str(root),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off net.ifnames=0",
