@@ -39,6 +39,7 @@ unsafe impl Allocator for Space {
         if BASE.load(Ordering::Relaxed) == 0 {
             let Some(base) = own_mappings::reserve(SPACE_BYTES) else { return (null_mut(), 0, 0) };
             own_mappings::leave_out_of_core_files(base, SPACE_BYTES);
+            own_mappings::keep_small(base, SPACE_BYTES);
             BASE.store(base as usize, Ordering::Release);
         }
         let offset = USED.fetch_add(size, Ordering::Relaxed);
@@ -130,6 +131,7 @@ fn is_large(layout: Layout) -> bool {
 fn map_large(len: usize) -> *mut u8 {
     let Some(at) = own_mappings::map(len) else { return null_mut() };
     own_mappings::leave_out_of_core_files(at, len);
+    own_mappings::keep_small(at, len);
     at
 }
 

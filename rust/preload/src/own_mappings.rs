@@ -33,6 +33,13 @@ pub fn leave_out_of_core_files(at: *mut u8, len: usize) {
     unsafe { madvise(at.cast(), len, libc::MADV_DONTDUMP) };
 }
 
+/// Keeps memory in small pages. The pager's tables are long and nearly empty, and where the kernel uses huge pages by default,
+/// each would take 2 MiB at its first entry.
+pub fn keep_small(at: *mut u8, len: usize) {
+    // SAFETY: this changes no content.
+    unsafe { madvise(at.cast(), len, libc::MADV_NOHUGEPAGE) };
+}
+
 /// Unmaps what [`map`] returned.
 pub fn unmap(at: *mut u8, len: usize) {
     // SAFETY: the caller owns the mapping and is done with it.

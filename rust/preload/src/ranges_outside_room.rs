@@ -62,6 +62,7 @@ fn reserve(len: usize) -> Option<(usize, usize)> {
     let count = COUNT.load(Ordering::Relaxed);
     let (start, end) = RANGES.get(count)?;
     let from = own_mappings::reserve(len)? as usize;
+    own_mappings::keep_small(from as *mut u8, len);
     start.store(from, Ordering::Relaxed);
     end.store(from + len, Ordering::Relaxed);
     COUNT.store(count + 1, Ordering::Release);
