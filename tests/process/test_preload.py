@@ -48,6 +48,7 @@ def grow(pool: Pool, what: str, *before: str) -> Child:
         "fork",
         "fork_after_threads",
         "grow_in_child",
+        "touch_new_in_child",
         "map_ring",
         "locked",
         "limited",

@@ -196,9 +196,20 @@ impl Server<'_> {
                 return self.child.uffd.poison(address, PAGE).is_ok();
             }
         };
-        match self.child.uffd.copy(address, content.expect("as many pages as there is room for"), false) {
+        let content = content.expect("as many pages as there is room for");
+        let mut copied = self.child.uffd.copy(address, content, false);
+        if content.len() > PAGE && matches!(copied, Err(Halt { done: 0, why: Why::Gone })) {
+            // The kernel refuses a run that leaves its mapping, as one does at the end of what is watched.
+            copied = self.child.uffd.copy(address, content.part(0, PAGE).expect("its first page"), false);
+        }
+        match copied {
             Err(Halt { why: Why::Changing, .. }) => false,
             Err(Halt { done: 0, why: Why::Present }) => self.child.uffd.wake(address, PAGE).is_ok(),
+            Err(Halt { done: 0, .. }) => {
+                // The child must not wait for ever. If the page is still missing, it faults again.
+                let _ = self.child.uffd.wake(address, PAGE);
+                true
+            }
             _ => true,
         }
     }

@@ -152,6 +152,18 @@ def grow_in_child() -> None:
     assert os.wait()[1] == 0
 
 
+def touch_new_in_child() -> None:
+    """Let a child touch pages that nobody has touched, up to the end of each mapping."""
+    untouched = mmap.mmap(-1, 8 * MIB, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    # Another advice for its middle makes three mappings of it.
+    untouched.madvise(mmap.MADV_RANDOM, 3 * MIB + mmap.PAGESIZE, MIB)
+    if os.fork() == 0:
+        signal.alarm(EVICTED_S_MAX)
+        backwards = range(len(untouched) - 1, 0, -mmap.PAGESIZE)
+        os._exit(any(untouched[offset] for offset in backwards))
+    assert os.wait()[1] == 0
+
+
 def map_ring() -> None:
     """Map one file twice, side by side, over memory of its own, as audio programs do. Then use that memory again."""
     libc, size, both = ctypes.CDLL(None), 4 * MIB, 8 * MIB
