@@ -181,20 +181,24 @@ impl Pager {
     /// Serves all of the window, in this process only.
     fn watch_whole(&self) -> Result<(), PagerError> {
         let span = self.memory.span;
-        span.keep_from_children().map_err(PagerError::system("keep the window from children"))?;
-        span.keep_small().map_err(PagerError::system("keep the window in small pages"))?;
+        // The kernel answers ENOMEM to an advice for a hole, and EINVAL when it cannot watch a mapping.
+        let refused = |what, error: io::Error, unfit| {
+            if error.kind() == unfit && !self.memory.ours {
+                let detail = "the memory must be mapped and anonymous; a pager cannot serve the mapping of a file";
+                return PagerError::BadArgument { detail: detail.to_owned() };
+            }
+            PagerError::system(what)(error)
+        };
+        span.keep_small()
+            .map_err(|error| refused("keep the window in small pages", error, io::ErrorKind::OutOfMemory))?;
         for piece in self.target.addresses().pieces() {
             let registered =
                 self.target.uffd().register(span_at(piece.address, piece.len), self.target.tracks_writes());
-            registered.map_err(|error| match error.kind() {
-                io::ErrorKind::InvalidInput if !self.memory.ours => PagerError::BadArgument {
-                    detail: "the memory must be mapped and anonymous; a pager cannot serve the mapping of a file"
-                        .to_owned(),
-                },
-                _ => PagerError::system("register the window")(error),
-            })?;
+            registered.map_err(|error| refused("register the window", error, io::ErrorKind::InvalidInput))?;
         }
-        Ok(())
+        // This comes last, so that children still inherit memory that was refused.
+        span.keep_from_children()
+            .map_err(|error| refused("keep the window from children", error, io::ErrorKind::OutOfMemory))
     }
 
     fn serve_inline(&self, options: &Options) -> Result<InlineFaults, PagerError> {
