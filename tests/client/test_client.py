@@ -21,6 +21,7 @@ from weft.coordinator_client.call import build_call
 from weft.coordinator_client.event_stream import EventStream
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Streamed
+from weft.coordinator_client.route_methods import with_route_methods
 from weft.model.errors import (
     BadArgument,
     Disconnected,
@@ -122,6 +123,24 @@ def test_operations_describe_themselves() -> None:
     with pytest.raises(BadArgument, match=r"takes \(node_id\) by position"):
         made.register_endpoint(0, "tcp")
     made.close()
+
+
+def test_client_does_not_show_a_password() -> None:
+    with Client("http://ada:p@ss@10.0.0.1:8080") as made:
+        assert repr(made) == "<Client of the coordinator at http://10.0.0.1:8080>"
+
+
+def test_subclass_keeps_its_own_method() -> None:
+    @with_route_methods
+    class Base:
+        def call(self, operation: str) -> str:
+            return operation
+
+    class Own(Base):
+        def get_cluster(self) -> str:
+            return "own " + super().get_cluster()
+
+    assert [Own().get_cluster(), Own().get_cluster()] == ["own show_cluster"] * 2
 
 
 def test_body_can_be_passed_whole() -> None:

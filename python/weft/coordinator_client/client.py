@@ -11,6 +11,7 @@ request id if the first attempt may have arrived.
 """
 
 import os
+import re
 from collections.abc import AsyncIterator, Iterator
 from types import TracebackType
 from typing import Any, Self
@@ -54,7 +55,7 @@ class Client(Operations, Closeable):
         self._chance = chance or system_chance()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of the coordinator at {self._url}>"
+        return _describe(self, self._url)
 
     def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
@@ -110,7 +111,7 @@ class AsyncClient(AsyncOperations):
         self._chance = chance or system_chance()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of the coordinator at {self._url}>"
+        return _describe(self, self._url)
 
     async def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
@@ -157,6 +158,11 @@ def _call_flow(operation: str, values: dict[str, Any], body: Any, token: str | N
     call = build_call(operation, values, body, token)
     started_s = yield from now()
     return (yield from perform(call, started_s + patience_s + call.wait_ms / 1_000))
+
+
+def _describe(client: object, url: str | None) -> str:
+    """A client as a notebook shows it. A user and a password in the URL are left out."""
+    return f"<{type(client).__name__} of the coordinator at {re.sub('//[^/]*@', '//', str(url))}>"
 
 
 def _base_url(url: str | None) -> str:

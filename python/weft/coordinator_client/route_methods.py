@@ -64,8 +64,8 @@ def _path_names(route: Route) -> list[str]:
 class _Operation:
     """Becomes a method when it is first used, because making all signatures would slow down every program's start."""
 
-    def __init__(self, name: str, route: Route) -> None:
-        self._name, self._route = name, route
+    def __init__(self, kind: type, name: str, route: Route) -> None:
+        self._kind, self._name, self._route = kind, name, route
 
     def __get__(self, client: object, owner: type) -> Callable[..., Any]:
         name, route, path_names = self._name, self._route, _path_names(self._route)
@@ -76,10 +76,11 @@ class _Operation:
                 raise BadArgument(f"{name} takes ({', '.join(path_names)}) by position, and all else by name, once")
             return self.call(route.operation, **by_position, **values)
 
-        method.__name__, method.__qualname__ = name, f"{owner.__name__}.{name}"
+        method.__name__, method.__qualname__ = name, f"{self._kind.__name__}.{name}"
         method.__doc__ = f"{route.summary} ({route.method} {route.path})"
         vars(method)["__signature__"] = signature_of(route)
-        setattr(owner, name, method)
+        # Not on `owner`: that may be a subclass, whose own method has called this one through `super()`.
+        setattr(self._kind, name, method)
         bound: Callable[..., Any] = method.__get__(client, owner)
         return bound
 
@@ -87,5 +88,5 @@ class _Operation:
 def with_route_methods(kind: type) -> type:
     """Give a class that has `call` a method for each operation and each alias."""
     for name, operation in ({name: name for name in _ROUTES} | ALIASES).items():
-        setattr(kind, name, _Operation(name, _ROUTES[operation]))
+        setattr(kind, name, _Operation(kind, name, _ROUTES[operation]))
     return kind
