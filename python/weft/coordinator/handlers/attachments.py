@@ -8,7 +8,7 @@ gets it.
 """
 
 import contextlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from weft.api.endpoints import endpoint_to_body
 from weft.api.regions import (
@@ -51,7 +51,7 @@ class AttachmentHandlers:
     _lapsed: LapsedAttachments
     _faults: Faults
     _changes: Changes
-    _key: bytes
+    _key: bytes = field(repr=False)
     _attach_ms_max: int = ATTACH_MS_MAX
 
     def __post_init__(self) -> None:
