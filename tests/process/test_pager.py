@@ -164,7 +164,8 @@ def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:
             for page in range(4):
                 reader.set_owner(page, weft.Remote(owner.node_id))
             assert list(array[reader.offset_bytes :: 4096][:4]) == [0, 7, 9, 0]
-    shared.close()
+    with pytest.raises(BadArgument, match="has 32768 bytes"), shared:
+        weft.start_pager(shared, 2 * len(shared), 0, 2, pool.url, secret=pool.secret)
     for wrong, size_bytes, message in (
         (bytes(8192), 8192, "writable"),
         (bytearray(9), 10, "has 9 bytes"),

@@ -235,6 +235,14 @@ class _Memory:
             self.base, self.size_bytes = given, size_bytes
             return
         try:
+            self._take_pages(given, size_bytes)
+        except BaseException:
+            # The traceback keeps this object, and an mmap with a view cannot be closed.
+            self.release()
+            raise
+
+    def _take_pages(self, given: Any, size_bytes: int) -> None:
+        try:
             self._view = memoryview(given).cast("B")
             address = ctypes.addressof(ctypes.c_char.from_buffer(self._view))
         except (TypeError, ValueError) as error:
@@ -256,7 +264,7 @@ class _Memory:
             warnings.warn(
                 f"only whole pages are shared: bytes {self.offset_bytes} to {self.offset_bytes + self.size_bytes} "
                 "of this memory. An array over mmap.mmap(-1, size) begins at a page on every machine",
-                stacklevel=3,
+                stacklevel=4,
             )
 
     def release(self) -> None:
