@@ -72,7 +72,7 @@ class PagerHandle:
         self._rdma_choice = config.rdma_choice(os.environ) if only in (None, "rdma") else OFF
         self._rdma: RdmaRecord | None = None
         self._searched_s = -math.inf
-        self._registered: tuple[RdmaRecord | None] | None = None
+        self._is_registered = False
         self._known: dict[str, tuple[str, int, RdmaRecord | None]] = {}
         self._peers_expected = max(0, total_nodes - 1)
         self._refresh_s = _REFRESH_FIRST_S
@@ -170,23 +170,23 @@ class PagerHandle:
         if (trouble := self._lender.rdma_trouble) is not None:
             _log.warning("node %d goes on over TCP: %s", self.node_id, trouble)
             self._lender.drop_rdma()
-            self._rdma = None
+            self._rdma, self._is_registered = None, False
         elif self._rdma is None and time.monotonic() - self._searched_s >= RDMA_CHECK_MS / 1_000:
             self._searched_s = time.monotonic()
             if prepare_rdma(self._rdma_choice).device is not None:
                 with contextlib.suppress(NotSupported):  # The device gives this process no queue pair.
-                    self._rdma = self._lender.lend_rdma()
+                    self._rdma, self._is_registered = self._lender.lend_rdma(), False
 
     def _register(self) -> None:
         """Register the address and the device, if the coordinator does not have them yet."""
         node_id, coordinator, rdma = str(self.node_id), self._cluster.coordinator, self._rdma
-        if self._registered != (rdma,):
+        if not self._is_registered:
             self._cluster.ask(coordinator.register_endpoint(node_id, self._host, self.port))
             if rdma is not None:
                 self._cluster.ask(
                     coordinator.register_rdma(node_id, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
                 )
-            self._registered = (rdma,)
+            self._is_registered = True
 
     def _refresh(self) -> float | None:
         try:
