@@ -60,9 +60,10 @@ def start_guest(
     job += f"; echo {ENDED}$?; /busybox poweroff -f"
     init = _INIT.format(folders=shlex.join(map(str, shared)), job=shlex.quote(job))
     root = _pack_root(folder, init, _load_order(tree, release, [*_MODULES, *modules]))
-    has_kvm = os.access("/dev/kvm", os.R_OK | os.W_OK)
+    # With a thread for each CPU, QEMU 7.2 can run code that the kernel has just patched away, and the guest panics.
+    accelerator = "kvm" if os.access("/dev/kvm", os.R_OK | os.W_OK) else "tcg,thread=single"
     command = [
-        "qemu-system-x86_64", "-accel", "kvm" if has_kvm else "tcg", "-cpu", "max", "-smp", str(cpus),
+        "qemu-system-x86_64", "-accel", accelerator, "-cpu", "max", "-smp", str(cpus),
         "-m", str(memory_mib), "-nographic", "-no-reboot", "-nodefaults", "-serial", "stdio", *qemu_flags,
         "-kernel", str(tree / "boot" / f"vmlinuz-{release}"), "-initrd", str(root),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off net.ifnames=0",
