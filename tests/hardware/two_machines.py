@@ -11,6 +11,7 @@ import hashlib
 import itertools
 import mmap
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -142,6 +143,12 @@ def remove_under_load(steps: Sequence[Callable[[], None]], remove: Callable[[], 
     print(f"machine 1 lost its device under load: {sum(counts.values())} rounds, all right")
 
 
+def is_first_off() -> bool:
+    with socket.socket() as probe:
+        probe.settimeout(5)
+        return probe.connect_ex(("10.77.0.1", 8080)) != 0
+
+
 def use() -> None:
     cluster = weft.connect(patience_s=PATIENCE_S)
     member = until("the cluster's start", lambda: cluster.join("reader"))
@@ -186,8 +193,10 @@ def use() -> None:
 
     remove_under_load((use_buffer, use_region, use_pager), lambda: ask(b"remove"))
     ask(b"end")
+    # The owner waits until its last message is acknowledged, so this machine must stay on until then.
+    until("the other machine's end", lambda: time.sleep(1) or is_first_off())
     sys.stdout.flush()
-    os._exit(0)  # The other machine is switched off by now.
+    os._exit(0)  # There is no coordinator left to leave.
 
 
 if __name__ == "__main__":
