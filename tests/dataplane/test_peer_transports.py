@@ -8,7 +8,7 @@ import pytest
 import weft
 from tests.dataplane.gpus import Driver, GpuArray
 from weft import dataplane
-from weft.dataplane.endpoint import Endpoint
+from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import RegisteredEndpoint
@@ -105,6 +105,20 @@ def test_unusable_rdma_device_is_skipped_with_reason(nodes: Nodes) -> None:
         "rdma not used with owner: this endpoint uses no RDMA device"
     )
     assert peer.read_now(nodes.advert, bytearray(SIZE)) == SIZE
+
+
+def test_transport_that_failed_at_once_is_tried_again(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+    def time_out(*_: object, **__: object) -> None:
+        raise Unreachable("the peer was too busy")
+
+    monkeypatch.setattr("weft.dataplane.peer_transports._PAUSE_FIRST_S", 0.0)
+    with monkeypatch.context() as busy:
+        busy.setattr(Peer, "switch_transport", time_out)
+        peer = nodes.transports.peer("owner")
+        nodes.transports.maintain()
+    assert (peer.transport, len(nodes.log)) == ("tcp", 1)
+    nodes.transports.maintain()
+    assert peer.transport == "ipc"
 
 
 def test_restarted_peer_is_connected_again(nodes: Nodes) -> None:

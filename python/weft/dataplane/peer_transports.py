@@ -11,8 +11,11 @@ connection to the old one is closed.
 """
 
 import logging
+import math
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 from msgspec import Struct
 
@@ -24,6 +27,10 @@ from weft.dataplane.transport_selection import Choice, Proximity, RegisteredEndp
 from weft.model.errors import EndpointNotFound, ExtentLost, WeftError
 
 _log = logging.getLogger(__name__)
+
+# The pause before a transport is tried again that never came up. It doubles, as the engine's does for one that broke.
+_PAUSE_FIRST_S: Final = 5.0
+_PAUSE_LONGEST_S: Final = 60.0
 
 
 class PeerDistance(Struct, frozen=True, kw_only=True):
@@ -56,6 +63,13 @@ class _Connection:
         self.chosen_for: tuple[RegisteredEndpoint, RegisteredEndpoint] | None = None
         self.distance: PeerDistance | None = None
         self.trouble: str | None = None
+        self.choose_again_at_s = math.inf
+        self._pause_s = _PAUSE_FIRST_S
+
+    def plan_next_choice(self, *, is_best: bool) -> None:
+        """The engine retries only a transport that has worked. One that failed at once needs another choice."""
+        self.choose_again_at_s = math.inf if is_best else time.monotonic() + self._pause_s
+        self._pause_s = _PAUSE_FIRST_S if is_best else min(2 * self._pause_s, _PAUSE_LONGEST_S)
 
 
 class PeerTransports:
@@ -244,7 +258,9 @@ class PeerTransports:
         # A peer without a record stays as it is; its own connections show when it is gone.
         if theirs is not None and not is_new and connection.peer.address != (theirs.host, theirs.port):
             self._check_old_address(connection, theirs)
-        elif theirs is not None and connection.chosen_for != (ours, theirs):
+        elif theirs is not None and (
+            connection.chosen_for != (ours, theirs) or time.monotonic() >= connection.choose_again_at_s
+        ):
             self._choose_again(connection, ours, theirs, is_new=is_new)
         elif connection.peer.wanted not in ("tcp", connection.peer.transport):
             self._try_again(connection)
@@ -283,6 +299,8 @@ class PeerTransports:
         if before is not None and before[1] != theirs:
             connection.distance = None
         connection.choice = choice
+        best = choose(ours, theirs, peer.meeting, only=self._only, failed=self._unusable)
+        connection.plan_next_choice(is_best=choice.transport == best.transport)
         host, port = peer.address
         sentence = f"{choice} ({host}:{port})"
         if self._logged.get(peer.name) != sentence:
