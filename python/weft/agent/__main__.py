@@ -12,6 +12,9 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+if __name__ == "__main__":
+    gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
+
 import click
 
 from weft import config
@@ -248,5 +251,6 @@ def _remark(line: str) -> None:
 
 if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
+    gc.enable()
     ignore_output_errors()
     node(prog_name="weft node")

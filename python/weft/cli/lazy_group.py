@@ -3,6 +3,7 @@
 The modules of all commands take a quarter of a second to import, which is longer than most commands run.
 """
 
+import gc
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from importlib import import_module
@@ -58,7 +59,11 @@ class LazyGroup(click.Group):
         """The command of this name, imported at first use."""
         if cmd_name not in self.commands and cmd_name in self._modules:
             module, _, attribute = self._modules[cmd_name].partition(":")
-            self.add_command(getattr(import_module(module), attribute), cmd_name)
+            gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
+            try:
+                self.add_command(getattr(import_module(module), attribute), cmd_name)
+            finally:
+                gc.enable()
         return super().get_command(ctx, cmd_name)
 
     def resolve_command(

@@ -19,6 +19,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+if __name__ == "__main__":
+    gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
+
 import uvloop
 
 from weft.availability.layer import Layer
@@ -327,5 +330,6 @@ def _parser() -> argparse.ArgumentParser:
 
 if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
+    gc.enable()
     ignore_output_errors()
     sys.exit(main())

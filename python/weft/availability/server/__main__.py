@@ -12,6 +12,9 @@ import os
 import socket
 import sys
 
+if __name__ == "__main__":
+    gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
+
 import uvloop
 
 from weft.availability.server.blob_log import BlobLog
@@ -99,5 +102,6 @@ def _parser() -> argparse.ArgumentParser:
 
 if __name__ == "__main__":
     gc.freeze()  # The collector need not walk through the imported modules again, now or at the end.
+    gc.enable()
     ignore_output_errors()
     sys.exit(main())
