@@ -3,8 +3,8 @@
 Every server has its own connection pool. What if a server hangs? Requests to it wait for their timeout, each on a
 connection. With one pool for all servers, the working layers would get no connection.
 
-httpx is imported at first use. So a coordinator without layers starts a tenth of a second sooner, and loads no
-certificates.
+httpx is imported at first use, and the authorities are loaded for the first HTTPS server. Each takes a tenth of a
+second or more, which most coordinators can spare.
 """
 
 import asyncio
@@ -35,12 +35,10 @@ class HttpxHttp:
         self, *, transport: "httpx.AsyncBaseTransport | None" = None, context: ssl.SSLContext | None = None
     ) -> None:
         """`context` says which authorities are trusted; None trusts the common ones."""
-        from weft.runtime.https import common_authorities
-
         self._transport = transport
         self._pools: dict[str, HttpPool] = {}
         """By scheme, host and port. There are as many as configured servers."""
-        self._context = context or common_authorities()
+        self._context = context
         self._closed = False
 
     async def send(
@@ -87,6 +85,7 @@ class HttpxHttp:
             await pool.close()
 
     def _pool_of(self, url: str) -> HttpPool:
+        from weft.runtime.https import common_authorities
         from weft.runtime.httpx_import import httpx
 
         parts = urlsplit(url)
@@ -95,8 +94,12 @@ class HttpxHttp:
         if pool is None:
             if self._closed:
                 raise httpx.ConnectError("the pools are closed")
+            if parts.scheme == "https":
+                self._context = self._context or common_authorities()
+            # Without a context, httpx would load its authorities for each connection. This one trusts nobody.
+            context = self._context or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             # trust_env is off, because a configured proxy could cache or change a layer's answers.
-            connect = partial(httpx.AsyncClient, transport=self._transport, verify=self._context, trust_env=False)
+            connect = partial(httpx.AsyncClient, transport=self._transport, verify=context, trust_env=False)
             pool = self._pools[server] = HttpPool(connect, LAYER_CONNECTIONS_MAX)
         return pool
 
