@@ -19,6 +19,8 @@ from weft.coordinator_client import http as http_module
 from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
 from weft.coordinator_client.interfaces import Request
 from weft.model.errors import Disconnected, Unreachable, WeftError
+from weft.runtime.closing import closing
+from weft.runtime.http import HttpxHttp
 
 ASK = Request(method="GET", target="/health", headers={}, body=None)
 
@@ -175,3 +177,18 @@ def test_private_authority_is_trusted_where_variable_names_it(
         SyncHttpxHttp(private_server).send(ASK, 5.0)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
     assert SyncHttpxHttp(private_server).send(ASK, 5.0).body == b"data"
+
+
+async def test_layers_trust_the_authorities_of_the_system(
+    private_server: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def ask() -> bytes:
+        async with closing(HttpxHttp()) as http:
+            url = f"{private_server}/health"
+            return (await http.send("GET", url, headers={}, body=b"", timeout_ms=30_000, answer_bytes_max=9)).body
+
+    with pytest.raises(Unreachable, match="is refused: self-signed certificate"):
+        await ask()
+    # OpenSSL takes this file for the system's own.
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
+    assert await ask() == b"data"
