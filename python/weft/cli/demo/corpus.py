@@ -6,6 +6,7 @@ themselves.
 """
 
 import hashlib
+import os
 import sysconfig
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -108,15 +109,10 @@ def fingerprint(blocks: Iterable[bytes | memoryview]) -> Fingerprint:
 def _files_under(folder: Path, size_bytes: int) -> Iterator[FilePart]:
     """Yield files in alphabetical order until there are enough. Skips links, empty files and unreadable ones."""
     found_bytes = 0
-    for path in sorted(folder.rglob("*")):
+    for path in _walk(folder):
         if found_bytes >= size_bytes:
             return
         try:
-            if path.is_symlink() or not path.is_file():
-                continue
-            # A cache file may be rewritten while the demo runs; sources stay.
-            if path.suffix == ".pyc":
-                continue
             file_bytes = path.stat().st_size
             with path.open("rb"):
                 pass
@@ -127,3 +123,17 @@ def _files_under(folder: Path, size_bytes: int) -> Iterator[FilePart]:
             yield FilePart(path=path, size_bytes=file_bytes)
     if found_bytes == 0:
         raise BadArgument(f"there are no readable files under {folder}; give `weft demo` a file")
+
+
+def _walk(folder: str | Path) -> Iterator[Path]:
+    """Yield the regular files below a folder, and list no more folders than the caller needs."""
+    try:
+        entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
+    except OSError:
+        return
+    for entry in entries:
+        if entry.is_dir(follow_symlinks=False):
+            yield from _walk(entry.path)
+        # A cache file may be rewritten while the demo runs; sources stay.
+        elif entry.is_file(follow_symlinks=False) and not entry.name.endswith(".pyc"):
+            yield Path(entry.path)
