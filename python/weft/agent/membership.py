@@ -47,23 +47,12 @@ def join(
     if settings.cloud is not None and settings.cloud.registers:
         yield from coordinator.register_pools(_registration(settings, settings.cloud))
         yield from _begin_incarnation(coordinator, settings, incarnation)
-        yield from publish(coordinator, settings, port, rdma)
-        return
-    try:
-        yield from coordinator.join(
-            NodeBody(
-                node_id=settings.name,
-                hostname=settings.hostname,
-                ip_address=settings.host,
-                cpu_count=settings.cpu_count,
-                memory_mb=settings.memory_bytes >> 20,
-                status="active",
-                lend_bytes=settings.lend_bytes,
-            )
-        )
-    except NodeExists:
-        yield from _begin_incarnation(coordinator, settings, incarnation)
-    yield from publish(coordinator, settings, port, rdma)
+    else:
+        try:
+            yield from coordinator.join(_description(settings))
+        except NodeExists:
+            yield from _begin_incarnation(coordinator, settings, incarnation)
+    yield from coordinator.publish_endpoint(settings.name, settings.host, port, rdma)
 
 
 def leave(coordinator: CoordinatorApi, settings: NodeSettings, patience_s: float) -> Flow[None]:
@@ -74,13 +63,6 @@ def leave(coordinator: CoordinatorApi, settings: NodeSettings, patience_s: float
         yield from coordinator.leave(settings.name, patience_s)
 
 
-def publish(coordinator: CoordinatorApi, settings: NodeSettings, port: int, rdma: RdmaRecord | None) -> Flow[None]:
-    """Register the TCP endpoint, then the RDMA endpoint if there is one. The last one registered is preferred."""
-    yield from coordinator.register_endpoint(settings.name, settings.host, port)
-    if rdma is not None:
-        yield from coordinator.register_rdma(settings.name, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
-
-
 def _begin_incarnation(
     coordinator: CoordinatorApi, settings: NodeSettings, incarnation: Incarnation | None
 ) -> Flow[None]:
@@ -89,6 +71,18 @@ def _begin_incarnation(
         seen = Observations(lend_bytes=settings.lend_bytes)
         body = BeatBody(incarnation=spell_incarnation(incarnation), generation=0, observations=seen)
         yield from coordinator.beat(settings.name, body)
+
+
+def _description(settings: NodeSettings) -> NodeBody:
+    return NodeBody(
+        node_id=settings.name,
+        hostname=settings.hostname,
+        ip_address=settings.host,
+        cpu_count=settings.cpu_count,
+        memory_mb=settings.memory_bytes >> 20,
+        status="active",
+        lend_bytes=settings.lend_bytes,
+    )
 
 
 def _registration(settings: NodeSettings, cloud: CloudSettings) -> RegistrationBody:

@@ -20,7 +20,7 @@ from weft.agent.extent_worker import ReservationWorker
 from weft.agent.gpu_meter import GpuReading
 from weft.agent.heartbeats import FlowRunner, HeartbeatSender
 from weft.agent.load import Load
-from weft.agent.membership import find_or_found, join, leave, publish
+from weft.agent.membership import find_or_found, join, leave
 from weft.agent.memory_server import Listen, Memory
 from weft.agent.memory_watch import MemoryWatch, ReadMemory
 from weft.agent.objects.worker import ObjectWorker
@@ -328,9 +328,7 @@ class Agent:
                 continue
             self._rdma = record
             self._status_log.remark(happened)
-            # If the node was removed meanwhile, it registers the current endpoint when it joins again.
-            with contextlib.suppress(ClusterNotFound, NodeNotFound):
-                await self._retry(lambda: publish(self._coordinator, self._settings, memory.port, self._rdma))
+            await self._publish(memory.port)
 
     async def _watch_address(self, memory: Memory, heartbeats: HeartbeatSender) -> None:
         """Watch this machine's address, and register each change, so that peers and programs follow it."""
@@ -340,10 +338,16 @@ class Agent:
             if not await self._update_address():
                 continue
             self._status_log.remark(f"this machine is reached at {self._settings.host} now, and no longer at {before}")
-            with contextlib.suppress(ClusterNotFound, NodeNotFound):
-                await self._retry(lambda: publish(self._coordinator, self._settings, memory.port, self._rdma))
+            await self._publish(memory.port)
             # The connection of the waiting heartbeat still has the old address, so no answer may arrive.
             heartbeats.send_now()
+
+    async def _publish(self, port: int) -> None:
+        """Register the current endpoint. A node that was removed meanwhile does so when it joins again."""
+        with contextlib.suppress(ClusterNotFound, NodeNotFound):
+            await self._retry(
+                lambda: self._coordinator.publish_endpoint(self._settings.name, self._settings.host, port, self._rdma)
+            )
 
     async def _update_address(self) -> bool:
         """Look for the address to announce, and return whether it is another one. Without a network it stays."""

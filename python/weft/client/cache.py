@@ -66,7 +66,7 @@ class Cache(Closeable):
             raise BadArgument(f"patience_ms must be at least 1, not {patience_ms}")
         self._session, self._patience_ms = session, patience_ms
         self._info = session.ask(session.coordinator.define_cache(name, None if size is None else parse_size(size)))
-        self._cluster_id = bytes.fromhex(session.ask(session.coordinator.cluster(members=False)).cluster_id)
+        self._cluster_id = session.ask(session.coordinator.cluster_id())
         self._is_closed = False
         self._start()
         self._client.connect()

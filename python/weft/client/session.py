@@ -94,7 +94,7 @@ class Session(Closeable):
     def _client_endpoint(self) -> tuple[Endpoint, Connector]:
         with self._endpoint_lock:
             if self._caller is None:
-                cluster_id = bytes.fromhex(self.ask(self.coordinator.cluster(members=False)).cluster_id)
+                cluster_id = self.ask(self.coordinator.cluster_id())
                 self._caller = client_endpoint(name=self.holder, secret=self.secret, cluster_id=cluster_id)
             return self._caller
 

@@ -14,7 +14,6 @@ import os
 import secrets
 import time
 import warnings
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
@@ -160,9 +159,7 @@ class PagerHandle:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
     def _check_rdma(self) -> None:
@@ -179,13 +176,9 @@ class PagerHandle:
 
     def _register(self) -> None:
         """Register the address and the device, if the coordinator does not have them yet."""
-        node_id, coordinator, rdma = str(self.node_id), self._cluster.coordinator, self._rdma
         if not self._is_registered:
-            self._cluster.ask(coordinator.register_endpoint(node_id, self._host, self.port))
-            if rdma is not None:
-                self._cluster.ask(
-                    coordinator.register_rdma(node_id, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
-                )
+            coordinator = self._cluster.coordinator
+            self._cluster.ask(coordinator.publish_endpoint(str(self.node_id), self._host, self.port, self._rdma))
             self._is_registered = True
 
     def _refresh(self) -> float | None:
@@ -297,7 +290,7 @@ def start_pager(
     with contextlib.ExitStack() as undo:
         undo.callback(memory.release)
         cluster = undo.enter_context(connect(coordinator_url, secret=secret))
-        cluster_id = bytes.fromhex(cluster.ask(cluster.coordinator.cluster(members=False)).cluster_id)
+        cluster_id = cluster.ask(cluster.coordinator.cluster_id())
         host = host or _address_towards(cluster.url)
         incarnation = secrets.randbits(63) + 1
         lender = Lender.listen(

@@ -130,6 +130,11 @@ def _differing_version(response: Response) -> str:
     return f"; the coordinator runs {there} of Weft, and this program {VERSION}: update the older one"
 
 
+def path_names(operation: str) -> list[str]:
+    """The parameters in an operation's path, in order."""
+    return _PARAMETER.findall(_ROUTES[operation].path)
+
+
 def operations() -> list[str]:
     """The names of all operations."""
     return sorted(_ROUTES)
@@ -141,7 +146,7 @@ def build_call(operation: str, values: Mapping[str, Any], body: Any = None, toke
     if route is None:
         raise BadArgument(f"there is no operation {operation!r}", operation=operation)
     left = dict(values)
-    path = {name: str(_take(left, name, operation)) for name in _PARAMETER.findall(route.path)}
+    path = {name: str(_take(left, name, operation)) for name in path_names(operation)}
     query = _take_query(route, left)
     if body is None and route.body is not None:
         body = _take_body(route.body, left, operation)

@@ -35,7 +35,7 @@ from weft.api.regions import (
     RegionInfo,
     RegionList,
 )
-from weft.coordinator_client.call import ApiCall
+from weft.coordinator_client.call import ApiCall, path_names
 from weft.coordinator_client.flow import Flow, Pause, now
 from weft.coordinator_client.retry import perform
 from weft.dataplane.rdma import RdmaRecord
@@ -82,6 +82,10 @@ class CoordinatorApi:
         """The cluster, with its members or without. Raises ClusterNotFound before it is founded."""
         return self._ask("show_cluster", ClusterInfo, patience_s, query={} if members else {"members": 0})
 
+    def cluster_id(self) -> Flow[bytes]:
+        """The id that grants and connections name. Raises ClusterNotFound before the cluster is founded."""
+        return bytes.fromhex((yield from self.cluster(members=False)).cluster_id)
+
     def found(self, name: str, patience_s: float | None = None) -> Flow[ClusterCreated]:
         """Found the cluster without nodes. Raises ClusterExists when another client was first."""
         return self._ask("found_cluster", ClusterCreated, patience_s, body=ClusterBody(name=name))
@@ -92,7 +96,7 @@ class CoordinatorApi:
 
     def leave(self, node_id: str, patience_s: float | None = None) -> Flow[NodeRemovedBody]:
         """Remove a node from the cluster."""
-        return self._ask("remove_node", NodeRemovedBody, patience_s, path={"node_id": node_id})
+        return self._ask("remove_node", NodeRemovedBody, patience_s, node_id)
 
     def register_pools(self, node: RegistrationBody, patience_s: float | None = None) -> Flow[RegistrationReply]:
         """Add or update a node that runs engines. Raises CloudProfileOff."""
@@ -100,7 +104,7 @@ class CoordinatorApi:
 
     def deregister_pools(self, node_id: str, patience_s: float | None = None) -> Flow[None]:
         """Remove a node that runs engines."""
-        return self._ask("deregister_pool_node", NoneType, patience_s, path={"node_id": node_id})
+        return self._ask("deregister_pool_node", NoneType, patience_s, node_id)
 
     def use_token(self, token: str | None) -> None:
         """Use another token from the next request on."""
@@ -110,27 +114,23 @@ class CoordinatorApi:
         self, node_id: str, host: str, port: int, patience_s: float | None = None
     ) -> Flow[EndpointRegisteredBody]:
         """Register the address at which a node listens."""
-        return self._ask(
-            "register_endpoint",
-            EndpointRegisteredBody,
-            patience_s,
-            path={"node_id": node_id},
-            body=EndpointBody(transport_type="tcp", tcp_addr=host, tcp_port=port),
-        )
+        body = EndpointBody(transport_type="tcp", tcp_addr=host, tcp_port=port)
+        return self._ask("register_endpoint", EndpointRegisteredBody, patience_s, node_id, body=body)
 
     def register_rdma(
         self, node_id: str, queue_pair: int, lid: int, gid: str, packet_sequence: int, patience_s: float | None = None
     ) -> Flow[EndpointRegisteredBody]:
         """Register a node's RDMA device as its preferred transport. Peers still negotiate over its TCP address."""
-        return self._ask(
-            "register_endpoint",
-            EndpointRegisteredBody,
-            patience_s,
-            path={"node_id": node_id},
-            body=EndpointBody(
-                transport_type="rdma", rdma_qpn=queue_pair, rdma_lid=lid, rdma_gid=gid, rdma_psn=packet_sequence
-            ),
+        body = EndpointBody(
+            transport_type="rdma", rdma_qpn=queue_pair, rdma_lid=lid, rdma_gid=gid, rdma_psn=packet_sequence
         )
+        return self._ask("register_endpoint", EndpointRegisteredBody, patience_s, node_id, body=body)
+
+    def publish_endpoint(self, node_id: str, host: str, port: int, rdma: RdmaRecord | None) -> Flow[None]:
+        """Register a node's address, then its RDMA device if it has one. The last one registered is preferred."""
+        yield from self.register_endpoint(node_id, host, port)
+        if rdma is not None:
+            yield from self.register_rdma(node_id, rdma.queue_pair, rdma.lid, rdma.gid, rdma.packet_sequence)
 
     def endpoints(self, patience_s: float | None = None, *, since: EndpointList | None = None) -> Flow[EndpointList]:
         """The endpoint records of all nodes. With `since`, only later changes, if the coordinator still knows them."""
@@ -139,14 +139,7 @@ class CoordinatorApi:
 
     def beat(self, node_id: str, body: BeatBody, patience_s: float | None = None) -> Flow[BeatReply]:
         """Send a heartbeat and wait for news about what the node should hold."""
-        return self._ask(
-            "beat",
-            BeatReply,
-            patience_s,
-            path={"node_id": node_id},
-            body=body,
-            wait_ms=body.wait_ms,
-        )
+        return self._ask("beat", BeatReply, patience_s, node_id, body=body, wait_ms=body.wait_ms)
 
     def regions(self, patience_s: float | None = None) -> Flow[RegionList]:
         """Every region, with the total lent and free memory."""
@@ -154,14 +147,7 @@ class CoordinatorApi:
 
     def region(self, name: str, wait_ms: int = 0, patience_s: float | None = None) -> Flow[RegionInfo]:
         """A region. With `wait_ms`, waits until it is no longer planned."""
-        return self._ask(
-            "show_region",
-            RegionInfo,
-            patience_s,
-            path={"name": name},
-            query={"wait_ms": wait_ms} if wait_ms else {},
-            wait_ms=wait_ms,
-        )
+        return self._ask("show_region", RegionInfo, patience_s, name, query=_given(wait_ms=wait_ms), wait_ms=wait_ms)
 
     def plan_region(
         self,
@@ -269,17 +255,10 @@ class CoordinatorApi:
         """Open an attachment once the region is ready. Retries when a lender was silent for a moment."""
         yield from self.ready_region(name, patience_s)
         body = AttachmentBody(mode=mode, holder=holder, takeover=takeover)  # type: ignore[arg-type]
+        limit_s = ATTACH_PATIENCE_S if patience_s is None else patience_s
+        opening = self._ask("open_attachment", AttachmentOpenedBody, limit_s, name, body=body, wait_ms=ATTACH_MS_MAX)
         try:
-            return (
-                yield from self._ask(
-                    "open_attachment",
-                    AttachmentOpenedBody,
-                    ATTACH_PATIENCE_S if patience_s is None else patience_s,
-                    path={"name": name},
-                    body=body,
-                    wait_ms=ATTACH_MS_MAX,
-                )
-            )
+            return (yield from opening)
         except RegionSealed as error:
             raise RegionSealed(
                 f"{error.message}; `region.unseal()` or `weft region unseal {name}` allows writing again", region=name
@@ -287,15 +266,13 @@ class CoordinatorApi:
 
     def renew(self, name: str, attachment_id: str, patience_s: float | None = None) -> Flow[GrantRenewed]:
         """Renew the lease of an attachment."""
-        path = {"name": name, "attachment_id": attachment_id}
-        return self._ask("renew_attachment", GrantRenewed, patience_s, path=path, body=EmptyBody())
+        return self._ask("renew_attachment", GrantRenewed, patience_s, name, attachment_id, body=EmptyBody())
 
     def tell_faults(
         self, name: str, attachment_id: str, faults: FaultCounts, patience_s: float | None = None
     ) -> Flow[FaultsTaken]:
         """Report the fault counts of an attachment."""
-        path = {"name": name, "attachment_id": attachment_id}
-        return self._ask("tell_faults", FaultsTaken, patience_s, path=path, body=faults)
+        return self._ask("tell_faults", FaultsTaken, patience_s, name, attachment_id, body=faults)
 
     def tell_refusals(
         self, name: str, attachment_id: str, node_ids: Sequence[str], patience_s: float | None = None
@@ -304,8 +281,9 @@ class CoordinatorApi:
 
         Returns the region without their replicas, where others have the same extents.
         """
-        path = {"name": name, "attachment_id": attachment_id}
-        return self._ask("tell_refusals", RegionInfo, patience_s, path=path, body=RefusalsBody(node_ids=list(node_ids)))
+        return self._ask(
+            "tell_refusals", RegionInfo, patience_s, name, attachment_id, body=RefusalsBody(node_ids=list(node_ids))
+        )
 
     def detach(
         self,
@@ -315,22 +293,20 @@ class CoordinatorApi:
         faults: FaultCounts = FaultCounts(),  # noqa: B008 - frozen, so sharing it is harmless.
     ) -> Flow[AttachmentDetached]:
         """Close an attachment and report its final fault counts."""
-        path = {"name": name, "attachment_id": attachment_id}
-        query = {field: count for field, count in asdict(faults).items() if count}
-        return self._ask("close_attachment", AttachmentDetached, patience_s, path=path, query=query)
+        query = _given(**asdict(faults))
+        return self._ask("close_attachment", AttachmentDetached, patience_s, name, attachment_id, query=query)
 
     def seal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
         """End writing to a region."""
-        return self._ask("seal_region", RegionInfo, patience_s, path={"name": name}, body=EmptyBody())
+        return self._ask("seal_region", RegionInfo, patience_s, name, body=EmptyBody())
 
     def unseal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
         """Allow writing to a sealed region again. Raises RegionInUse while it is attached."""
-        return self._ask("unseal_region", RegionInfo, patience_s, path={"name": name}, body=EmptyBody())
+        return self._ask("unseal_region", RegionInfo, patience_s, name, body=EmptyBody())
 
     def delete_region(self, name: str, *, force: bool = False, patience_s: float | None = None) -> Flow[RegionDeleting]:
         """Delete a region; with `force`, closes its attachments first."""
-        query: dict[str, str | int] = {"force": 1} if force else {}
-        return self._ask("delete_region", RegionDeleting, patience_s, path={"name": name}, query=query)
+        return self._ask("delete_region", RegionDeleting, patience_s, name, query=_given(force=force))
 
     def define_cache(self, name: str, size_bytes: int | None) -> Flow[CacheInfo]:
         """Create a cache if there is none of that name, and give it the size."""
@@ -338,7 +314,7 @@ class CoordinatorApi:
 
     def cache(self, name: str, patience_s: float | None = None) -> Flow[CacheInfo]:
         """A cache and its lenders. Raises CacheNotFound."""
-        return self._ask("show_cache", CacheInfo, patience_s, path={"name": name})
+        return self._ask("show_cache", CacheInfo, patience_s, name)
 
     def caches(self) -> Flow[CacheList]:
         """Every cache."""
@@ -346,7 +322,7 @@ class CoordinatorApi:
 
     def delete_cache(self, name: str) -> Flow[CacheDeletedBody]:
         """Delete a cache. Raises CacheNotFound."""
-        return self._ask("delete_cache", CacheDeletedBody, None, path={"name": name})
+        return self._ask("delete_cache", CacheDeletedBody, None, name)
 
     def register_object(
         self, object_hash: str, size_bytes: int, replicas: int, patience_s: float | None = None
@@ -357,18 +333,18 @@ class CoordinatorApi:
 
     def object(self, object_hash: str, patience_s: float | None = None) -> Flow[ObjectInfo]:
         """An object and its holders. Raises ObjectNotFound."""
-        return self._ask("show_object", ObjectInfo, patience_s, path={"hash": object_hash})
+        return self._ask("show_object", ObjectInfo, patience_s, object_hash)
 
     def delete_object(self, object_hash: str, patience_s: float | None = None) -> Flow[Done]:
         """Delete an object. Raises ObjectNotFound."""
-        return self._ask("delete_object", Done, patience_s, path={"hash": object_hash})
+        return self._ask("delete_object", Done, patience_s, object_hash)
 
     def object_targets(
         self, object_hash: str, without: Sequence[str] = (), patience_s: float | None = None
     ) -> Flow[ObjectTargets]:
         """The nodes on which to put an object, without those that were already tried."""
-        query: dict[str, str | int] = {"without": ",".join(without)} if without else {}
-        return self._ask("show_object_targets", ObjectTargets, patience_s, path={"hash": object_hash}, query=query)
+        query = _given(without=",".join(without))
+        return self._ask("show_object_targets", ObjectTargets, patience_s, object_hash, query=query)
 
     def objects(
         self,
@@ -380,9 +356,7 @@ class CoordinatorApi:
         patience_s: float | None = None,
     ) -> Flow[ObjectList]:
         """One page of the objects."""
-        query: dict[str, str | int] = {"after": after, "limit": limit}
-        query |= {"under_replicated": 1} if under_replicated else {}
-        query |= {"absent": 1} if absent else {}
+        query = {"after": after, "limit": limit} | _given(under_replicated=under_replicated, absent=absent)
         return self._ask("list_objects", ObjectList, patience_s, query=query)
 
     def name_object(
@@ -412,12 +386,11 @@ class CoordinatorApi:
         self, name: str, *, with_object: bool = False, patience_s: float | None = None
     ) -> Flow[NameRemoved]:
         """Remove a name; `with_object`, its object too, unless that has another name. Raises ObjectNotFound."""
-        query: dict[str, str | int] = {"with_object": int(with_object)}
-        return self._ask("unname_object", NameRemoved, patience_s, path={"object_name": name}, query=query)
+        return self._ask("unname_object", NameRemoved, patience_s, name, query={"with_object": int(with_object)})
 
     def named(self, name: str, patience_s: float | None = None) -> Flow[NameInfo]:
         """The object that a name leads to. Raises ObjectNotFound."""
-        return self._ask("show_name", NameInfo, patience_s, path={"object_name": name})
+        return self._ask("show_name", NameInfo, patience_s, name)
 
     def names(
         self,
@@ -429,8 +402,7 @@ class CoordinatorApi:
         patience_s: float | None = None,
     ) -> Flow[NameList]:
         """One page of the names in a folder and below it; with `itself`, first the name of the folder."""
-        query: dict[str, str | int] = {"under": under, "after": after, "limit": limit}
-        query |= {"itself": 1} if itself else {}
+        query = {"under": under, "after": after, "limit": limit} | _given(itself=itself)
         return self._ask("list_names", NameList, patience_s, query=query)
 
     def mark_missing(self, object_hash: str, node_id: str, patience_s: float | None = None) -> Flow[Done]:
@@ -450,10 +422,16 @@ class CoordinatorApi:
             yield Pause(_DELETION_PAUSE_S)
         raise _still_exists(name, limit_s)
 
-    def _ask(self, operation: str, reply: type[T], patience_s: float | None, **rest: Any) -> Flow[T]:
-        call = ApiCall(operation=operation, reply=reply, token=self._token, **rest)
+    def _ask(self, operation: str, reply: type[T], patience_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
+        path = dict(zip(path_names(operation), in_path, strict=True))
+        call = ApiCall(operation=operation, reply=reply, path=path, token=self._token, **rest)
         limit_s = (self._patience_s if patience_s is None else patience_s) + call.wait_ms / 1000
         return (yield from perform(call, (yield from now()) + limit_s))
+
+
+def _given(**values: str | int) -> dict[str, str | int]:
+    """A query of the values that are set. Coordinators of earlier versions refuse parameters that they do not know."""
+    return {name: int(value) if isinstance(value, bool) else value for name, value in values.items() if value}
 
 
 def _still_exists(name: str, limit_s: float) -> TimedOut:

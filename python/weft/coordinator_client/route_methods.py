@@ -1,13 +1,13 @@
 """Makes a method for each operation of the route table, with its signature and description."""
 
 import inspect
-import re
 from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 
 from weft.api.routes import ROUTES, Route
+from weft.coordinator_client.call import path_names
 from weft.model.errors import BadArgument
 
 ALIASES: Final = {
@@ -47,7 +47,7 @@ def signature_of(route: Route) -> inspect.Signature:
     """The path's parameters, which may be given by position, then the fields of the body and the query."""
     kind = inspect.Parameter
     parameters = [kind("self", kind.POSITIONAL_OR_KEYWORD)]
-    parameters += [kind(name, kind.POSITIONAL_OR_KEYWORD, annotation=str | int) for name in _path_names(route)]
+    parameters += [kind(name, kind.POSITIONAL_OR_KEYWORD, annotation=str | int) for name in path_names(route.operation)]
     for field in (field for part in (route.body, route.query) if part for field in msgspec.structs.fields(part)):
         default = kind.empty if field.required else ... if field.default is msgspec.NODEFAULT else field.default
         parameters.append(kind(field.name, kind.KEYWORD_ONLY, default=default, annotation=field.type))
@@ -57,10 +57,6 @@ def signature_of(route: Route) -> inspect.Signature:
     return inspect.Signature(parameters, return_annotation=route.reply)
 
 
-def _path_names(route: Route) -> list[str]:
-    return re.findall(r"\{(\w+)\}", route.path)
-
-
 class _Operation:
     """Becomes a method when it is first used, because making all signatures would slow down every program's start."""
 
@@ -68,12 +64,12 @@ class _Operation:
         self._kind, self._name, self._route = kind, name, route
 
     def __get__(self, client: object, owner: type) -> Callable[..., Any]:
-        name, route, path_names = self._name, self._route, _path_names(self._route)
+        name, route, in_path = self._name, self._route, path_names(self._route.operation)
 
         def method(self: Any, *path: str | int, **values: Any) -> Any:
-            by_position = dict(zip(path_names, path, strict=False))
-            if len(path) > len(path_names) or by_position.keys() & values.keys():
-                raise BadArgument(f"{name} takes ({', '.join(path_names)}) by position, and all else by name, once")
+            by_position = dict(zip(in_path, path, strict=False))
+            if len(path) > len(in_path) or by_position.keys() & values.keys():
+                raise BadArgument(f"{name} takes ({', '.join(in_path)}) by position, and all else by name, once")
             return self.call(route.operation, **by_position, **values)
 
         method.__name__, method.__qualname__ = name, f"{self._kind.__name__}.{name}"

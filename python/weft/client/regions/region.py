@@ -22,6 +22,7 @@ from weft.client.regions.temporary_regions import end_abandoned_regions
 from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
+from weft.coordinator_client.flow import Flow
 from weft.dataplane import RegionMemory
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import (
@@ -157,11 +158,11 @@ class Region:
         session = self._session
         secret = session.secret
         coordinator = session.coordinator
-        cluster_id = bytes.fromhex(session.ask(coordinator.cluster(members=False)).cluster_id)
+        cluster_id = session.ask(coordinator.cluster_id())
         _, only = transport_settings()
         try:
-            opened = self._retry_without_dead_holders(
-                lambda: session.ask(coordinator.attach(self.name, mode, session.holder, takeover=takeover))
+            opened = self._ask_without_dead_holders(
+                lambda: coordinator.attach(self.name, mode, session.holder, takeover=takeover)
             )
         except AttachmentConflict:
             if mode != "exclusive" or (kept := self._kept_by_arrays()) is None:
@@ -219,16 +220,12 @@ class Region:
 
     def seal(self) -> Self:
         """End writing, so that any number of programs may read. Raises RegionInUse while a program may write."""
-        self._info = self._retry_without_dead_holders(
-            lambda: self._session.ask(self._session.coordinator.seal(self.name))
-        )
+        self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.seal(self.name))
         return self
 
     def unseal(self) -> Self:
         """Allow writing again. Raises RegionInUse while a program has the region attached."""
-        self._info = self._retry_without_dead_holders(
-            lambda: self._session.ask(self._session.coordinator.unseal(self.name))
-        )
+        self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.unseal(self.name))
         return self
 
     def delete(self, *, force: bool = False) -> None:
@@ -262,10 +259,10 @@ class Region:
         found = (kept_by_arrays.get(held.attachment_id) for held in self.refresh().info.attachments)
         return next((kept for kept in found if kept is not None and not kept.detached), None)
 
-    def _retry_without_dead_holders(self, ask: Callable[[], Answer]) -> Answer:
+    def _ask_without_dead_holders(self, flow: Callable[[], Flow[Answer]]) -> Answer:
         """Send the request. On a conflict, detach processes that died on this machine and send it again."""
         try:
-            return ask()
+            return self._session.ask(flow())
         except (AttachmentConflict, RegionInUse):
             dead = [held for held in self.refresh().info.attachments if is_abandoned(held.attachment_id)]
             if not dead:
@@ -277,7 +274,7 @@ class Region:
             with contextlib.suppress(AttachmentNotFound):
                 self._session.ask(self._session.coordinator.detach(self.name, held.attachment_id))
             forget(held.attachment_id)
-        return ask()
+        return self._session.ask(flow())
 
     def __repr__(self) -> str:
         return (

@@ -52,7 +52,7 @@ class RemotePlace:
         self._lease = CoordinatorLease(session, opened, transport_settings()[1])
         self._lease.faults = lambda: self._faults
         lenders = self._lease.transports.lenders(prefer_loopback(endpoint_records(opened.endpoints)))
-        cluster_id = bytes.fromhex(session.ask(session.coordinator.cluster(members=False)).cluster_id)
+        cluster_id = session.ask(session.coordinator.cluster_id())
         tls = config.read_tls(os.environ)
         place = {
             "size_bytes": self.size_bytes,

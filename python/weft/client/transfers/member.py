@@ -20,7 +20,7 @@ import os
 import socket
 import threading
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
@@ -29,7 +29,6 @@ from weft.client.announced_address import choose_addresses, find_host
 from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.coordinator_client.flow import Flow
 from weft.dataplane import RdmaRecord, prepare_rdma, tls_names
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport
@@ -47,8 +46,6 @@ from weft.model.errors import (
 )
 from weft.model.ids import Incarnation, parse_node_id, spell_incarnation
 from weft.runtime.closing import Closeable
-
-T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -152,7 +149,7 @@ class Member(Closeable):
         self._stopped.set()
         self._news.set()
         with contextlib.suppress(WeftError):
-            self._ask(lambda: self._coordinator.leave(self.name, _PATIENCE_S))
+            self._session.ask(self._coordinator.leave(self.name, _PATIENCE_S))
         for thread in self._threads:
             if thread.is_alive() and thread is not threading.current_thread():
                 thread.join(_STOP_S)
@@ -160,40 +157,34 @@ class Member(Closeable):
 
     def start(self) -> None:
         """Register with the cluster and start the heartbeats. Raises the reason if the cluster refuses this."""
-        self._register(new_life=True)
+        self._register()
         self._refresh_records()
         for thread in self._threads:
             thread.start()
 
-    def _ask(self, flow: Callable[[], Flow[T]]) -> T:
-        return self._session.ask(flow())
-
-    def _register(self, *, new_life: bool) -> None:
+    def _register(self) -> None:
         """Join the cluster and register the endpoint, even if the name exists from an earlier run."""
         with self._registering:
             self._enable_rdma()
-            self._ask(lambda: self._registration(new_life=new_life))
-
-    def _registration(self, *, new_life: bool) -> Flow[None]:
-        coordinator, (_, port) = self._coordinator, self.endpoint.address
-        body = NodeBody(
-            node_id=self.name,
-            hostname=socket.gethostname(),
-            ip_address=self._host,
-            cpu_count=0,
-            memory_mb=0,
-            status="active",
-        )
-        try:
-            yield from coordinator.join(body)
-        except NodeExists:
-            if new_life:
+            body = NodeBody(
+                node_id=self.name,
+                hostname=socket.gethostname(),
+                ip_address=self._host,
+                cpu_count=0,
+                memory_mb=0,
+                status="active",
+            )
+            try:
+                self._session.ask(self._coordinator.join(body))
+            except NodeExists:
                 # Sent before the endpoint is replaced: if another process runs under this name, this one is refused.
-                yield from coordinator.beat(self.name, self._body(0))
-        yield from coordinator.register_endpoint(self.name, self._host, port)
-        if self._rdma is not None:
-            yield from _publish_rdma(coordinator, self.name, self._rdma)
-        self._published = (self._host, self._rdma)
+                self._session.ask(self._coordinator.beat(self.name, self._body(0)))
+            self._register_endpoint()
+
+    def _register_endpoint(self) -> None:
+        host, record, (_, port) = self._host, self._rdma, self.endpoint.address
+        self._session.ask(self._coordinator.publish_endpoint(self.name, host, port, record))
+        self._published = (host, record)
 
     def _enable_rdma(self) -> bool:
         """Start using a device, if there is one and it is allowed. Returns whether that changed anything."""
@@ -217,14 +208,8 @@ class Member(Closeable):
         if self._find_host is not None:
             with contextlib.suppress(Misconfigured):  # Without a network, the address stays.
                 self._host = self._find_host()
-        host, record, (_, port) = self._host, self._rdma, self.endpoint.address
-        if (host, record) == self._published:
-            return
-        if record is None or host != self._published[0]:
-            self._ask(lambda: self._coordinator.register_endpoint(self.name, host, port))
-        if record is not None:
-            self._ask(lambda: _publish_rdma(self._coordinator, self.name, record))
-        self._published = (host, record)
+        if (self._host, self._rdma) != self._published:
+            self._register_endpoint()
 
     def _refresh_records(self) -> None:
         """Fetch the current endpoint records."""
@@ -253,11 +238,11 @@ class Member(Closeable):
 
     def _beat(self, wait_ms: int) -> None:
         try:
-            reply = self._ask(lambda: self._coordinator.beat(self.name, self._body(wait_ms), _PATIENCE_S))
+            reply = self._session.ask(self._coordinator.beat(self.name, self._body(wait_ms), _PATIENCE_S))
         except (NodeNotFound, ClusterNotFound):
             if not self._stopped.wait(_PAUSE_FIRST_S):
                 # The node was removed, or the coordinator lost its log: register again.
-                self._register(new_life=True)
+                self._register()
             return
         if reply.cluster_id != self._cluster_id:
             raise IncarnationRetired("the coordinator now serves another cluster; join that one", node_id=self.name)
@@ -313,7 +298,7 @@ class Member(Closeable):
 def join(session: Session, name: str, *, host: str | None, port: int) -> Member:
     """Listen, register with the cluster, and start the heartbeats. On an error everything is closed again."""
     name = str(parse_node_id(name, "name"))
-    cluster_id = bytes.fromhex(session.ask(session.coordinator.cluster(members=False)).cluster_id)
+    cluster_id = session.ask(session.coordinator.cluster_id())
     congestion, asked = transport_settings()
     listen = config.every_address() if host is None and _has_other_machines(session) else None
     addresses = choose_addresses(session.url, host, listen)
@@ -343,10 +328,6 @@ def join(session: Session, name: str, *, host: str | None, port: int) -> Member:
         endpoint.close()
         raise
     return member
-
-
-def _publish_rdma(coordinator: CoordinatorApi, name: str, record: RdmaRecord) -> Flow[None]:
-    yield from coordinator.register_rdma(name, record.queue_pair, record.lid, record.gid, record.packet_sequence)
 
 
 def _peer_report(peer: TransportReport) -> PeerReport:
