@@ -26,9 +26,9 @@ from weft.agent.memory_server import Listen, Memory, NativeMemory
 from weft.agent.memory_watch import MachineMeter
 from weft.agent.node import Agent
 from weft.agent.objects.changed_hostname import adopt
-from weft.agent.objects.scrubbing import SCRUB_EVERY_MS
 from weft.agent.objects.service import NativeStock
 from weft.agent.objects.store import Store
+from weft.agent.objects.worker import SCRUB_EVERY_MS
 from weft.agent.settings import NodeSettings, read_settings
 from weft.agent.sleep_watch import Logind
 from weft.agent.status_log import StatusLog

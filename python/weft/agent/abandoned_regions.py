@@ -20,29 +20,20 @@ _PAUSE_S_FIRST: Final = 2.0
 _PAUSE_S_MAX: Final = 30.0
 
 
-class AbandonedRegions:
-    """Looks for abandoned attachments and ends them. `find` lists them, as `holder_lock.all_abandoned` does."""
-
-    def __init__(
-        self, find: Callable[[], Sequence[str]], coordinator: CoordinatorApi, runner: FlowRunner, clock: AsyncClock
-    ) -> None:
-        self._find = find
-        self._coordinator = coordinator
-        self._runner = runner
-        self._clock = clock
-
-    async def run(self) -> None:
-        """Look until cancelled."""
-        known, pause_s, due_at_s = frozenset[str](), _PAUSE_S_FIRST, 0.0
-        while True:
-            await self._clock.sleep(_LOOK_S)
-            found = frozenset(self._find())
-            if found - known:
-                pause_s, due_at_s = _PAUSE_S_FIRST, 0.0
-            known = found
-            if not found or self._clock.now_s() < due_at_s:
-                continue
-            with contextlib.suppress(WeftError):  # The files stay, so this is tried again.
-                await self._runner.ask(end_abandoned(self._coordinator, found))
-            pause_s = min(2 * pause_s, _PAUSE_S_MAX)
-            due_at_s = self._clock.now_s() + pause_s
+async def watch_abandoned(
+    find: Callable[[], Sequence[str]], coordinator: CoordinatorApi, runner: FlowRunner, clock: AsyncClock
+) -> None:
+    """End abandoned attachments until cancelled. `find` lists them, as `holder_lock.all_abandoned` does."""
+    known, pause_s, due_at_s = frozenset[str](), _PAUSE_S_FIRST, 0.0
+    while True:
+        await clock.sleep(_LOOK_S)
+        found = frozenset(find())
+        if found - known:
+            pause_s, due_at_s = _PAUSE_S_FIRST, 0.0
+        known = found
+        if not found or clock.now_s() < due_at_s:
+            continue
+        with contextlib.suppress(WeftError):  # The files stay, so this is tried again.
+            await runner.ask(end_abandoned(coordinator, found))
+        pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        due_at_s = clock.now_s() + pause_s

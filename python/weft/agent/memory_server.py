@@ -128,22 +128,14 @@ class NativeMemory:
         """`marker` shows programs of this machine that the server is here; it is closed with the server."""
         self._marker = marker
         self._lender = lender
-        self._stock = stock
-        self._rdma = rdma
+        self.stock = stock
+        self.rdma = rdma
         self._rdma_choice = rdma_choice
         self._looks = 0
 
     @property
     def port(self) -> int:
         return self._lender.port
-
-    @property
-    def rdma(self) -> RdmaRecord | None:
-        return self._rdma
-
-    @property
-    def stock(self) -> Stock | None:
-        return self._stock
 
     async def reserve_extent(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
         await asyncio.to_thread(self._lender.reserve_extent, region_id, index, size_bytes, generation)
@@ -194,7 +186,7 @@ class NativeMemory:
 
     def spill_report(self) -> tuple[int, str | None]:
         spilled_bytes, error = self._lender.spill_report()
-        return spilled_bytes, error if self._rdma is None else "the RDMA device pins it"
+        return spilled_bytes, error if self.rdma is None else "the RDMA device pins it"
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         self._lender.learn(records)
@@ -219,22 +211,22 @@ class NativeMemory:
         self._lender.maintain()
         if (trouble := self._lender.rdma_trouble) is not None:
             self._lender.drop_rdma()
-            self._rdma = None
+            self.rdma = None
             return None, f"RDMA has failed, so memory is lent over TCP only from now on: {trouble}"
         self._looks += 1
-        if self._rdma is not None or self._looks % max(1, RDMA_CHECK_MS // TRANSPORT_CHECK_MS):
-            return self._rdma, ""
+        if self.rdma is not None or self._looks % max(1, RDMA_CHECK_MS // TRANSPORT_CHECK_MS):
+            return self.rdma, ""
         with contextlib.suppress(NotSupported):
             if prepare_rdma(self._rdma_choice).device is not None:
-                self._rdma = self._lender.lend_rdma()
-        return self._rdma, "memory is lent over RDMA too from now on" if self._rdma is not None else ""
+                self.rdma = self._lender.lend_rdma()
+        return self.rdma, "memory is lent over RDMA too from now on" if self.rdma is not None else ""
 
     async def measure(self, host: str, port: int) -> PeerDistance:
         return await asyncio.to_thread(self._lender.measure, host, port)
 
     async def close(self) -> None:
-        if self._stock is not None:
-            await self._stock.close()
+        if self.stock is not None:
+            await self.stock.close()
         if self._marker is not None:
             self._marker.close()
         await asyncio.to_thread(self._lender.close)

@@ -12,8 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 
-from weft.agent.abandoned_regions import AbandonedRegions
-from weft.agent.coordinator_pauses import PAUSE_FIRST_S, PAUSE_LONGEST_S, Pauses
+from weft.agent.abandoned_regions import watch_abandoned
 from weft.agent.engines import Engines
 from weft.agent.extent_plan import Holdings
 from weft.agent.extent_worker import ReservationWorker
@@ -49,6 +48,10 @@ _REQUEST_S = 2.0
 # How long a leaving node waits for the coordinator. If the request is lost, the coordinator notices the missing
 # heartbeats.
 _LEAVE_S = 2.0
+# The first pause between attempts to reach a coordinator that is away. It is short, in case that only restarts.
+_PAUSE_FIRST_S = 0.1
+# The pause doubles up to half the time after which a node counts as silent.
+_PAUSE_LONGEST_S = 5.0
 
 
 class _AnotherClusterError(Exception):
@@ -100,7 +103,7 @@ class Agent:
         self._clock = clock
         self._chance = chance
         self._status_log = status_log
-        self._pauses = Pauses(chance)
+        self._pause_s = _PAUSE_FIRST_S
         self._announced = False
         self._joining = False
         self._rdma: RdmaRecord | None = None
@@ -192,8 +195,7 @@ class Agent:
         if self._find_host is not None:
             tasks.append(self._watch_address(memory, heartbeats))
         if self._find_abandoned is not None:
-            abandoned = AbandonedRegions(self._find_abandoned, self._coordinator, self._runner, self._clock)
-            tasks.append(abandoned.run())
+            tasks.append(watch_abandoned(self._find_abandoned, self._coordinator, self._runner, self._clock))
         if self._read_memory is not None and (lend_bytes := self._settings.lend_bytes):
             watch = MemoryWatch(
                 self._read_memory,
@@ -242,7 +244,7 @@ class Agent:
                 return await self._join_once(incarnation)
             except (ClusterNotFound, NodeNotFound):
                 # The cluster was destroyed, or this node removed from it, while the node was joining. Start again.
-                await self._clock.sleep(PAUSE_FIRST_S)
+                await self._clock.sleep(_PAUSE_FIRST_S)
 
     async def _join_once(self, incarnation: Incarnation) -> tuple[str, Memory]:
         cluster = await self._retry(lambda: find_or_found(self._coordinator, self._settings.cluster_name))
@@ -373,7 +375,7 @@ class Agent:
             "(a new `weft node` on any machine founds it, or a restart of this one)"
         )
         while True:
-            await self._clock.sleep(PAUSE_LONGEST_S / 5)
+            await self._clock.sleep(_PAUSE_LONGEST_S / 5)
             try:
                 await self._runner.ask(join(self._coordinator, self._settings, port, rdma=self._rdma))
             except (ClusterNotFound, NodeNotFound):
@@ -405,10 +407,12 @@ class Agent:
         elif not error.temporary:
             raise error
         self._status_log.begin(f"{error}; trying again until it answers")
-        await self._clock.sleep(self._pauses.next_s())
+        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_LONGEST_S)
+        # Of a random length, so that not all nodes come back at once.
+        await self._clock.sleep(pause_s * (0.5 + 0.5 * self._chance.random()))
 
     def _recovered(self) -> None:
-        self._pauses.begin_anew()
+        self._pause_s = _PAUSE_FIRST_S
         self._status_log.end("the coordinator answers again")
 
     def _announce(self, port: int) -> None:

@@ -10,7 +10,7 @@ grow with the square of the nodes. The choice depends on the names of both nodes
 
 import heapq
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -54,7 +54,7 @@ class Peers:
 
     def __init__(self, own_id: str = "") -> None:
         self._own_id = own_id
-        self._addresses: dict[NodeId, PeerAddress] = {}
+        self.addresses: dict[NodeId, PeerAddress] = {}
         self._sample: dict[NodeId, PeerAddress] = {}
         self._reports: dict[NodeId, Measured] = {}
         self._due_s: dict[NodeId, float] = {}
@@ -65,13 +65,13 @@ class Peers:
 
         A new list may mean that a machine has started again, as after a power cut.
         """
-        known = self._addresses
-        self._addresses = {address.node_id: address for address in addresses}
-        changed = [node_id for node_id, address in self._addresses.items() if known.get(node_id) != address]
+        known = self.addresses
+        self.addresses = {address.node_id: address for address in addresses}
+        changed = [node_id for node_id, address in self.addresses.items() if known.get(node_id) != address]
         for node_id in changed:
             self._forget(node_id)
-        sample = heapq.nsmallest(PEERS_MEASURED_MAX, self._addresses, key=self._rank)
-        self._sample = {node_id: self._addresses[node_id] for node_id in sample}
+        sample = heapq.nsmallest(PEERS_MEASURED_MAX, self.addresses, key=self._rank)
+        self._sample = {node_id: self.addresses[node_id] for node_id in sample}
         for node_id in self._due_s.keys() - self._sample.keys():
             self._forget(node_id)
         failed = [node_id for node_id in self._errors if node_id in self._due_s]
@@ -94,7 +94,7 @@ class Peers:
     def next_due(self, now_s: float) -> PeerAddress | None:
         """The peer to measure now, the longest waiting first, or None."""
         due = [node_id for node_id in self._sample if self._due_s.get(node_id, 0.0) <= now_s]
-        return self._addresses[min(due, key=lambda node_id: self._due_s.get(node_id, 0.0))] if due else None
+        return self.addresses[min(due, key=lambda node_id: self._due_s.get(node_id, 0.0))] if due else None
 
     def wait_s(self, now_s: float) -> float:
         """How long until the next peer is due."""
@@ -135,7 +135,3 @@ class Peers:
     def reports(self) -> Sequence[Measured]:
         """The measurements for the next heartbeat."""
         return list(self._reports.values())
-
-    @property
-    def addresses(self) -> Mapping[NodeId, PeerAddress]:
-        return self._addresses

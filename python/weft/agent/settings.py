@@ -8,7 +8,7 @@ from msgspec import Struct
 from weft import config
 from weft.agent.cloud_settings import CloudSettings, coordinator_of, name_of, read_cloud
 from weft.agent.gpu_meter import GpuReading
-from weft.agent.objects.scrubbing import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
+from weft.agent.objects.worker import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
 from weft.client.announced_address import choose_addresses
 from weft.dataplane import MachineMemory
 from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST

@@ -71,7 +71,8 @@ class ReplicationTasks:
     """
 
     def __init__(self) -> None:
-        self._generation = Generation(0)
+        self.generation = Generation(0)
+        """The generation of the current plan."""
         self._copies: dict[ObjectHash, WantedCopy] = {}
         self._drops: dict[ObjectHash, None] = {}
         self._checks: dict[ObjectHash, None] = {}
@@ -79,19 +80,15 @@ class ReplicationTasks:
         self._copying: set[ObjectHash] = set()
         self._again_at_s: dict[ObjectHash, float] = {}
         self._findings: dict[ObjectHash, ReplicaFinding] = {}
-        self._inventory = 0
+        self.inventory = 0
+        """The number of the last requested list."""
         self._list: dict[ObjectHash, None] = {}
         self._said_all = 0
 
     @property
-    def generation(self) -> Generation:
-        """The generation of the current plan."""
-        return self._generation
-
-    @property
     def is_eager(self) -> bool:
         """Whether there are findings, so that the next heartbeat should be sent at once."""
-        return bool(self._findings or self._list) or self._said_all != self._inventory
+        return bool(self._findings or self._list) or self._said_all != self.inventory
 
     def aim(
         self,
@@ -101,9 +98,9 @@ class ReplicationTasks:
         checks: Sequence[ObjectHash],
     ) -> bool:
         """Set the plan; returns False if it is not newer than the current one."""
-        if generation <= self._generation:
+        if generation <= self.generation:
             return False
-        self._generation = generation
+        self.generation = generation
         self._copies = {copy.object_hash: copy for copy in copies}
         self._drops = dict.fromkeys(drops)
         self._checks = dict.fromkeys(checks)
@@ -174,13 +171,8 @@ class ReplicationTasks:
 
     def take_inventory(self, number: int, held: Iterable[ObjectHash]) -> None:
         """Begin to report all held objects, because the coordinator has requested the list under a new number."""
-        self._inventory = number
+        self.inventory = number
         self._list = dict.fromkeys(held)
-
-    @property
-    def inventory(self) -> int:
-        """The number of the last requested list."""
-        return self._inventory
 
     def task_report(self) -> TaskReport:
         """The report for the next heartbeat: findings first, then the list, as much as fits."""
@@ -191,14 +183,14 @@ class ReplicationTasks:
             ReplicaFinding(object_hash=one, state="held") for one in islice(self._list, listed) if one not in said
         ]
         complete = len(self._list) <= listed and len(self._findings) <= OBJECT_REPORTS_MAX
-        return TaskReport(findings=tuple(findings), inventory=self._inventory, complete=complete)
+        return TaskReport(findings=tuple(findings), inventory=self.inventory, complete=complete)
 
     def heard(self, task_report: TaskReport) -> None:
         """Note that a heartbeat with this report was answered, and drop its findings, except newer ones."""
         for finding in task_report.findings:
             if self._findings.get(finding.object_hash) is finding:
                 del self._findings[finding.object_hash]
-        if task_report.inventory != self._inventory:
+        if task_report.inventory != self.inventory:
             return
         for finding in task_report.findings:
             self._list.pop(finding.object_hash, None)

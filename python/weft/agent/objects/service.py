@@ -168,7 +168,7 @@ class NativeStock:
         self._lender = lender
         self._mint = mint
         self._loop = asyncio.get_running_loop()
-        self._found: Callable[[ReplicaFinding], None] | None = None
+        self._found: Callable[[ReplicaFinding], None] = lambda _: None
         self._stopping = threading.Event()
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="weft object tasks")
         self._transfers = Transfers[Ticket](
@@ -261,11 +261,7 @@ class NativeStock:
     def _report_finding(self, finding: ReplicaFinding) -> None:
         """Pass a finding from a serving thread to the event loop, which may be closed already."""
         with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._on_finding, finding)
-
-    def _on_finding(self, finding: ReplicaFinding) -> None:
-        if self._found is not None:
-            self._found(finding)
+            self._loop.call_soon_threadsafe(lambda: self._found(finding))
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await self._loop.run_in_executor(self._threads, work)

@@ -28,7 +28,6 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Self
 
 from weft.model.constants import MIB
@@ -89,7 +88,7 @@ class Store(Closeable):
         spare_bytes: int = STORE_SPARE_BYTES,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._directory = directory
+        self.directory = directory
         self._objects = directory / "objects"
         self._incoming = directory / "incoming"
         self._capacity_bytes = capacity_bytes
@@ -101,7 +100,8 @@ class Store(Closeable):
         """The sizes of all objects that are being received."""
         self._written_bytes = 0
         """How much of them is on the disk already."""
-        self._used_bytes = 0
+        self.used_bytes = 0
+        """The space that objects use."""
         self._received = 0
         self._now_s = now_s
         self._limit = (0.0, 0)
@@ -114,22 +114,12 @@ class Store(Closeable):
             raise self._failed("read what is there", error) from error
 
     @property
-    def directory(self) -> Path:
-        """The store's directory."""
-        return self._directory
-
-    @property
-    def used_bytes(self) -> int:
-        """The space that objects use."""
-        return self._used_bytes
-
-    @property
     def free_bytes(self) -> int:
         """The free space for objects, as far as writes succeed.
 
         Objects that are being received are not subtracted, since they may fail.
         """
-        if _is_read_only(self._directory):
+        if _is_read_only(self.directory):
             return 0
         room_bytes = self._room_bytes()
         until_s, limit_bytes = self._limit
@@ -157,9 +147,9 @@ class Store(Closeable):
             free_bytes = self._room_bytes(self._promised_bytes, self._written_bytes)
             if size_bytes > free_bytes:
                 raise StoreFull(
-                    f"{self._directory} has room for {free_bytes} bytes and the object has {size_bytes}; free some, or "
+                    f"{self.directory} has room for {free_bytes} bytes and the object has {size_bytes}; free some, or "
                     "give the store more with --store-capacity",
-                    path=str(self._directory),
+                    path=str(self.directory),
                     wanted_bytes=size_bytes,
                     free_bytes=free_bytes,
                 )
@@ -212,11 +202,7 @@ class Store(Closeable):
         Raises `ObjectNotFound`, `ObjectCorrupt` if it does not match its name, and `StoreUnreadable` if it cannot be
         read now.
         """
-        whole = hashlib.sha256()
-        size_bytes = self._size(object_hash)
-        for index in range(chunk_count(size_bytes)):
-            self.check_chunk(object_hash, index, whole)
-        self.check_whole(object_hash, whole)
+        self.check_whole(object_hash, self._hash(object_hash))
 
     def check_whole(self, object_hash: ObjectHash, whole: "hashlib._Hash") -> None:
         """Compare the hash of all chunks with the object's name, and the file's size with the recorded one."""
@@ -233,10 +219,13 @@ class Store(Closeable):
     def _hash_from_medium(self, object_hash: ObjectHash) -> str:
         """Read all of an object again, and hash it."""
         self._drop_cache(object_hash)
+        return self._hash(object_hash).hexdigest()
+
+    def _hash(self, object_hash: ObjectHash) -> "hashlib._Hash":
         whole = hashlib.sha256()
         for index in range(chunk_count(self._size(object_hash))):
             self.check_chunk(object_hash, index, whole)
-        return whole.hexdigest()
+        return whole
 
     def _drop_cache(self, object_hash: ObjectHash) -> None:
         """Have the next read of an object come from the medium instead of the page cache."""
@@ -260,7 +249,7 @@ class Store(Closeable):
             except OSError as error:
                 raise self._failed(f"remove {object_hash}", error) from error
             del self._sizes[object_hash]
-            self._used_bytes -= size_bytes
+            self.used_bytes -= size_bytes
         return True
 
     def discard(self, object_hash: ObjectHash) -> None:
@@ -269,7 +258,7 @@ class Store(Closeable):
         A file that stays is found again when the store is next opened, or replaced by a good copy.
         """
         with self._lock:
-            self._used_bytes -= self._sizes.pop(object_hash, 0)
+            self.used_bytes -= self._sizes.pop(object_hash, 0)
             with contextlib.suppress(OSError):
                 self._remove_files(object_hash)
 
@@ -293,17 +282,17 @@ class Store(Closeable):
         try:
             for folder in (self._objects, self._incoming):
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            descriptor = os.open(self._directory / "lock", os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            descriptor = os.open(self.directory / "lock", os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             is_ours = try_lock(descriptor)
         except OSError as error:
             raise Misconfigured(
-                f"objects cannot be kept in {self._directory}: {error.strerror}; give another place with --objects",
+                f"objects cannot be kept in {self.directory}: {error.strerror}; give another place with --objects",
                 variable="--objects",
             ) from error
         if not is_ours:
             os.close(descriptor)
             raise Misconfigured(
-                f"another process keeps objects in {self._directory}; give this one a place of its own with --objects",
+                f"another process keeps objects in {self.directory}; give this one a place of its own with --objects",
                 variable="--objects",
             )
         return descriptor
@@ -325,7 +314,7 @@ class Store(Closeable):
                 self._disk.remove(chunks)
                 continue
             self._sizes[ObjectHash(path.name)] = size_bytes
-            self._used_bytes += size_bytes
+            self.used_bytes += size_bytes
 
     def _path(self, object_hash: ObjectHash) -> Path:
         return self._objects / object_hash[:2] / object_hash
@@ -369,7 +358,7 @@ class Store(Closeable):
                 self._disk.sync_folder(path.parent)
                 if draft.object_hash not in self._sizes:
                     self._sizes[draft.object_hash] = draft.size_bytes
-                    self._used_bytes += draft.size_bytes
+                    self.used_bytes += draft.size_bytes
         except OSError as error:
             with contextlib.suppress(OSError):
                 self._disk.remove(beside)
@@ -381,12 +370,12 @@ class Store(Closeable):
         The disk has subtracted what they have written already.
         """
         try:
-            on_disk = self._disk.free_bytes(self._directory) - self._spare_bytes - (promised_bytes - written_bytes)
+            on_disk = self._disk.free_bytes(self.directory) - self._spare_bytes - (promised_bytes - written_bytes)
         except OSError:
             # If not even the free space can be read, the disk takes no more objects.
             return 0
         if self._capacity_bytes is not None:
-            on_disk = min(on_disk, self._capacity_bytes - self._used_bytes - promised_bytes)
+            on_disk = min(on_disk, self._capacity_bytes - self.used_bytes - promised_bytes)
         return max(0, on_disk)
 
     def _note_written(self, size_bytes: int) -> None:
@@ -407,7 +396,7 @@ class Store(Closeable):
             return ObjectCorrupt(f"the file of {object_hash} cannot be read: {error.strerror}", hash=object_hash)
         return StoreUnreadable(
             f"the file of {object_hash} cannot be read now: {error.strerror}; its copy is kept, and read again later",
-            path=str(self._directory),
+            path=str(self.directory),
             reason=errno.errorcode.get(error.errno or 0, ""),
         )
 
@@ -417,18 +406,18 @@ class Store(Closeable):
         A quota, or the largest file that the disk allows, does not show in the free space. Then as much fits as was
         written before the error. A read-only disk needs no such limit, since `free_bytes` recognizes it.
         """
-        if error.errno not in _SHORT_OF_RESOURCES and not _is_read_only(self._directory):
+        if error.errno not in _SHORT_OF_RESOURCES and not _is_read_only(self.directory):
             self._limit = self._now_s() + _DOUBT_S, written_bytes if error.errno in _OUT_OF_ROOM else 0
         return self._failed(doing, error)
 
     def _failed(self, doing: str, error: OSError) -> WeftError:
         if error.errno in _OUT_OF_ROOM:
             return StoreFull(
-                f"the disk under {self._directory} is full: could not {doing}", path=str(self._directory), free_bytes=0
+                f"the disk under {self.directory} is full: could not {doing}", path=str(self.directory), free_bytes=0
             )
         return StoreFailed(
-            f"the disk under {self._directory} did not let this node {doing}: {error.strerror}",
-            path=str(self._directory),
+            f"the disk under {self.directory} did not let this node {doing}: {error.strerror}",
+            path=str(self.directory),
             reason=errno.errorcode.get(error.errno or 0, ""),
         )
 
@@ -507,9 +496,7 @@ class IncomingObject:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.discard()
 
 

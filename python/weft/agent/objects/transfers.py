@@ -12,7 +12,7 @@ import hashlib
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from weft.agent.objects.staging import Slot, Staging
 from weft.agent.objects.store import IncomingObject, Store
@@ -62,14 +62,13 @@ class _Transfer:
         self.lock = threading.Lock()
 
 
-class Waiting(Generic[ReplyTo]):
+class Waiting(NamedTuple, Generic[ReplyTo]):
     """A request that waits for a slot."""
 
-    def __init__(self, sender: str, request: Offer | Fetch, reply_to: ReplyTo, since_ms: int) -> None:
-        self.sender = sender
-        self.request = request
-        self.reply_to = reply_to
-        self.since_ms = since_ms
+    sender: str
+    request: Offer | Fetch
+    reply_to: ReplyTo
+    since_ms: int
 
 
 class Transfers(Generic[ReplyTo]):

@@ -9,26 +9,37 @@ What if an object cannot be deleted? The deletion is tried again after a pause. 
 bring the object back, because the coordinator may forget it then.
 
 What if a copy cannot be read now, because this machine is out of some resource? Then nothing is reported, and a
-verification that the coordinator asked for is repeated later. `scrubbing` verifies all objects without being asked.
+verification that the coordinator asked for is repeated later.
+
+The *scrubber* finds damaged copies without being asked: it reads every stored object at a limited rate, round after
+round. A damaged copy is removed and reported, and repaired like any other loss. One that cannot be read now is read
+again in the next round.
 """
 
 import asyncio
+import hashlib
+from bisect import bisect_left
 from collections.abc import Callable
 from typing import Any, Final
 
 from weft.agent.objects.plan import ReplicaFinding, ReplicationTasks, TaskReport, WantedCopy
-from weft.agent.objects.scrubbing import Scrubber
 from weft.agent.objects.service import Pace, Stock, no_pace
 from weft.agent.status_log import StatusLog
 from weft.api.heartbeat import FindingReport, StoreReport, StoreTarget
 from weft.coordinator_client.interfaces import AsyncClock
-from weft.model.constants import ERROR_LENGTH_MAX
+from weft.model.constants import ERROR_LENGTH_MAX, MIB
 from weft.model.errors import ObjectCorrupt, ObjectNotFound, StoreFailed, StoreFull, StoreUnreadable, WeftError
 from weft.model.ids import Generation, NodeId
 from weft.model.object import ObjectHash
 
 COPY_AGAIN_MS: Final = 2_000
 """The pause before a failed copy is tried again. A busy peer is mostly free by then."""
+SCRUB_BYTES_PER_S: Final = 16 * MIB
+"""How fast a node verifies its objects: a twentieth of a slow disk's rate. A terabyte takes less than a day."""
+SCRUB_EVERY_MS: Final = 600_000
+"""The pause between two rounds of verification. Without it, a small store would be read all the time."""
+_SCRUB_PAUSE_S: Final = 2.0
+"""After an object that could not be read, because the next one would fail too."""
 
 Address = tuple[str, int]
 
@@ -53,14 +64,8 @@ class ObjectWorker:
         self._address_of = address_of
         self._clock = clock
         self._status_log = status_log
-        self._scrubber = Scrubber(
-            stock,
-            clock,
-            verify=self._verify,
-            found=self._find,
-            bytes_per_s=scrub_bytes_per_s,
-            every_ms=scrub_every_ms,
-        )
+        self._scrub_bytes_per_s = scrub_bytes_per_s
+        self._scrub_every_ms = scrub_every_ms
         self._due = asyncio.Event()
         self._checking = False
         stock.listen(self._find)
@@ -126,8 +131,27 @@ class ObjectWorker:
                 await asyncio.wait(running)
 
     async def scrub(self) -> None:
-        """Verify all stored objects, round after round, until cancelled."""
-        await self._scrubber.run()
+        """Verify all stored objects, round after round, until cancelled.
+
+        A round begins at another object after each start. Otherwise a node that restarts often would never verify the
+        last ones. The time of the start chooses the object, so that a simulation is repeatable.
+        """
+        first = hashlib.sha256(str(self._clock.now_s()).encode()).hexdigest()
+        while True:
+            hashes = sorted(self.stock.hashes())
+            start = bisect_left(hashes, first)
+            for object_hash in [*hashes[start:], *hashes[:start]]:
+                if self.stock.size_of(object_hash) is None:
+                    continue
+                finding = await self._verify(object_hash, self._pace)
+                if finding is None:
+                    await self._clock.sleep(_SCRUB_PAUSE_S)
+                elif finding.state != "held":
+                    self._find(finding)
+            await self._clock.sleep(self._scrub_every_ms / 1_000)
+
+    async def _pace(self, size_bytes: int) -> None:
+        await self._clock.sleep(size_bytes / self._scrub_bytes_per_s)
 
     def _begin(self, running: set["asyncio.Task[None]"], now_s: float) -> None:
         """Begin as many tasks as may run at once: all deletions, one verification and a few copies."""

@@ -4,14 +4,15 @@ The attachment reports which layout it uses. The coordinator removes a replica o
 not take pages and others have its extents, the region goes on without it.
 """
 
+import heapq
 import threading
+from collections.abc import Sequence
 
 import msgspec
 
-from weft.api.regions import ExtentInfo, FaultsBody, LayoutInfo, RegionInfo, ReplicaInfo
+from weft.api.regions import EXTENT_READS_MAX, ExtentInfo, ExtentReads, FaultsBody, LayoutInfo, RegionInfo, ReplicaInfo
 from weft.client.regions import forked_children
 from weft.client.regions.leased_memory import Bands, Extents, FollowedMemory
-from weft.client.regions.most_read_extents import MostReadExtents
 from weft.client.regions.region_transports import LenderTransports
 from weft.client.session import Session
 
@@ -54,7 +55,7 @@ class LayoutFollower:
         self._layout = region.layout
         self._transports = transports
         self._settled_generation = region.layout.generation
-        self._most_read = MostReadExtents()
+        self._reported: Sequence[tuple[int, int, int]] = []
         self._takes_compressed = False
         self._lock = threading.Lock()
         self.refusing: frozenset[str] = frozenset()
@@ -90,7 +91,7 @@ class LayoutFollower:
     def _report(self, memory: FollowedMemory, faults: FaultsBody) -> bool:
         if memory.is_settled:
             self._settled_generation = self._layout.generation
-        extents = self._most_read.since_last_report(memory.reads())
+        extents = self._most_read(memory.reads())
         body = msgspec.structs.replace(faults, layout_generation=self._settled_generation, extents=extents)
         # After an error, the next report may reach an earlier version of the coordinator.
         took_compressed, self._takes_compressed = self._takes_compressed, False
@@ -123,6 +124,22 @@ class LayoutFollower:
             return False
         self._use(memory, layout)
         return True
+
+    def _most_read(self, counts: Sequence[tuple[int, int, int]]) -> list[ExtentReads]:
+        """The extents that were read most since the last call, with the mean time of those reads.
+
+        The coordinator moves those nearer.
+        `counts` has for each extent how often it was read, how many of these reads were timed, and their microseconds.
+        """
+        before, self._reported = self._reported, counts
+        grown = []
+        for index, (reads, timed, timed_us) in enumerate(counts):
+            earlier = before[index] if index < len(before) else (0, 0, 0)
+            if reads > earlier[0]:
+                timed_now = timed - earlier[1]
+                read_us = (timed_us - earlier[2]) / timed_now if timed_now else 0.0
+                grown.append(ExtentReads(index, reads - earlier[0], round(read_us, 1)))
+        return heapq.nlargest(EXTENT_READS_MAX, grown, key=lambda report: report.reads)
 
     def _use(self, memory: FollowedMemory, layout: LayoutInfo) -> None:
         lenders = self._transports.lenders(self._session.endpoint_records())
