@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from tests.availability.stages import CLUSTER, QuorumStage, SystemClock, check_health, run_on_stage, scan_all
+from weft.api.witness import BlobLine, BlobList
 from weft.availability.layer import HEIGHT_LEAP_MAX, Commitment, Cursor, LayerHealth, commit_to
 from weft.availability.layers import EmergencyLayer, HttpxHttp, QuorumLayer, ValidatorAddress
 from weft.availability.layers.merged_listing import Stretch, merge
 from weft.availability.layers.quorum import highest_of, threshold_of
-from weft.availability.layers.witness_client import Line, Page
 from weft.availability.layers_from_settings import check_layers
 from weft.model.availability import Role
 from weft.model.errors import BlobMissing, LayerFailed, LayerRefused, LayerUnknown, Misconfigured
@@ -104,8 +104,8 @@ def test_slow_validator_gets_blob_too(tmp_path: Path) -> None:
 
 def test_merged_listing_waits_for_shorter_lists() -> None:
     def stretch(source: int, heights: list[int], *, is_end: bool) -> Stretch:
-        blobs = [Line(commitment=f"{height:064x}", height=height, size_bytes=1) for height in heights]
-        return Stretch(source, f"{source:016x}", Page(blobs=blobs, next=heights[-1], is_end=is_end))
+        blobs = [BlobLine(commitment=f"{height:064x}", height=height, size_bytes=1) for height in heights]
+        return Stretch(source, f"{source:016x}", BlobList(blobs=blobs, next=heights[-1], is_end=is_end))
 
     merged = merge([stretch(0, [1, 4], is_end=False), stretch(1, [1, 2, 4, 6, 9], is_end=True)], {}, 100)
     # The first list may continue with 5, so 6 must wait.

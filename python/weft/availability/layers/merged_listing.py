@@ -10,8 +10,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from weft.api.witness import BlobList
 from weft.availability.layer import Commitment, Cursor, whole_number
-from weft.availability.layers.witness_client import Page
 from weft.model.errors import LayerRefused
 from weft.receipts import PublicKey
 
@@ -26,7 +26,7 @@ class Stretch(NamedTuple):
 
     source: int
     sign: str
-    page: Page
+    page: BlobList
 
 
 class MergedLine(NamedTuple):

@@ -4,16 +4,14 @@ A validator is identified by its key. If the settings name a key, no other is ac
 only on loopback, the first key that the validator shows is trusted until this process ends.
 """
 
-import re
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
+from weft.api.witness import BlobList
 from weft.availability.layer import Commitment
-from weft.availability.layers.witness_client import BlobServer, Page
+from weft.availability.layers.witness_client import BlobServer
 from weft.model.errors import BadSignature, LayerFailed, LayerUnknown
 from weft.receipts import Domain, PublicKey, parse_public_key, validator_statement, verify
 from weft.runtime.interfaces import Http
-
-_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,128}")
 
 
 class ValidatorVote(NamedTuple):
@@ -50,11 +48,11 @@ class Validator:
         headers = {"weft-cluster": self._cluster.hex(), "weft-height": str(height_min)}
         put = await self._server.put(commitment, blob, headers, timeout_ms)
         try:
-            if _NAME.fullmatch(put.validator_id) is None:
-                raise BadSignature("the signature has no name")
+            if put.validator_id is None or put.signature_hex is None:
+                raise BadSignature("the answer has no name or no signature")
             statement = validator_statement(self._cluster, commitment, put.validator_id)
             verify(key, Domain.VALIDATOR, statement, bytes.fromhex(put.signature_hex))
-        except (BadSignature, ValueError) as error:
+        except BadSignature as error:
             # It may have stored the blob, but without a valid signature this does not count.
             raise LayerUnknown(
                 f"{self.url} did not sign for blob {commitment} with its expected key",
@@ -68,7 +66,7 @@ class Validator:
         """Return a blob, verified."""
         return await self._server.get(commitment, timeout_ms)
 
-    async def list(self, after: int, count_max: int, timeout_ms: int) -> Page:
+    async def list(self, after: int, count_max: int, timeout_ms: int) -> BlobList:
         """List the blobs above a height."""
         return await self._server.list(after, count_max, timeout_ms)
 

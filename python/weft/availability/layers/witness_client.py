@@ -6,11 +6,12 @@ happened (`LayerFailed`). If the answer was lost, or the server does not know th
 """
 
 from collections.abc import Mapping
-from typing import Annotated, Final, TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 
-from weft.api.witness import LAYER_LIST_MAX
+from weft.api.fields import Count
+from weft.api.witness import LAYER_LIST_MAX, BlobKept, BlobList
 from weft.availability.layer import Commitment, commit_to
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.errors import (
@@ -30,40 +31,12 @@ _LIST_LINE_BYTES: Final = 256
 _CONTROL_BYTES_MAX: Final = LAYER_LIST_MAX * _LIST_LINE_BYTES
 """The largest answer that is not a blob: a full page of the list."""
 
-_Hash = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
-_Count = Annotated[int, msgspec.Meta(ge=0, le=2**53 - 1)]
-
-
-class Put(msgspec.Struct, frozen=True, kw_only=True):
-    """A server's answer to a put; a validator adds its name and signature."""
-
-    commitment: _Hash
-    height: _Count
-    validator_id: str = ""
-    signature_hex: str = ""
-
-
-class Line(msgspec.Struct, frozen=True, kw_only=True):
-    """One blob in a server's list."""
-
-    commitment: _Hash
-    height: _Count
-    size_bytes: _Count
-
-
-class Page(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of a server's list. The next part starts after `next`."""
-
-    blobs: list[Line]
-    next: _Count
-    is_end: bool
-
 
 class ServerHealth(msgspec.Struct, frozen=True, kw_only=True):
-    """A server's state, and a validator's name and key."""
+    """What a coordinator needs of a server's health: its state, and a validator's name and key."""
 
     status: str
-    height: _Count
+    height: Count
     validator_id: str = ""
     public_key: str = ""
 
@@ -77,7 +50,7 @@ class BlobServer:
         self._headers: dict[str, str] = {} if token is None else {"authorization": f"Bearer {token}"}
         self.url = url
 
-    async def put(self, commitment: Commitment, blob: bytes, headers: Mapping[str, str], timeout_ms: int) -> Put:
+    async def put(self, commitment: Commitment, blob: bytes, headers: Mapping[str, str], timeout_ms: int) -> BlobKept:
         """Put a blob. Raises `LayerFailed`, `LayerUnknown`, `LayerRefused`."""
         try:
             answer = await self._send("PUT", f"/blob/{commitment}", blob, headers, timeout_ms)
@@ -88,7 +61,7 @@ class BlobServer:
         match answer.status:
             case 200:
                 try:
-                    put = self._decode(answer, Put, "to a put")
+                    put = self._decode(answer, BlobKept, "to a put")
                 except LayerFailed as error:
                     raise self._unknown(commitment, "sent an answer that is not valid") from error
                 if put.commitment != commitment:
@@ -112,12 +85,12 @@ class BlobServer:
             )
         raise self._refusal(answer)
 
-    async def list(self, after: int, count_max: int, timeout_ms: int) -> Page:
+    async def list(self, after: int, count_max: int, timeout_ms: int) -> BlobList:
         """List the blobs above a height. Raises `LayerFailed`."""
         answer = await self._ask(f"/blobs?from={after}&limit={min(count_max, LAYER_LIST_MAX)}", timeout_ms)
         if answer.status != 200:
             raise self._refusal(answer)
-        page = self._decode(answer, Page, "with its list")
+        page = self._decode(answer, BlobList, "with its list")
         heights = [after, *(line.height for line in page.blobs)]
         if heights != sorted(set(heights)) or page.next != heights[-1]:
             raise self._failed("listed blobs out of order")
