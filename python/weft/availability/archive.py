@@ -172,7 +172,11 @@ class Archive:
         self._thread.shutdown()
 
     async def _run(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        except sqlite3.Error as error:
+            path = str(self._directory / INDEX_NAME)
+            raise LayerFailed(f"the archive's index {path} failed: {error}", layer=self._layer, path=path) from error
 
     def _open(self) -> sqlite3.Connection:
         path = self._directory / INDEX_NAME
@@ -240,30 +244,15 @@ class Archive:
         """Carry out all these statements, each for its rows, or none."""
 
         def change() -> None:
-            try:
+            with self._index:
                 self._index.execute("BEGIN IMMEDIATE")
                 for statement, rows in changes:
                     self._index.executemany(statement, rows)
-                self._index.execute("COMMIT")
-            except sqlite3.Error as error:
-                raise self._failed(error) from error
 
         await self._run(change)
 
     async def _ask(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
-        def ask() -> list[tuple[Any, ...]]:
-            try:
-                return self._index.execute(statement, values).fetchall()
-            except sqlite3.Error as error:
-                raise self._failed(error) from error
-
-        return await self._run(ask)
-
-    def _failed(self, error: sqlite3.Error) -> LayerFailed:
-        if self._index.in_transaction:
-            self._index.execute("ROLLBACK")
-        path = str(self._directory / INDEX_NAME)
-        return LayerFailed(f"the archive's index {path} failed: {error}", layer=self._layer, path=path)
+        return await self._run(lambda: self._index.execute(statement, values).fetchall())
 
     def _path(self, commitment: Commitment) -> Path:
         return self._blobs / commitment[:2] / commitment

@@ -13,15 +13,13 @@ parts are combined with others of the same length, and the last part with whiche
 from collections.abc import Callable, Iterator
 from typing import Final
 
-import msgspec
-
 from weft.availability.layer import commit_to
 from weft.journal.envelope import OVERHEAD_BYTES, Envelope, Kind, wrap
-from weft.journal.snapshot_store import Piece
+from weft.journal.snapshot_store import Piece, read_piece, wrap_pieces
 from weft.model.availability import LAYER_BLOB_BYTES_MAX
 from weft.model.batch import SealedBatch, unseal
 from weft.model.constants import KIB, MIB
-from weft.model.digest_encoding import Digest, canonical_bytes, log_digest
+from weft.model.digest_encoding import Digest, log_digest
 from weft.model.errors import JournalDamaged
 from weft.model.ids import Position
 from weft.receipts import SigningKey
@@ -38,8 +36,6 @@ _ROOM_BYTES_MIN: Final = 512
 PARTED_BYTES_MIN: Final = OVERHEAD_BYTES + _PIECE_BYTES + _ROOM_BYTES_MIN
 """The smallest blob limit with which a batch can be split into parts."""
 
-_decoder: Final = msgspec.msgpack.Decoder(Piece)
-
 
 def wrap_batch(key: SigningKey, sealed: SealedBatch, blob_bytes_max: int) -> list[bytes]:
     """Wrap a batch in envelopes of at most this size, or in a larger one if the limit is too small for parts."""
@@ -47,19 +43,7 @@ def wrap_batch(key: SigningKey, sealed: SealedBatch, blob_bytes_max: int) -> lis
     if len(body) + OVERHEAD_BYTES <= blob_bytes_max or blob_bytes_max < PARTED_BYTES_MIN:
         return [wrap(key, batch.cluster_id, Kind.BATCH, batch.position, body)]
     room = min(BATCH_PART_BYTES, blob_bytes_max - OVERHEAD_BYTES - _PIECE_BYTES)
-    count = -(-len(body) // room)
-    return [
-        wrap(
-            key,
-            batch.cluster_id,
-            Kind.PART,
-            batch.position,
-            canonical_bytes(
-                Piece(digest=sealed.digest, index=index, count=count, body=body[index * room : (index + 1) * room])
-            ),
-        )
-        for index in range(count)
-    ]
+    return wrap_pieces(key, batch.cluster_id, Kind.PART, batch.position, body, sealed.digest, room)
 
 
 def all_splits(key: SigningKey, sealed: SealedBatch, blob_bytes_max: int) -> Iterator[list[bytes]]:
@@ -150,10 +134,9 @@ class _PartSet:
 
 
 def _read_piece(envelope: Envelope) -> Piece:
-    try:
-        return _decoder.decode(envelope.payload)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise _damaged(Position(envelope.sequence), "cannot be read") from error
+    if (piece := read_piece(envelope)) is None:
+        raise _damaged(Position(envelope.sequence), "cannot be read")
+    return piece
 
 
 def _damaged(position: Position, what: str) -> JournalDamaged:

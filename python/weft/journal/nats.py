@@ -23,7 +23,7 @@ acknowledged writes.
 import asyncio
 import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from nats.errors import ConnectionClosedError, NoRespondersError
@@ -111,7 +111,8 @@ class NatsJournal:
         try:
             # After connecting, because a server that is still starting is waited for there.
             await _check_sync(place)
-            await journal._prepare()
+            for wanted in wanted_streams(journal._names, place.replicas):
+                await journal._ensure_stream(wanted)
         except BaseException:
             await connection.close()
             raise
@@ -188,10 +189,8 @@ class NatsJournal:
         if before <= oldest:
             # There is nothing to delete, and some servers would delete everything.
             return
-        try:
+        with self._failing("trim"):
             await (await self._context()).purge_stream(self._stream, seq=before)
-        except _ENGINE_ERRORS as error:
-            raise self._failed("trim", error) from error
 
     async def begin(self, after: Position, digest: Digest) -> None:
         """Make an empty stream start after a position."""
@@ -199,10 +198,8 @@ class NatsJournal:
             raise not_empty(self.path, tail)
         if after == 0:
             return
-        try:
+        with self._failing("begin"):
             await (await self._context()).purge_stream(self._stream, seq=after + 1)
-        except _ENGINE_ERRORS as error:
-            raise self._failed("begin", error) from error
         self._known = (after, digest)
 
     async def wait(self, after: Position, ms_max: int) -> None:
@@ -248,34 +245,22 @@ class NatsJournal:
         closing.cancel()
 
     async def _publish(self, subject: str, content: bytes, what: str) -> None:
-        try:
+        with self._failing(f"write {what} to"):
             await (await self._context()).publish(subject, content, timeout=JOURNAL_TRY_MS / 1_000)
-        except _ENGINE_ERRORS as error:
-            raise self._failed(f"write {what} to", error) from error
 
     async def _last(self, stream: str, subject: str, what: str) -> bytes:
-        try:
-            message = await (await self._context()).get_last_msg(stream, subject)
-        except NotFoundError:
-            return b""
-        except _ENGINE_ERRORS as error:
-            raise self._failed(f"read {what} from", error) from error
-        return message.data or b""
+        with self._failing(f"read {what} from"), contextlib.suppress(NotFoundError):
+            return (await (await self._context()).get_last_msg(stream, subject)).data or b""
+        return b""
 
     async def _create_pulse_stream(self) -> None:
         _, pulses, _ = wanted_streams(self._names, self._place.replicas)
-        try:
+        with self._failing("write a pulse to"):
             await self._context()
             await self._create_stream(pulses)
-        except _ENGINE_ERRORS as error:
-            raise self._failed("write a pulse to", error) from error
-
-    async def _prepare(self) -> None:
-        """Create the three streams, or check existing ones."""
-        for config in wanted_streams(self._names, self._place.replicas):
-            await self._ensure_stream(config)
 
     async def _ensure_stream(self, wanted: StreamConfig) -> None:
+        """Create a stream, or check the existing one."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + JOURNAL_CONNECT_MS_MAX / 1_000
         while True:
@@ -353,10 +338,8 @@ class NatsJournal:
 
     async def _bounds(self) -> tuple[Position, Position]:
         """The first and the last position, by the leader. In an empty journal the first is greater than the last."""
-        try:
+        with self._failing("read"):
             state = (await (await self._context()).stream_info(self._stream)).state
-        except _ENGINE_ERRORS as error:
-            raise self._failed("read", error) from error
         return Position(max(1, state.first_seq)), Position(state.last_seq)
 
     async def _digest_at(self, position: Position, oldest: Position) -> Digest | None:
@@ -435,10 +418,8 @@ class NatsJournal:
 
     async def _is_there(self, position: int, name: str) -> bool:
         """Whether the message at a position has this id."""
-        try:
+        with self._failing("read"):
             found = await (await self._context()).get_msg(self._stream, seq=position)
-        except _ENGINE_ERRORS as error:
-            raise self._failed("read", error) from error
         return (found.headers or {}).get(_DIGEST) == name
 
     async def _taken(self, expected: Position, cause: Exception | None) -> PositionTaken:
@@ -447,6 +428,13 @@ class NatsJournal:
         except JournalFailed as error:
             raise error from cause
         return PositionTaken(f"the tail of {self.path} is at {tail}, not at {expected}", path=self.path, position=tail)
+
+    @contextlib.contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except _ENGINE_ERRORS as error:
+            raise self._failed(what, error) from error
 
     def _failed(self, what: str, error: Exception) -> JournalFailed:
         reason = self._connection.refusal or _reason(error)

@@ -279,26 +279,16 @@ class PostgresJournal:
 
     async def pulse(self, sign: bytes) -> None:
         """Store the writer's heartbeat."""
-        left = (
-            f"INSERT INTO {self._schema}.pulse VALUES (0, $1) "  # noqa: S608
-            "ON CONFLICT (only_row) DO UPDATE SET sign = excluded.sign"
-        )
-        await self._ask("write a pulse to", lambda server: server.execute(left, sign))
+        await self._put_row("pulse", "sign", sign)
 
     async def last_pulse(self) -> bytes:
-        last = f"SELECT sign FROM {self._schema}.pulse"  # noqa: S608
-        return await self._ask("read a pulse from", lambda server: server.fetchval(last)) or b""
+        return await self._get_row("pulse", "sign")
 
     async def note(self, text: bytes) -> None:
-        left = (
-            f"INSERT INTO {self._schema}.note VALUES (0, $1) "  # noqa: S608
-            "ON CONFLICT (only_row) DO UPDATE SET content = excluded.content"
-        )
-        await self._ask("write a note to", lambda server: server.execute(left, text))
+        await self._put_row("note", "content", text)
 
     async def last_note(self) -> bytes:
-        last = f"SELECT content FROM {self._schema}.note"  # noqa: S608
-        return await self._ask("read a note from", lambda server: server.fetchval(last)) or b""
+        return await self._get_row("note", "content")
 
     async def close(self) -> None:
         """Close the connections at once; open requests fail."""
@@ -307,6 +297,15 @@ class PostgresJournal:
             if own is not None:
                 own.terminate()
         self._pool.terminate()
+
+    async def _put_row(self, table: str, column: str, content: bytes) -> None:
+        """Replace the only row of a table."""
+        put = f"INSERT INTO {self._schema}.{table} VALUES (0, $1) ON CONFLICT (only_row) DO UPDATE SET {column} = $1"  # noqa: S608
+        await self._ask(f"write a {table} to", lambda server: server.execute(put, content))
+
+    async def _get_row(self, table: str, column: str) -> bytes:
+        get = f"SELECT {column} FROM {self._schema}.{table}"  # noqa: S608
+        return await self._ask(f"read a {table} from", lambda server: server.fetchval(get)) or b""
 
     async def _prepare(self) -> None:
         fsync = await self._reach()

@@ -17,7 +17,7 @@ import contextlib
 import hashlib
 import re
 import struct
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +28,7 @@ from weft.journal.envelope import Envelope, Kind, unwrap, wrap
 from weft.model.constants import KIB
 from weft.model.digest_encoding import NO_DIGEST, Digest, canonical_bytes
 from weft.model.errors import BlobForeign, SnapshotDamaged, SnapshotFailed
-from weft.model.ids import Position
+from weft.model.ids import ClusterId, Position
 from weft.receipts import PublicKey, SigningKey
 from weft.runtime.files import sync_directory, write_synced
 
@@ -54,21 +54,29 @@ class Piece(msgspec.Struct, frozen=True, kw_only=True):
 _decoder: Final = msgspec.msgpack.Decoder(Piece)
 
 
+def read_piece(envelope: Envelope) -> Piece | None:
+    """The piece in an envelope; None if it cannot be read."""
+    try:
+        return _decoder.decode(envelope.payload)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
+
+
+def wrap_pieces(
+    key: SigningKey, cluster_id: ClusterId, kind: Kind, position: Position, body: bytes, digest: bytes, size_bytes: int
+) -> list[bytes]:
+    """Cut a snapshot or a batch into pieces of this size, each in a signed envelope."""
+    parts = [body[start : start + size_bytes] for start in range(0, len(body), size_bytes)]
+    pieces = (Piece(digest=digest, index=index, count=len(parts), body=part) for index, part in enumerate(parts))
+    return [wrap(key, cluster_id, kind, position, canonical_bytes(piece)) for piece in pieces]
+
+
 def seal_snapshot(snapshot: Snapshot, key: SigningKey) -> list[bytes]:
     """Convert a snapshot to signed envelopes, in order."""
     body = snapshot_bytes(snapshot)
     digest = hashlib.sha3_256(body).digest()
-    parts = [body[start : start + SNAPSHOT_PIECE_BYTES] for start in range(0, len(body), SNAPSHOT_PIECE_BYTES)]
-    return [
-        wrap(
-            key,
-            snapshot.ledger.cluster_id,
-            Kind.SNAPSHOT,
-            snapshot.position,
-            canonical_bytes(Piece(digest=digest, index=index, count=len(parts), body=part)),
-        )
-        for index, part in enumerate(parts)
-    ]
+    cluster_id, position = snapshot.ledger.cluster_id, snapshot.position
+    return wrap_pieces(key, cluster_id, Kind.SNAPSHOT, position, body, digest, SNAPSHOT_PIECE_BYTES)
 
 
 def unseal_snapshot(envelopes: Iterable[bytes], public_keys: Collection[PublicKey]) -> Snapshot:
@@ -89,10 +97,8 @@ def join_pieces(opened: Sequence[Envelope]) -> Snapshot:
     position = Position(opened[0].sequence)
     pieces: dict[int, Piece] = {}
     for envelope in opened:
-        try:
-            piece = _decoder.decode(envelope.payload)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise _damaged(position, "has a piece that cannot be read") from error
+        if (piece := read_piece(envelope)) is None:
+            raise _damaged(position, "has a piece that cannot be read")
         if envelope.kind is not Kind.SNAPSHOT or envelope.sequence != position:
             raise _damaged(position, "is mixed with something else")
         pieces[piece.index] = piece
@@ -112,10 +118,8 @@ def join_pieces(opened: Sequence[Envelope]) -> Snapshot:
 
 def digest_of_whole(envelope: Envelope) -> Digest:
     """The digest of the whole snapshot, from one of its pieces. An unreadable piece gives a digest that none has."""
-    try:
-        return Digest(_decoder.decode(envelope.payload).digest)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return NO_DIGEST
+    piece = read_piece(envelope)
+    return NO_DIGEST if piece is None else Digest(piece.digest)
 
 
 class PieceCount:
@@ -128,9 +132,7 @@ class PieceCount:
 
     def add(self, envelope: Envelope) -> None:
         """Count a piece. One that cannot be read does not count."""
-        try:
-            piece = _decoder.decode(envelope.payload)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        if (piece := read_piece(envelope)) is None:
             return
         found = self._indexes.setdefault((envelope.sequence, piece.digest), set())
         found.add(piece.index)
@@ -151,25 +153,21 @@ class SnapshotFolder:
 
     def open(self) -> None:
         """Create the directory, and remove unfinished files of an earlier process."""
-        try:
+        with self._failing("prepare"):
             self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             for unfinished in self.directory.glob(f"*{_UNFINISHED}"):
                 unfinished.unlink()
-        except OSError as error:
-            raise self._failed("prepare", error) from error
 
     def write(self, snapshot: Snapshot) -> Path:
         """Store a snapshot; it is on disk when this returns. Removes the oldest ones."""
-        try:
+        with self._failing("write to"):
             path = self._store(snapshot)
             self._remove_old()
-        except OSError as error:
-            raise self._failed("write to", error) from error
         return path
 
     def replace_all(self, snapshot: Snapshot, aside: Path | None = None) -> None:
         """Store a snapshot, then remove all others, also those of later positions, or move them to `aside`."""
-        try:
+        with self._failing("write to"):
             self._store(snapshot)
             others = [self._path(position) for position in self.positions() if position != snapshot.position]
             if aside is not None and others:
@@ -179,8 +177,6 @@ class SnapshotFolder:
                     path.unlink(missing_ok=True)
                 else:
                     path.rename(aside / path.name)
-        except OSError as error:
-            raise self._failed("write to", error) from error
 
     def positions(self) -> list[Position]:
         """The positions of the stored snapshots, newest first. They are not verified here."""
@@ -244,8 +240,13 @@ class SnapshotFolder:
         for position in self.positions()[SNAPSHOTS_KEPT:]:
             self._path(position).unlink(missing_ok=True)
 
-    def _failed(self, what: str, error: OSError) -> SnapshotFailed:
-        return SnapshotFailed(f"cannot {what} {self.directory}: {error.strerror}", path=str(self.directory))
+    @contextlib.contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            path = str(self.directory)
+            raise SnapshotFailed(f"cannot {what} {path}: {error.strerror}", path=path) from error
 
 
 def _damaged(position: int, what: str) -> SnapshotDamaged:

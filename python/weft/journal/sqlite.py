@@ -15,7 +15,7 @@ import errno
 import logging
 import sqlite3
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, TypeVar
@@ -154,18 +154,15 @@ class SqliteJournal:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _open(self) -> sqlite3.Connection:
-        try:
-            with opening(self.path, in_one_thread=True) as connection:
-                (version,) = connection.execute("PRAGMA user_version").fetchone()
-                if version == 0:
-                    connection.executescript(_SCHEMA)
-                if version in (0, 1):
-                    connection.executescript(_BEGINNING)
-                connection.execute(_NOTE_TAIL)
-                if version > SCHEMA_VERSION:
-                    raise _too_new(self.path, version)
-        except sqlite3.Error as error:
-            raise self._failed("open", error) from error
+        with self._failing("open"), opening(self.path, in_one_thread=True) as connection:
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            if version == 0:
+                connection.executescript(_SCHEMA)
+            if version in (0, 1):
+                connection.executescript(_BEGINNING)
+            connection.execute(_NOTE_TAIL)
+            if version > SCHEMA_VERSION:
+                raise _too_new(self.path, version)
         return connection
 
     def _check_tail(self, path: Path) -> None:
@@ -219,7 +216,7 @@ class SqliteJournal:
 
     def _append(self, sealed: SealedBatch, expected_position: Position) -> None:
         batch = sealed.batch
-        try:
+        with self._failing("append to"):
             kept = self._connection.execute(
                 _APPEND, (batch.position, batch.parent, sealed.digest, sealed.body, expected_position)
             )
@@ -230,8 +227,6 @@ class SqliteJournal:
                     path=str(self.path),
                     position=position,
                 )
-        except sqlite3.Error as error:
-            raise self._failed("append to", error) from error
         try:
             self._note.write(Tail(batch.position, sealed.digest))
         except OSError as error:
@@ -266,22 +261,14 @@ class SqliteJournal:
         return run
 
     def _trim(self, before: Position) -> None:
-        connection = self._connection
-        try:
+        with self._failing("trim"), self._connection as connection:
             connection.execute("BEGIN IMMEDIATE")
             connection.execute("UPDATE tail SET first = max(first, min(?, position))", (before,))
             connection.execute("DELETE FROM batches WHERE position < (SELECT first FROM tail)")
-            connection.execute("COMMIT")
-        except sqlite3.Error as error:
-            if connection.in_transaction:
-                connection.execute("ROLLBACK")
-            raise self._failed("trim", error) from error
 
     def _checkpoint(self) -> None:
-        try:
+        with self._failing("complete"):
             (is_busy, _, _) = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-        except sqlite3.Error as error:
-            raise self._failed("complete", error) from error
         if is_busy:
             raise JournalFailed(
                 f"cannot complete {self.path}, because another program is reading it; end that program and try again",
@@ -289,12 +276,10 @@ class SqliteJournal:
             )
 
     def _begin(self, after: Position, digest: Digest) -> None:
-        try:
+        with self._failing("begin"):
             moved = self._connection.execute(
                 "UPDATE tail SET first = ?, position = ?, digest = ? WHERE position = 0", (after + 1, after, digest)
             )
-        except sqlite3.Error as error:
-            raise self._failed("begin", error) from error
         if moved.rowcount != 1:
             raise not_empty(str(self.path), self._tail()[0])
         try:
@@ -302,13 +287,17 @@ class SqliteJournal:
         except OSError as error:
             raise self._not_noted(error) from error
 
-    def _failed(self, what: str, error: sqlite3.Error) -> JournalFailed:
-        # The lowest eight bits are the general kind of the error.
-        kind = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        sentence = with_remedy(f"cannot {what} {self.path}: {error}", _ERRNOS.get(kind))
-        if kind in _DAMAGED:
-            sentence += ". If layers are configured, they have the log: weft ledger rebuild"
-        return JournalFailed(sentence, path=str(self.path))
+    @contextlib.contextmanager
+    def _failing(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as error:
+            # The lowest eight bits are the general kind of the error.
+            kind = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            sentence = with_remedy(f"cannot {what} {self.path}: {error}", _ERRNOS.get(kind))
+            if kind in _DAMAGED:
+                sentence += ". If layers are configured, they have the log: weft ledger rebuild"
+            raise JournalFailed(sentence, path=str(self.path)) from error
 
     def _first(self) -> int:
         (first,) = self._connection.execute("SELECT first FROM tail").fetchone() or (1,)

@@ -12,7 +12,6 @@ import sqlite3
 import struct
 from collections.abc import Iterator
 from contextlib import closing
-from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -31,30 +30,38 @@ _SEARCHED_BYTES_MAX: Final = 16 * 1024
 """The largest batch in which every bit is tried, which takes some seconds. Most batches have a few hundred bytes."""
 
 
-def repair_checksums(path: Path) -> bool:
-    """Recompute the checksums of a write-ahead log in place. Returns False if the file is not one."""
-    content = bytearray(path.read_bytes()) if path.exists() else bytearray()
+def repair_checksums(path: Path) -> None:
+    """Recompute the checksums of a write-ahead log in place. A file that is none stays as it is."""
+    if path.exists() and (content := _with_checksums(path.read_bytes(), mends_salts=True)) is not None:
+        path.write_bytes(content)
+
+
+def _with_checksums(log: bytes, *, mends_salts: bool) -> bytearray | None:
+    """A write-ahead log with the checksums that its frames should have; None if it is not one.
+
+    With `mends_salts`, a frame with wrong salts counts too if the next one has the right ones.
+    """
+    content = bytearray(log)
     if len(content) < _HEADER_BYTES:
-        return False
+        return None
     magic, _, page_bytes = struct.unpack_from(">III", content)
     order = _MAGICS.get(magic)
     if order is None or page_bytes < 512 or page_bytes & (page_bytes - 1):
-        return False
+        return None
     salts = content[16:24]
     sums = _sum(content[:24], (0, 0), order)
     struct.pack_into(">II", content, 24, *sums)
     for start in range(_HEADER_BYTES, len(content) - _FRAME_BYTES - page_bytes + 1, _FRAME_BYTES + page_bytes):
         following = start + _FRAME_BYTES + page_bytes
         if content[start + 8 : start + 16] != salts:
-            if content[following + 8 : following + 16] != salts:
+            if not mends_salts or content[following + 8 : following + 16] != salts:
                 # The rest are frames from an earlier use of the file.
                 break
             content[start + 8 : start + 16] = salts
         sums = _sum(content[start : start + 8], sums, order)
         sums = _sum(content[start + _FRAME_BYTES : following], sums, order)
         struct.pack_into(">II", content, start + 16, *sums)
-    path.write_bytes(content)
-    return True
+    return content
 
 
 def was_cut_by_copying(journal: Path, note: Path) -> bool:
@@ -67,22 +74,7 @@ def was_cut_by_copying(journal: Path, note: Path) -> bool:
 
 
 def _is_undamaged(content: bytes) -> bool:
-    if len(content) < _HEADER_BYTES:
-        return not content
-    magic, _, page_bytes = struct.unpack_from(">III", content)
-    if (order := _MAGICS.get(magic)) is None:
-        return False
-    salts, sums = content[16:24], _sum(bytearray(content[:24]), (0, 0), order)
-    if struct.unpack_from(">II", content, 24) != sums:
-        return False
-    size = _FRAME_BYTES + page_bytes
-    frames = [content[start : start + size] for start in range(_HEADER_BYTES, len(content) - size + 1, size)]
-    for frame in takewhile(lambda frame: frame[8:16] == salts, frames):
-        sums = _sum(bytearray(frame[:8]), sums, order)
-        sums = _sum(bytearray(frame[_FRAME_BYTES:]), sums, order)
-        if struct.unpack_from(">II", frame, 16) != sums:
-            return False
-    return True
+    return not content or _with_checksums(content, mends_salts=False) == content
 
 
 def repair_batch(path: Path, position: Position) -> bool:
