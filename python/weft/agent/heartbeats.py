@@ -26,6 +26,7 @@ from weft.agent.objects.worker import ObjectWorker
 from weft.agent.pool_report import PoolReport
 from weft.agent.rtt_probe import RttProbe
 from weft.agent.rtt_schedule import Measured
+from weft.api.fields import copy_fields
 from weft.api.heartbeat import (
     BEAT_WAIT_MS,
     PEERS_REPORTED_MAX,
@@ -36,6 +37,7 @@ from weft.api.heartbeat import (
     Lending,
     Observations,
     PeerReport,
+    TargetExtent,
     UnreachablePeer,
 )
 from weft.api.nodes import StatsBody
@@ -48,7 +50,7 @@ from weft.dataplane import TransportReport
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import InvalidField
-from weft.model.ids import Generation, Incarnation, NodeId, RegionId, parse_incarnation, spell_incarnation
+from weft.model.ids import Generation, Incarnation, NodeId, parse_incarnation, spell_incarnation
 from weft.runtime.waiting import wait_for_first
 
 T = TypeVar("T")
@@ -59,6 +61,11 @@ _BUSY_S = 1.0
 
 _LATER_FIELDS = frozenset({"stats", "torn", "provisional", "unreachable", "caches"})
 """What coordinators of earlier versions do not know. They refuse a heartbeat that has it."""
+
+
+def _wanted(extent: TargetExtent) -> WantedExtent:
+    source = None if extent.copy_from is None else _source(extent.copy_from)
+    return copy_fields(extent, WantedExtent, region=extent.name, copy_from=source)
 
 
 def _source(source: ExtentSource) -> CopySource:
@@ -210,19 +217,7 @@ class HeartbeatSender:
         self.reservation_worker.changed.set()
 
     async def _apply_reply(self, reply: BeatReply) -> None:
-        wanted = [
-            WantedExtent(
-                region_id=RegionId(extent.region_id),
-                region=extent.name,
-                index=extent.index,
-                size_bytes=extent.size_bytes,
-                generation=Generation(extent.generation),
-                copy_from=None if extent.copy_from is None else _source(extent.copy_from),
-                is_alone=extent.is_alone,
-                is_backed=extent.is_backed,
-            )
-            for extent in reply.extents
-        ]
+        wanted = [_wanted(extent) for extent in reply.extents]
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
         if self.holdings.aim(Generation(reply.generation), wanted):
             self.reservation_worker.wake()

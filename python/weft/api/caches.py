@@ -5,7 +5,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from weft.api.errors import Family
 from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.cache import CacheCounts
@@ -62,7 +61,6 @@ CACHES: Final[tuple[Route, ...]] = (
         method="POST",
         path="/caches",
         summary="Create a cache, or change its size.",
-        family=Family.WEFT,
         body=CacheBody,
         reply=CacheInfo,
         errors=(errors.ClusterNotFound, *WRITE_ERRORS),
@@ -72,7 +70,6 @@ CACHES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/caches",
         summary="The caches, with their blocks, hits, misses and evictions.",
-        family=Family.WEFT,
         reply=CacheList,
     ),
     Route(
@@ -80,7 +77,6 @@ CACHES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/caches/{name}",
         summary="A cache and its lenders.",
-        family=Family.WEFT,
         reply=CacheInfo,
         errors=(errors.CacheNotFound,),
     ),
@@ -89,7 +85,6 @@ CACHES: Final[tuple[Route, ...]] = (
         method="DELETE",
         path="/caches/{name}",
         summary="Delete a cache with its blocks.",
-        family=Family.WEFT,
         reply=CacheDeletedBody,
         errors=(errors.CacheNotFound, *WRITE_ERRORS),
     ),

@@ -216,15 +216,8 @@ def member_to_body(
 
 def peer_to_body(peer: PeerReport) -> PeerInfo:
     """Convert a peer report to the cluster API's JSON."""
-    return PeerInfo(
-        node_id=spell_node_id(NodeId(peer.node_id)),
-        transport=peer.transport,
-        tls=peer.tls,
-        rtt_us=peer.rtt_us,
-        tier=peer.tier,
-        moved_bytes=peer.moved_bytes,
-        reasons=peer.reasons,
-    )
+    same = msgspec.convert(peer, PeerInfo, from_attributes=True)
+    return msgspec.structs.replace(same, node_id=spell_node_id(NodeId(peer.node_id)))
 
 
 def parse_address(text: str) -> int:

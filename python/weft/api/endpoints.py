@@ -1,6 +1,6 @@
 """The endpoints of nodes: the addresses at which their memory is reached."""
 
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 from msgspec import Meta
@@ -103,30 +103,16 @@ def endpoint_to_body(endpoint: Endpoint) -> EndpointInfo:
 
 def to_half(body: EndpointBody) -> EndpointHalf:
     """Convert the half that the body names. Raises `InvalidField` if one of its fields is missing."""
+
+    def needed(field: str) -> Any:
+        if (value := getattr(body, field)) is None:
+            raise InvalidField(f"an endpoint of type {body.transport_type} needs {field}", field=field)
+        return value
+
     if body.transport_type == "tcp":
-        if body.tcp_addr is None:
-            raise _missing("tcp_addr", "tcp")
-        if body.tcp_port is None:
-            raise _missing("tcp_port", "tcp")
-        return TcpHalf(address=body.tcp_addr, port=body.tcp_port)
-    if body.rdma_qpn is None:
-        raise _missing("rdma_qpn", "rdma")
-    if body.rdma_lid is None:
-        raise _missing("rdma_lid", "rdma")
-    if body.rdma_gid is None:
-        raise _missing("rdma_gid", "rdma")
-    if body.rdma_psn is None:
-        raise _missing("rdma_psn", "rdma")
-    return RdmaHalf(
-        queue_pair=body.rdma_qpn,
-        lid=body.rdma_lid,
-        gid=parse_gid(body.rdma_gid),
-        packet_sequence=body.rdma_psn,
-    )
-
-
-def _missing(field: str, transport: str) -> InvalidField:
-    return InvalidField(f"an endpoint of type {transport} needs {field}", field=field)
+        return TcpHalf(address=needed("tcp_addr"), port=needed("tcp_port"))
+    queue_pair, lid, gid, packet_sequence = map(needed, ("rdma_qpn", "rdma_lid", "rdma_gid", "rdma_psn"))
+    return RdmaHalf(queue_pair=queue_pair, lid=lid, gid=parse_gid(gid), packet_sequence=packet_sequence)
 
 
 ENDPOINTS: Final[tuple[Route, ...]] = (

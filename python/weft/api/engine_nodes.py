@@ -168,6 +168,7 @@ def registration_to_command(body: RegistrationBody, cluster_name: str) -> Descri
     """Convert a registration to its command. Raises `InvalidField` for a bad address or a repeated pool."""
     if len(set(body.pools)) != len(body.pools):
         raise InvalidField("pools: a pool is named twice", field="pools", node_id=body.node_id)
+    gpus = tuple(copy_fields(gpu, Gpu) for gpu in body.capabilities.gpus)
     return DescribeNode(
         node_id=parse_node_id(body.node_id),
         cluster_name=cluster_name,
@@ -175,11 +176,7 @@ def registration_to_command(body: RegistrationBody, cluster_name: str) -> Descri
             machine_id=body.machine_id,
             address=_parse_address(body.address, body.node_id),
             pool_ids=tuple(body.pools),
-            capabilities=Capabilities(
-                gpus=tuple(copy_fields(gpu, Gpu) for gpu in body.capabilities.gpus),
-                cpu_cores=body.capabilities.cpu_cores,
-                ram_total_bytes=body.capabilities.ram_total_bytes,
-            ),
+            capabilities=copy_fields(body.capabilities, Capabilities, gpus=gpus),
             version=body.version,
         ),
     )
@@ -214,36 +211,20 @@ def pool_node_to_body(
 
 def body_to_pool(body: PoolBody) -> PoolSnapshot:
     """Convert a reported pool. Free slots are limited to the total slots."""
-    return PoolSnapshot(
-        pool_id=body.pool_id,
-        ready=body.ready,
-        draining=body.draining,
+    return copy_fields(
+        body,
+        PoolSnapshot,
         slots_free=min(body.slots_free, body.slots_total),
-        slots_total=body.slots_total,
-        vram_free_bytes=body.vram_free_bytes,
-        engine=body.engine,
         models_available=tuple(body.models_available),
         devices=tuple(body.devices) if body.devices is not None else None,
         replica_id=body.replica_id or DEFAULT_REPLICA_ID,
-        url=body.url,
     )
 
 
 def pool_to_body(pool: PoolSnapshot) -> PoolBody:
     """Convert a pool to the node API's JSON."""
-    return PoolBody(
-        pool_id=pool.pool_id,
-        ready=pool.ready,
-        draining=pool.draining,
-        slots_free=pool.slots_free,
-        slots_total=pool.slots_total,
-        vram_free_bytes=pool.vram_free_bytes,
-        engine=pool.engine,
-        models_available=list(pool.models_available),
-        devices=list(pool.devices) if pool.devices is not None else None,
-        replica_id=pool.replica_id,
-        url=pool.url,
-    )
+    devices = list(pool.devices) if pool.devices is not None else None
+    return copy_fields(pool, PoolBody, models_available=list(pool.models_available), devices=devices)
 
 
 def status_of(spelling: str | None) -> PoolsStatus | None:
@@ -334,7 +315,6 @@ ENGINE_NODES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/engines",
         summary="All ready engines that an adapter is bound to.",
-        family=Family.WEFT,
         reply=EngineList,
     ),
 )

@@ -6,7 +6,6 @@ from typing import Annotated, Any, Final
 import msgspec
 from msgspec import Meta
 
-from weft.api.errors import Family
 from weft.api.fields import exact
 from weft.api.route import Route
 from weft.model import errors
@@ -83,7 +82,6 @@ EVENTS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/events",
         summary="All events after a position, as server-sent events (text/event-stream). Each is an EventInfo.",
-        family=Family.WEFT,
         query=EventsQuery,
         media="text/event-stream",
         part=EventInfo,

@@ -6,7 +6,6 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.engine_nodes import PoolBody, PoolIdText
-from weft.api.errors import Family
 from weft.api.fields import Count, IncarnationText, NodeIdText, ObjectHashText, RegionIdText, Sentence, Text, WaitMs
 from weft.api.nodes import StatsBody
 from weft.api.route import NODE_ERRORS, WRITE_ERRORS, Route
@@ -241,7 +240,6 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         method="POST",
         path="/nodes/{node_id}/beat",
         summary="A node's heartbeat. Answered at once if the node's target has changed, otherwise after wait_ms.",
-        family=Family.WEFT,
         body=BeatBody,
         reads=HeardBeat,
         always_has_room=True,

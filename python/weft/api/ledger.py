@@ -299,7 +299,6 @@ LEDGER: Final[tuple[Route, ...]] = (
         method="GET",
         path="/ledger",
         summary="How far the log is committed and available, and every layer.",
-        family=Family.WEFT,
         reply=LedgerInfo,
     ),
     Route(
@@ -307,7 +306,6 @@ LEDGER: Final[tuple[Route, ...]] = (
         method="GET",
         path="/ledger/pending",
         summary="Part of the list of pending blobs, or only of the stuck ones.",
-        family=Family.WEFT,
         query=PendingQuery,
         reply=PendingLines,
         errors=(errors.InvalidField,),

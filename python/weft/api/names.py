@@ -6,7 +6,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from weft.api.errors import Family
 from weft.api.fields import ObjectHashText
 from weft.api.objects import OBJECT_LIST_MAX
 from weft.api.route import WRITE_ERRORS, Route
@@ -83,7 +82,6 @@ NAMES: Final[tuple[Route, ...]] = (
         method="POST",
         path="/names",
         summary="Name an object, in place of the object that had the name.",
-        family=Family.WEFT,
         body=NameBody,
         reply=NameInfo,
         errors=(errors.ObjectNotFound, *WRITE_ERRORS),
@@ -93,7 +91,6 @@ NAMES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/names",
         summary="Names in order: all, or those in a folder and below it.",
-        family=Family.WEFT,
         query=NamesQuery,
         reply=NameList,
     ),
@@ -102,7 +99,6 @@ NAMES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/names/{object_name}",
         summary="The object that a name leads to.",
-        family=Family.WEFT,
         reply=NameInfo,
         errors=(errors.ObjectNotFound,),
         any_key=True,
@@ -112,7 +108,6 @@ NAMES: Final[tuple[Route, ...]] = (
         method="DELETE",
         path="/names/{object_name}",
         summary="Remove a name.",
-        family=Family.WEFT,
         query=UnnameQuery,
         reply=NameRemoved,
         errors=(errors.ObjectNotFound, *WRITE_ERRORS),

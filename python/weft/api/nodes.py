@@ -288,7 +288,6 @@ NODES: Final[tuple[Route, ...]] = (
         path="/nodes/{node_id}/drain",
         summary="Give a node no new work, and move the regions' memory that it holds to others. It stays drained even "
         "after it was offline.",
-        family=Family.WEFT,
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),
@@ -298,7 +297,6 @@ NODES: Final[tuple[Route, ...]] = (
         method="GET",
         path="/nodes/{node_id}/memory",
         summary="The region memory of a node, how much of it can move elsewhere, and what is lost if the node ends.",
-        family=Family.WEFT,
         reply=NodeMemoryInfo,
         errors=NODE_ERRORS,
     ),
@@ -307,7 +305,6 @@ NODES: Final[tuple[Route, ...]] = (
         method="POST",
         path="/nodes/{node_id}/resume",
         summary="End the drain of a node, so that it gets work again.",
-        family=Family.WEFT,
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),

@@ -5,7 +5,6 @@ from typing import Final, Literal
 import msgspec
 
 from weft.api.caches import CacheSummary
-from weft.api.errors import Family
 from weft.api.ledger import LedgerInfo
 from weft.api.receipts import CommitteeInfo, ReceiptLine
 from weft.api.route import Route
@@ -149,7 +148,6 @@ OVERVIEW: Final[tuple[Route, ...]] = (
         method="GET",
         path="/overview",
         summary="A summary of the cluster; once a second, as server-sent events, if Accept names text/event-stream.",
-        family=Family.WEFT,
         reply=OverviewPart,
         media="text/event-stream",
         part=OverviewPart,
@@ -160,7 +158,6 @@ OVERVIEW: Final[tuple[Route, ...]] = (
         method="GET",
         path="/ui",
         summary="The page that shows the overview in a browser. It has no data itself.",
-        family=Family.WEFT,
         media="text/html",
         open_to_all=True,
     ),

@@ -5,7 +5,6 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from weft.api.errors import Family
 from weft.api.fields import Count, Name, WaitMs
 from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
@@ -123,7 +122,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/receipts",
         summary="Place a workload, and have the committee certify the placement. Asking again changes nothing.",
-        family=Family.WEFT,
         status=202,
         body=ReceiptBody,
         reply=ReceiptRequestedBody,
@@ -134,7 +132,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/receipts",
         summary="Part of the receipts, signed or not.",
-        family=Family.WEFT,
         query=ReceiptsQuery,
         reply=ReceiptLines,
     ),
@@ -144,7 +141,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         path="/receipts/{workload}",
         any_key=True,
         summary="A workload's latest receipt, which verifies offline. With wait_ms, waits while it is not signed.",
-        family=Family.WEFT,
         query=ReceiptQuery,
         reply=SignedReceipt,
         errors=(errors.ReceiptNotFound, errors.ReceiptPending),
@@ -154,7 +150,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/committee",
         summary="The coordinators that sign receipts together, and their public key.",
-        family=Family.WEFT,
         reply=CommitteeInfo,
         errors=(errors.CommitteeNotFound,),
     ),
@@ -163,7 +158,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/committee",
         summary="Begin a new epoch: all configured coordinators make a new key, and the old committee hands over.",
-        family=Family.WEFT,
         body=CommitteeBody,
         reply=CommitteeInfo,
         errors=(errors.CommitteeNotFound, errors.CommitteeFailed, errors.StaleGeneration, *WRITE_ERRORS),
@@ -174,7 +168,6 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/peer/message",
         summary="A message from another coordinator of the committee. Messages are authenticated, and need no token.",
-        family=Family.WEFT,
         body=PeerMessage,
         reply=PeerMessage,
         errors=(errors.CommitteeNotFound, errors.BadMessage),

@@ -8,8 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.endpoints import EndpointInfo
-from weft.api.errors import Family
-from weft.api.fields import Count, Name, NodeIdText, PositiveCount, RegionNameText, WaitMs, iso_time
+from weft.api.fields import Count, Name, NodeIdText, PositiveCount, RegionNameText, WaitMs, copy_fields, iso_time
 from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
 from weft.model.attachment import Attachment
@@ -253,21 +252,15 @@ def region_info(
     silent: Sequence[NodeId] = (),
 ) -> RegionInfo:
     """Convert a region to its JSON body."""
-    return RegionInfo(
-        name=region.name,
-        region_id=region.region_id,
-        size_bytes=region.size_bytes,
-        reserved_bytes=region.reserved_bytes,
+    return copy_fields(
+        region,
+        RegionInfo,
         state=region.state.value,
-        generation=region.generation,
-        sealed=region.sealed,
         layout=_layout_info(region, heat),
         attachments=[_attachment_info(attachment, reports.get(attachment.attachment_id)) for attachment in attachments],
         lost_extents=list(region.lost_extents),
-        error=region.error,
         created_at=iso_time(region.created_at_ms),
         replicas=region.replicas_wanted,
-        temporary=region.temporary,
         silent=list(silent),
     )
 
@@ -318,7 +311,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions",
         summary="Plan a region over the lent memory.",
-        family=Family.WEFT,
         status=201,
         body=RegionBody,
         reply=RegionInfo,
@@ -329,7 +321,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/regions",
         summary="All regions, and how much memory is lent and free.",
-        family=Family.WEFT,
         reply=RegionList,
         errors=(errors.ClusterNotFound,),
     ),
@@ -338,7 +329,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/regions/{name}",
         summary="A region. With wait_ms, waits while it is only planned.",
-        family=Family.WEFT,
         query=WaitQuery,
         reply=RegionInfo,
         errors=REGION_ERRORS,
@@ -348,7 +338,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="DELETE",
         path="/regions/{name}",
         summary="Delete a region. It is removed once every live lender has released it.",
-        family=Family.WEFT,
         query=ForceQuery,
         reply=RegionDeleting,
         errors=(*REGION_ERRORS, errors.RegionInUse, *WRITE_ERRORS),
@@ -358,7 +347,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/seal",
         summary="End writing to a region, so that any number of programs may read it.",
-        family=Family.WEFT,
         body=EmptyBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, *WRITE_ERRORS),
@@ -368,7 +356,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/unseal",
         summary="Allow writing to a sealed region again. No program may have it attached.",
-        family=Family.WEFT,
         body=EmptyBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, *WRITE_ERRORS),
@@ -378,7 +365,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/attachments",
         summary="Attach a region. The answer has a grant, and comes once every lender knows the new generation.",
-        family=Family.WEFT,
         status=201,
         body=AttachmentBody,
         reply=AttachmentOpenedBody,
@@ -398,7 +384,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/attachments/{attachment_id}/renew",
         summary="Renew an attachment's lease.",
-        family=Family.WEFT,
         body=EmptyBody,
         reply=GrantRenewed,
         errors=(*REGION_ERRORS, errors.AttachmentNotFound),
@@ -408,7 +393,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/attachments/{attachment_id}/faults",
         summary="Report the page faults of an attachment.",
-        family=Family.WEFT,
         body=FaultsBody,
         reply=FaultsTaken,
         errors=(*REGION_ERRORS, errors.AttachmentNotFound),
@@ -418,7 +402,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="POST",
         path="/regions/{name}/attachments/{attachment_id}/refusals",
         summary="Report lenders that do not take an attachment's pages; returns the region without their replicas.",
-        family=Family.WEFT,
         body=RefusalsBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.AttachmentNotFound, *WRITE_ERRORS),
@@ -428,7 +411,6 @@ REGIONS: Final[tuple[Route, ...]] = (
         method="DELETE",
         path="/regions/{name}/attachments/{attachment_id}",
         summary="Close an attachment, and report its total page faults.",
-        family=Family.WEFT,
         query=FaultCounts,
         reply=AttachmentDetached,
         errors=(*REGION_ERRORS, errors.AttachmentNotFound, *WRITE_ERRORS),

@@ -19,6 +19,7 @@ LONG_REQUEST_MS_MAX: Final = 600_000
 class Route(msgspec.Struct, frozen=True, kw_only=True):
     """One route. `body`, `query` and `reply` are types. Without a `reply`, the answer has no body or is not JSON.
 
+    family           the API that it belongs to, if that is not Weft's own
     errors           the errors that are specific to this route; `outcomes` has all
     open_to_all      no token is needed
     body_bytes_max   the largest body, if more than a control message is allowed
@@ -35,7 +36,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     method: str
     path: str
     summary: str
-    family: Family
+    family: Family = Family.WEFT
     status: int = 200
     body: type | None = None
     query: type | None = None

@@ -5,7 +5,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from weft.api.errors import Family
 from weft.api.route import LONG_REQUEST_MS_MAX, Route
 from weft.model import errors
 
@@ -69,7 +68,6 @@ STATE: Final[tuple[Route, ...]] = (
         method="GET",
         path="/state",
         summary="The coordinator's state: position, log digest, state digest and counts.",
-        family=Family.WEFT,
         reply=StateInfo,
     ),
     Route(
@@ -77,7 +75,6 @@ STATE: Final[tuple[Route, ...]] = (
         method="POST",
         path="/state/snapshot",
         summary="Take a snapshot now, and store it in the layers.",
-        family=Family.WEFT,
         reply=SnapshotTaken,
         errors=(errors.NoSnapshots, errors.SnapshotFailed),
         takes_ms=LONG_REQUEST_MS_MAX,
@@ -87,7 +84,6 @@ STATE: Final[tuple[Route, ...]] = (
         method="POST",
         path="/state/rebuild",
         summary="Rebuild a second state from the journal or from layers, and compare it with the live one.",
-        family=Family.WEFT,
         body=RebuildBody,
         reply=RebuildReport,
         errors=(

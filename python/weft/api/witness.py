@@ -4,7 +4,6 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from weft.api.errors import Family
 from weft.api.fields import Count, exact
 from weft.api.route import Route
 from weft.model import errors
@@ -69,7 +68,6 @@ WITNESS: Final[tuple[Route, ...]] = (
         method="PUT",
         path="/blob/{commitment}",
         summary="Store the request body as a blob. The answer comes once it is on disk.",
-        family=Family.WEFT,
         reply=BlobKept,
         errors=(errors.InvalidField, errors.BodyTooLarge, errors.LayerFailed, errors.LayerUnknown),
     ),
@@ -78,7 +76,6 @@ WITNESS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/blob/{commitment}",
         summary="A blob, as application/octet-stream.",
-        family=Family.WEFT,
         errors=(errors.InvalidField, errors.BlobMissing, errors.BlobDamaged),
     ),
     Route(
@@ -86,7 +83,6 @@ WITNESS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/blobs",
         summary="The stored blobs after a height.",
-        family=Family.WEFT,
         query=BlobsQuery,
         reply=BlobList,
         errors=(errors.InvalidField,),
@@ -96,7 +92,6 @@ WITNESS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/health",
         summary="Whether blobs can be stored now.",
-        family=Family.WEFT,
         reply=WitnessHealth,
         errors=(errors.Unavailable,),
         open_to_all=True,
@@ -106,6 +101,5 @@ WITNESS: Final[tuple[Route, ...]] = (
         method="GET",
         path="/metrics",
         summary="Counters and gauges as Prometheus text.",
-        family=Family.WEFT,
     ),
 )

@@ -26,6 +26,7 @@ from typing import Any, Final
 from weft.agent.objects.plan import ReplicaFinding, ReplicationTasks, TaskReport, WantedCopy
 from weft.agent.objects.service import Pace, Stock, no_pace
 from weft.agent.status_log import StatusLog
+from weft.api.fields import copy_fields
 from weft.api.heartbeat import FindingReport, StoreReport, StoreTarget
 from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX, MIB
@@ -72,12 +73,7 @@ class ObjectWorker:
             inventory=task_report.inventory,
             complete=task_report.complete,
             findings=[
-                FindingReport(
-                    hash=finding.object_hash,
-                    state=finding.state,
-                    error=finding.error,
-                    doubted=list(finding.doubted),
-                )
+                copy_fields(finding, FindingReport, hash=finding.object_hash, doubted=list(finding.doubted))
                 for finding in task_report.findings
             ],
         )

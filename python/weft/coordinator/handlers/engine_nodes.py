@@ -24,7 +24,7 @@ from weft.api.engine_nodes import (
     registration_to_command,
     status_of,
 )
-from weft.api.fields import iso_time
+from weft.api.fields import copy_fields, iso_time
 from weft.api.heartbeat import SeatBody
 from weft.api.route import Route
 from weft.coordinator.handlers.causes import cause_of
@@ -179,13 +179,7 @@ class PoolNodeHandlers:
         owners = sorted(self._bindings.owners, key=lambda owner: owner or "")
         return EngineList(
             engines=[
-                EngineInfo(
-                    node_id=owner,
-                    pool=binding.pool_id,
-                    replica=binding.replica_id,
-                    url=binding.url,
-                    bound_at=iso_time(binding.bound_at_ms),
-                )
+                copy_fields(_binding_info(binding), EngineInfo, node_id=owner)
                 for owner in owners
                 if owner is None or not self._is_offline(owner)
                 for binding in self._bindings.of(owner)

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from weft.api.cluster import HealthBody, RoleInCluster
+from weft.api.fields import copy_fields
 from weft.api.ledger import (
     BlobInfo,
     BlobPosted,
@@ -344,27 +345,14 @@ def _spell_reason(now: Routing, *, brings: bool) -> str | None:
 
 
 def _counts_body(counts: Counts) -> DaMetrics:
-    return DaMetrics(
+    return copy_fields(
+        counts,
+        DaMetrics,
         available=True,
-        post_count=counts.post_count,
-        get_count=counts.get_count,
-        error_count=counts.error_count,
-        health_check_count=counts.health_check_count,
-        retry_count=counts.retry_count,
         avg_post_latency_us=counts.post_us_mean,
         avg_get_latency_us=counts.get_us_mean,
     )
 
 
 def _pending_line(blob: PendingBlob) -> PendingLine:
-    return PendingLine(
-        commitment=blob.commitment,
-        source=blob.source.value,
-        sequence=blob.sequence,
-        position=blob.position,
-        size_bytes=blob.size_bytes,
-        stored_at=blob.stored_at_ms,
-        retry_count=blob.retry_count,
-        last_error=blob.last_error,
-        stuck=blob.is_stuck,
-    )
+    return copy_fields(blob, PendingLine, source=blob.source.value, stored_at=blob.stored_at_ms, stuck=blob.is_stuck)

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from itertools import chain, islice, takewhile
 
-from weft.api.fields import iso_time
+from weft.api.fields import copy_fields, iso_time
 from weft.api.names import NameInfo, NameList, NameRemoved
 from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.scheduling.object_repair import ObjectRepair
@@ -30,13 +30,7 @@ class NameHandlers:
     async def name_object(self, call: Call) -> NameInfo:
         """POST /names."""
         name = parse_object_name(call.body.name)
-        command = NameObject(
-            name=name,
-            object_hash=parse_object_hash(call.body.hash),
-            attributes=call.body.attributes,
-            with_replaced=call.body.with_replaced,
-            only_attributes=call.body.only_attributes,
-        )
+        command = copy_fields(call.body, NameObject, name=name, object_hash=parse_object_hash(call.body.hash))
         answer = await self._writer.submit(command, cause_of(call))
         self._replan_after_deletion(answer.events)
         return self._describe(existing_name(self._writer.state, name))

@@ -208,13 +208,7 @@ class JobHandlers:
         return made
 
     def _show(self, job: Job) -> JobPlaced:
-        return JobPlaced(
-            placement_id=job.placement_id,
-            node_id=job.node_id,
-            pool_id=job.pool_id,
-            replica_id=job.replica_id,
-            node_address=self._address(job.node_id) if job.node_id is not None else None,
-        )
+        return copy_fields(job, JobPlaced, node_address=None if job.node_id is None else self._address(job.node_id))
 
     def _address(self, node_id: NodeId) -> str | None:
         node = self.writer.state.nodes.get(node_id)
