@@ -3,8 +3,9 @@
 import click
 from rich.table import Table
 
-from weft.cli.connection import connect, coordinator_option, json_option
+from weft.cli.connection import json_option, with_cluster
 from weft.cli.output import console, print_json
+from weft.client import Cluster
 from weft.client.transfers.transfer_benchmark import measure_transfers
 from weft.model.sizes import format_size
 
@@ -16,12 +17,11 @@ def bench() -> None:
 
 @bench.command("transfer")
 @click.option("--to", "node_id", metavar="NODE", required=True, help="The node to read from and write to.")
-@coordinator_option
+@with_cluster
 @json_option
-def transfer(node_id: str, coordinator: str | None, as_json: bool) -> None:
+def transfer(node_id: str, cluster: Cluster, as_json: bool) -> None:
     """Read and write 8 B to 64 MiB of a node's memory, one call at a time, and check every byte."""
-    with connect(coordinator) as cluster:
-        measurements = list(measure_transfers(cluster, node_id))
+    measurements = list(measure_transfers(cluster, node_id))
     if as_json:
         print_json(measurements, on_one_line=True)
         return

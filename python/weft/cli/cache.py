@@ -5,16 +5,15 @@ from collections.abc import Sequence
 import click
 from rich.table import Table
 
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
-from weft.client import CacheSummary
+from weft.client import CacheSummary, Client
 from weft.model.sizes import format_size, parse_size
 
 
 @click.group(
     cls=LazyGroup,
-    modules={},
     meant={"ls": "`weft cache list`", "rm": "`weft cache delete NAME`", "remove": "`weft cache delete NAME`"},
     invoke_without_command=True,
 )
@@ -26,12 +25,11 @@ def cache(context: click.Context) -> None:
 
 
 @cache.command("list")
-@coordinator_option
+@with_client
 @json_option
-def list_caches(coordinator: str | None, as_json: bool) -> None:
+def list_caches(client: Client, as_json: bool) -> None:
     """List the caches, with their blocks, hits and evictions."""
-    with open_client(coordinator) as client:
-        listed = client.list_caches()
+    listed = client.list_caches()
     if as_json:
         print_json(listed)
     elif listed.caches:
@@ -43,12 +41,11 @@ def list_caches(coordinator: str | None, as_json: bool) -> None:
 @cache.command("create")
 @click.argument("name")
 @click.option("--size", help="The most that it may hold, such as 200GiB. By default all lent memory that is free.")
-@coordinator_option
+@with_client
 @json_option
-def create_cache(name: str, size: str | None, coordinator: str | None, as_json: bool) -> None:
+def create_cache(name: str, size: str | None, client: Client, as_json: bool) -> None:
     """Create a cache, or change its size. It takes memory only as blocks arrive."""
-    with open_client(coordinator) as client:
-        made = client.define_cache(name=name, size_bytes=None if size is None else parse_size(size))
+    made = client.define_cache(name=name, size_bytes=None if size is None else parse_size(size))
     if as_json:
         print_json(made)
         return
@@ -60,11 +57,10 @@ def create_cache(name: str, size: str | None, coordinator: str | None, as_json: 
 
 @cache.command("delete")
 @click.argument("name")
-@coordinator_option
-def delete_cache(name: str, coordinator: str | None) -> None:
+@with_client
+def delete_cache(name: str, client: Client) -> None:
     """Delete a cache with its blocks."""
-    with open_client(coordinator) as client:
-        client.delete_cache(name=name)
+    client.delete_cache(name=name)
     click.echo(f"cache {name} is deleted")
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from difflib import get_close_matches
+from functools import wraps
 from typing import Any
 
 import click
@@ -56,3 +57,27 @@ def connect(coordinator: str | None, patience_s: float = PATIENCE_S) -> Iterator
     """A connection to the cluster. Errors inside end the command with a sentence."""
     with failures_as_sentences(), connect_to(coordinator, patience_s=patience_s) as cluster:
         yield cluster
+
+
+def with_client(command: Callable[..., None]) -> Callable[..., Any]:
+    """Give a command the option --coordinator, and run it with a `client` from `open_client`."""
+
+    @coordinator_option
+    @wraps(command)
+    def run(coordinator: str | None, **values: Any) -> None:
+        with open_client(coordinator) as client:
+            command(client=client, **values)
+
+    return run
+
+
+def with_cluster(command: Callable[..., None]) -> Callable[..., Any]:
+    """Give a command the option --coordinator, and run it with a `cluster` from `connect`."""
+
+    @coordinator_option
+    @wraps(command)
+    def run(coordinator: str | None, **values: Any) -> None:
+        with connect(coordinator) as cluster:
+            command(cluster=cluster, **values)
+
+    return run

@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from weft.cli.clean_text import echo_json
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.client import Client, EventInfo, encode_event
 from weft.model.errors import ClusterNotFound
 
@@ -16,21 +16,20 @@ from weft.model.errors import ClusterNotFound
     "--from", "since", default="0", show_default=True, metavar="POSITION", help="Start after this position or event."
 )
 @click.option("--follow", "-f", is_flag=True, help="Keep running and show new events.")
-@coordinator_option
+@with_client
 @json_option
-def events(since: str, follow: bool, coordinator: str | None, as_json: bool) -> None:
+def events(since: str, follow: bool, client: Client, as_json: bool) -> None:
     """Show the events of the log in order."""
-    with open_client(coordinator) as client:
-        try:
-            names = {} if as_json else _region_names(client)
-            for event in client.events(since, follow=follow):
-                if as_json:
-                    echo_json(encode_event(event))
-                else:
-                    click.echo(_line(event, names))
-        except KeyboardInterrupt:
-            # Ctrl-C is the normal way to end this command, not a failure.
-            return
+    try:
+        names = {} if as_json else _region_names(client)
+        for event in client.events(since, follow=follow):
+            if as_json:
+                echo_json(encode_event(event))
+            else:
+                click.echo(_line(event, names))
+    except KeyboardInterrupt:
+        # Ctrl-C is the normal way to end this command, not a failure.
+        return
 
 
 def _region_names(client: Client) -> dict[str, str]:

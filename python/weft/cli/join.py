@@ -11,30 +11,30 @@ from urllib.parse import urlsplit
 import click
 
 from weft import config
-from weft.cli.connection import connect, coordinator_option
+from weft.cli.connection import with_cluster
 from weft.cli.up.messages import invitation_lines, tls_lines
+from weft.client import Cluster
 from weft.dataplane.own_address import own_address
 from weft.model.constants import COORDINATOR_PORT
 
 
 @click.command()
-@coordinator_option
+@with_cluster
 @click.option(
     "--lend", default="4GiB", show_default=True, metavar="SIZE", help="How much memory the other machine lends."
 )
-def join(coordinator: str | None, lend: str) -> None:
+def join(cluster: Cluster, lend: str) -> None:
     """Print the command that makes another machine a node."""
-    with connect(coordinator) as cluster:
-        cluster.health()
-        directory = config.data_directory(os.environ)
-        machine = config.read_machine(directory)
-        if machine is not None and cluster.url == machine.url:
-            for line in invitation_lines(directory, machine):
-                click.echo(line)
-            return
-        url = cluster.url
-        secret_file = config.data_directory(os.environ) / config.SECRET_FILE
-        secret_known = config.find_secret(os.environ) is not None
+    cluster.health()
+    directory = config.data_directory(os.environ)
+    machine = config.read_machine(directory)
+    if machine is not None and cluster.url == machine.url:
+        for line in invitation_lines(directory, machine):
+            click.echo(line)
+        return
+    url = cluster.url
+    secret_file = config.data_directory(os.environ) / config.SECRET_FILE
+    secret_known = config.find_secret(os.environ) is not None
     host = urlsplit(url).hostname or ""
     for line in instructions(url, host, lend, secret_file=str(secret_file), secret_known=secret_known):
         click.echo(line)

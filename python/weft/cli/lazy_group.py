@@ -30,7 +30,7 @@ class LazyGroup(click.Group):
     def __init__(
         self,
         *arguments: Any,
-        modules: Mapping[str, str],
+        modules: Mapping[str, str] = MappingProxyType({}),
         sections: Mapping[str, Sequence[str]] | None = None,
         meant: Mapping[str, str] = MappingProxyType({}),
         **settings: Any,

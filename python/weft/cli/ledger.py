@@ -1,14 +1,15 @@
 """`weft ledger`: shows, checks and rebuilds the log."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Any
 
 import click
 from rich.table import Table
 
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed
 from weft.cli.output import console, new_table, print_json
 from weft.cli.servers import exec_module
@@ -18,18 +19,26 @@ from weft.model.sizes import format_size
 _PAGE = 1_000
 
 
+def _place_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options that say where the log is. They reach the coordinator's program under the same names."""
+    data_dir = click.option(
+        "--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one."
+    )
+    journal = click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
+    return data_dir(journal(command))
+
+
 @click.group()
 def ledger() -> None:
     """Show, check and rebuild the log."""
 
 
 @ledger.command()
-@coordinator_option
+@with_client
 @json_option
-def status(coordinator: str | None, as_json: bool) -> None:
+def status(client: Client, as_json: bool) -> None:
     """Show how far the log is committed and available, and what is pending."""
-    with open_client(coordinator) as client:
-        shown = client.show_ledger()
+    shown = client.show_ledger()
     if as_json:
         print_json(shown)
         return
@@ -49,12 +58,11 @@ def status(coordinator: str | None, as_json: bool) -> None:
 
 
 @ledger.command()
-@coordinator_option
+@with_client
 @json_option
-def layers(coordinator: str | None, as_json: bool) -> None:
+def layers(client: Client, as_json: bool) -> None:
     """Show every layer: its health, whether it takes writes, and its requests."""
-    with open_client(coordinator) as client:
-        shown = client.show_ledger().layers
+    shown = client.show_ledger().layers
     if as_json:
         print_json(shown)
     elif shown:
@@ -89,26 +97,24 @@ def _since(at_ms: int | None) -> str:
 
 @ledger.command()
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="How many to show.")
-@coordinator_option
+@with_client
 @json_option
-def pending(limit: int, coordinator: str | None, as_json: bool) -> None:
+def pending(limit: int, client: Client, as_json: bool) -> None:
     """List the blobs that a fallback has for the primary, in the order in which they are copied."""
-    with open_client(coordinator) as client:
-        _show_pending(client, limit, as_json, stuck=None, nothing="nothing is pending")
+    _show_pending(client, limit, as_json, stuck=None, nothing="nothing is pending")
 
 
 @ledger.command()
 @click.option("--retry", is_flag=True, help="Retry them now, and everything else that is pending.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="How many to show.")
-@coordinator_option
+@with_client
 @json_option
-def stuck(retry: bool, limit: int, coordinator: str | None, as_json: bool) -> None:
+def stuck(retry: bool, limit: int, client: Client, as_json: bool) -> None:
     """List the pending blobs that failed too often."""
-    with open_client(coordinator) as client:
-        if not retry:
-            _show_pending(client, limit, as_json, stuck=True, nothing="nothing is stuck")
-            return
-        report = client.reconcile()
+    if not retry:
+        _show_pending(client, limit, as_json, stuck=True, nothing="nothing is stuck")
+        return
+    report = client.reconcile()
     if as_json:
         print_json(report)
     else:
@@ -168,8 +174,7 @@ def _pending_table(lines: list[Any]) -> Table:
     metavar="SOURCE",
     help="A layer's name, several with commas, `layers` for all that are configured, or `journal`.",
 )
-@click.option("--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one.")
-@click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
+@_place_options
 @click.option("--cluster", metavar="ID", help="The cluster, by the beginning of its id, if the layers have several.")
 @click.option(
     "--list", "only_lists", is_flag=True, help="List the clusters whose logs are in the layers, and change nothing."
@@ -179,70 +184,62 @@ def _pending_table(lines: list[Any]) -> Table:
     is_flag=True,
     help="Give up acknowledged batches that are missing or damaged; a copy of the old data is kept.",
 )
-def rebuild(
-    source: str, data_dir: str | None, journal: str | None, cluster: str | None, *, only_lists: bool, force: bool
-) -> None:
+def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) -> None:
     """Replace this machine's journal and snapshots with rebuilt ones, while no coordinator runs here.
 
     A log without all batches that this machine knows to be acknowledged is refused. The old data is kept under another
     name. At the end, the position and the digest of the state are printed.
     """
-    arguments = ["--list-logs" if only_lists else "--rebuild-from", source]
-    arguments += _given(("--data-dir", data_dir), ("--journal", journal), ("--cluster", cluster))
-    if force:
-        arguments.append("--force")
-    exec_module("weft.coordinator", arguments)
+    work = ["--list-logs" if only_lists else "--rebuild-from", source]
+    _run_offline([*work, "--force"] if force else work, place)
 
 
 @ledger.command()
-@click.option("--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one.")
-@click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
-def begin(data_dir: str | None, journal: str | None) -> None:
+@_place_options
+def begin(**place: str | None) -> None:
     """Begin a new, empty log, although this disk or its layers have another, while no coordinator runs here.
 
     A coordinator without a journal restores the log from its layers. This command begins a new cluster instead. The old
     journal is kept under another name, and the old log stays in the layers.
     """
-    exec_module("weft.coordinator", ["--begin-log", *_given(("--data-dir", data_dir), ("--journal", journal))])
+    _run_offline(["--begin-log"], place)
 
 
 @ledger.command()
-@click.option("--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one.")
-@click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
-def branches(data_dir: str | None, journal: str | None) -> None:
+@_place_options
+def branches(**place: str | None) -> None:
     """List the branches of a log that forked, while no coordinator runs here.
 
     A log forks when a coordinator continued an older copy of it while a layer with the newer part was away.
     """
-    exec_module("weft.coordinator", ["--list-branches", *_given(("--data-dir", data_dir), ("--journal", journal))])
+    _run_offline(["--list-branches"], place)
 
 
 @ledger.command()
 @click.argument("branch")
-@click.option("--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one.")
-@click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
+@_place_options
 @click.option("--cluster", metavar="ID", help="The cluster, by the beginning of its id, if the layers have several.")
-def choose(branch: str, data_dir: str | None, journal: str | None, cluster: str | None) -> None:
+def choose(branch: str, **place: str | None) -> None:
     """Make BRANCH the log, while no coordinator runs here. Nothing is deleted.
 
     `weft ledger branches` lists them; the beginning of an id is enough. The others are kept in the data directory, and
     can be chosen later.
     """
-    given = _given(("--data-dir", data_dir), ("--journal", journal), ("--cluster", cluster))
-    exec_module("weft.coordinator", ["--choose-branch", branch, *given])
+    _run_offline(["--choose-branch", branch], place)
 
 
-def _given(*flags: tuple[str, str | None]) -> list[str]:
-    return [part for flag, value in flags if value is not None for part in (flag, value)]
+def _run_offline(work: list[str], place: Mapping[str, str | None]) -> None:
+    """Replace this process by the coordinator's program, which does the work and ends."""
+    given = {f"--{name.replace('_', '-')}": value for name, value in place.items() if value is not None}
+    exec_module("weft.coordinator", [*work, *chain.from_iterable(given.items())])
 
 
 @ledger.command()
-@coordinator_option
+@with_client
 @json_option
-def state(coordinator: str | None, as_json: bool) -> None:
+def state(client: Client, as_json: bool) -> None:
     """Show the coordinator's position, digests and counts."""
-    with open_client(coordinator) as client:
-        found = client.show_state()
+    found = client.show_state()
     if as_json:
         print_json(found, on_one_line=True)
         return
@@ -263,12 +260,11 @@ def state(coordinator: str | None, as_json: bool) -> None:
     metavar="SOURCE",
     help="`journal`, a layer's name, several with commas, or `layers` for all of them.",
 )
-@coordinator_option
+@with_client
 @json_option
-def verify(source: str, coordinator: str | None, as_json: bool) -> None:
+def verify(source: str, client: Client, as_json: bool) -> None:
     """Rebuild the state from the journal or from layers, and compare it with the live state byte for byte."""
-    with open_client(coordinator) as client:
-        report = client.rebuild_state(source=source)
+    report = client.rebuild_state(source=source)
     if as_json:
         print_json(report, on_one_line=True)
     else:
@@ -294,10 +290,9 @@ def verify(source: str, coordinator: str | None, as_json: bool) -> None:
 
 
 @ledger.command()
-@coordinator_option
-def snapshot(coordinator: str | None) -> None:
+@with_client
+def snapshot(client: Client) -> None:
     """Take a snapshot now and store it in the layers, which then can restore the log without older batches."""
-    with open_client(coordinator) as client:
-        taken = client.take_snapshot()
+    taken = client.take_snapshot()
     where = "on the coordinator's disk and in the layers" if taken.available else "on the coordinator's disk alone"
     click.echo(f"the state at position {taken.position} is {where}")

@@ -9,7 +9,7 @@ from msgspec import Struct
 from rich.table import Table
 
 from weft import config
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.state_words import node_state
@@ -42,12 +42,11 @@ class NodeLines(Struct, frozen=True, kw_only=True):
 
 
 @click.command("list")
-@coordinator_option
+@with_client
 @json_option
-def list_nodes(coordinator: str | None, as_json: bool) -> None:
+def list_nodes(client: Client, as_json: bool) -> None:
     """List the nodes, whatever their status."""
-    with open_client(coordinator) as client:
-        listed = _read_nodes(client)
+    listed = _read_nodes(client)
     if as_json:
         print_json(listed)
     elif listed.nodes:
@@ -59,49 +58,46 @@ def list_nodes(coordinator: str | None, as_json: bool) -> None:
 @click.command("drain")
 @click.argument("node_id")
 @click.option("--wait", is_flag=True, help="Wait until the machine may go: other nodes have its memory and objects.")
-@coordinator_option
+@with_client
 @json_option
-def drain_node(node_id: str, wait: bool, coordinator: str | None, as_json: bool) -> None:
+def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
     """Give a node no new work, and move what it holds to others."""
     undo = f"`weft node resume {node_id}` undoes this"
-    with open_client(coordinator) as client:
-        standing = client.drain_node(node_id=node_id)
-        if wait:
-            try:
-                left = _wait_until_moved(client, node_id)
-            except KeyboardInterrupt:
-                raise CommandFailed(f"node {node_id} goes on moving what it holds; {undo}") from None
-            if left.extents:
-                raise CommandFailed(f"{_what_stays(client, left)}. Node {node_id} gets no new work; {undo}")
+    standing = client.drain_node(node_id=node_id)
+    if wait:
+        try:
+            left = _wait_until_moved(client, node_id)
+        except KeyboardInterrupt:
+            raise CommandFailed(f"node {node_id} goes on moving what it holds; {undo}") from None
+        if left.extents:
+            raise CommandFailed(f"{_what_stays(client, left)}. Node {node_id} gets no new work; {undo}")
     done = "holds nothing that other nodes lack; the machine may go" if wait else "gets no new work"
     _print(standing, as_json, f"node {node_id} {done}; {undo}")
 
 
 @click.command("resume")
 @click.argument("node_id")
-@coordinator_option
+@with_client
 @json_option
-def resume_node(node_id: str, coordinator: str | None, as_json: bool) -> None:
+def resume_node(node_id: str, client: Client, as_json: bool) -> None:
     """Give a drained node work again."""
-    with open_client(coordinator) as client:
-        standing = client.resume_node(node_id=node_id)
+    standing = client.resume_node(node_id=node_id)
     _print(standing, as_json, f"node {node_id} gets work again")
 
 
 @click.command("remove")
 @click.argument("node_id")
 @click.option("--force", is_flag=True, help="Also if it runs, and regions lose memory that no other node has.")
-@coordinator_option
+@with_client
 @json_option
-def remove_node(node_id: str, force: bool, coordinator: str | None, as_json: bool) -> None:
+def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> None:
     """Remove a node from the cluster; what it held is lost."""
-    with open_client(coordinator) as client:
-        if not force and (alone := client.show_node_memory(node_id=node_id).alone) and _is_running(client, node_id):
-            raise CommandFailed(
-                f"node {node_id} runs, and only it has extents of these regions: {_count_extents(alone)}; "
-                f"`weft node drain {node_id} --wait` moves them, and --force loses them"
-            )
-        removed = client.remove_node(node_id=node_id)
+    if not force and (alone := client.show_node_memory(node_id=node_id).alone) and _is_running(client, node_id):
+        raise CommandFailed(
+            f"node {node_id} runs, and only it has extents of these regions: {_count_extents(alone)}; "
+            f"`weft node drain {node_id} --wait` moves them, and --force loses them"
+        )
+    removed = client.remove_node(node_id=node_id)
     _print(
         removed, as_json, f"node {node_id} was removed; the cluster has {format_count(removed.remaining_nodes, 'node')}"
     )

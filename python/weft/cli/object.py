@@ -10,7 +10,7 @@ import click
 import msgspec
 from rich.table import Table
 
-from weft.cli.connection import connect, coordinator_option, json_option
+from weft.cli.connection import json_option, with_cluster
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
@@ -29,11 +29,11 @@ _SHORT = 16
 @click.argument("file", metavar="FILE", type=FilePath(dir_okay=False, allow_dash=True))
 @click.option("--name", metavar="NAME", help="A name to find it by, such as data/train.parquet.")
 @click.option("--replicas", type=click.IntRange(min=1), default=REPLICA_COUNT, show_default=True, help="Copies.")
-@coordinator_option
+@with_cluster
 @json_option
-def put(file: Path, name: str | None, replicas: int, coordinator: str | None, as_json: bool) -> None:
+def put(file: Path, name: str | None, replicas: int, cluster: Cluster, as_json: bool) -> None:
     """Store a file, or - for standard input, on several machines, and print its hash."""
-    with connect(coordinator) as cluster, transfer_bar(f"storing {file.name}") as progress:
+    with transfer_bar(f"storing {file.name}") as progress:
         content = sys.stdin.buffer if str(file) == "-" else file
         stored = cluster.objects.put(content, replicas, name=name, progress=progress)
     if as_json:
@@ -71,14 +71,14 @@ def put(file: Path, name: str | None, replicas: int, coordinator: str | None, as
     type=FilePath(),
     help="The file to write; standard output by default.",
 )
-@coordinator_option
+@with_cluster
 @json_option
 def get(
     hash: str,  # noqa: A002 — its name on the command line.
     offset: str | None,
     size: str | None,
     output: Path | None,
-    coordinator: str | None,
+    cluster: Cluster,
     as_json: bool,
 ) -> None:
     """Fetch an object by its name, its hash or at least the first 16 digits of the hash.
@@ -90,7 +90,7 @@ def get(
         output = None
     if as_json and output is None:
         raise click.UsageError("--json prints the result on standard output; name a file for the bytes with -o")
-    with connect(coordinator) as cluster, transfer_bar(f"fetching {hash}") as progress:
+    with transfer_bar(f"fetching {hash}") as progress:
         if offset is not None or size is not None:
             _get_part(cluster, hash, offset or "0", size, output)
             return
@@ -132,7 +132,6 @@ def _get_part(cluster: Cluster, name: str, offset: str, size: str | None, output
 @click.group(
     "object",
     cls=LazyGroup,
-    modules={},
     meant={"ls": "`weft object list`", "rm": "`weft object remove NAME`", "delete": "`weft object remove NAME`"},
 )
 def objects() -> None:
@@ -145,12 +144,11 @@ objects.add_command(get)
 
 @objects.command("names")
 @click.argument("folder", default="")
-@coordinator_option
+@with_cluster
 @json_option
-def list_names(folder: str, coordinator: str | None, as_json: bool) -> None:
+def list_names(folder: str, cluster: Cluster, as_json: bool) -> None:
     """List the names of objects, all or those in a folder."""
-    with connect(coordinator) as cluster:
-        named = list(cluster.names(folder))
+    named = list(cluster.names(folder))
     if as_json:
         print_json(named)
     elif named:
@@ -165,12 +163,11 @@ def list_names(folder: str, coordinator: str | None, as_json: bool) -> None:
 @objects.command("list")
 @click.option("--under-replicated", is_flag=True, help="Only those that need more copies and can get them.")
 @click.option("--absent", is_flag=True, help="Only those without any copy.")
-@coordinator_option
+@with_cluster
 @json_option
-def list_objects(under_replicated: bool, absent: bool, coordinator: str | None, as_json: bool) -> None:
+def list_objects(under_replicated: bool, absent: bool, cluster: Cluster, as_json: bool) -> None:
     """List the objects."""
-    with connect(coordinator) as cluster:
-        listed = _all_pages(cluster, under_replicated, absent)
+    listed = _all_pages(cluster, under_replicated, absent)
     if as_json:
         print_json(listed)
         return
@@ -187,12 +184,11 @@ def list_objects(under_replicated: bool, absent: bool, coordinator: str | None, 
 
 @objects.command("locate")
 @click.argument("hash", metavar="OBJECT")
-@coordinator_option
+@with_cluster
 @json_option
-def locate(hash: str, coordinator: str | None, as_json: bool) -> None:  # noqa: A002 — its name on the command line.
+def locate(hash: str, cluster: Cluster, as_json: bool) -> None:  # noqa: A002 — its name on the command line.
     """Show which nodes hold an object."""
-    with connect(coordinator) as cluster:
-        found = cluster.objects.locate(hash)
+    found = cluster.objects.locate(hash)
     if as_json:
         print_json(found)
         return
@@ -206,15 +202,14 @@ def locate(hash: str, coordinator: str | None, as_json: bool) -> None:  # noqa: 
 
 @objects.command("remove")
 @click.argument("hash", metavar="OBJECT")
-@coordinator_option
+@with_cluster
 @json_option
-def remove(hash: str, coordinator: str | None, as_json: bool) -> None:  # noqa: A002 — its name on the command line.
+def remove(hash: str, cluster: Cluster, as_json: bool) -> None:  # noqa: A002 — its name on the command line.
     """Delete an object on every machine that holds it. OBJECT is its name or all 64 digits of its hash.
 
     An object that is given by name loses that name. It is deleted if it has no other name.
     """
-    with connect(coordinator) as cluster:
-        cluster.objects.remove(hash)
+    cluster.objects.remove(hash)
     if as_json:
         print_json({"hash": hash, "removed": True}, on_one_line=True)
     else:

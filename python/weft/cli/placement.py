@@ -3,9 +3,10 @@
 import click
 import msgspec
 
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed
 from weft.cli.output import console, new_table, print_json
+from weft.client import Client
 from weft.model.errors import NoSuitableNode
 
 
@@ -15,14 +16,13 @@ from weft.model.errors import NoSuitableNode
 @click.option(
     "--receipt", is_flag=True, help="Have several coordinators certify it; `weft receipt get` shows the receipt."
 )
-@coordinator_option
+@with_client
 @json_option
-def placement(key: str, rf: int, receipt: bool, coordinator: str | None, as_json: bool) -> None:
+def placement(key: str, rf: int, receipt: bool, client: Client, as_json: bool) -> None:
     """Show the nodes on which an object's hash belongs, in order of preference."""
-    with open_client(coordinator) as client:
-        nodes: list[str] = (
-            client.request_receipt(workload=key, rf=rf).nodes if receipt else client.place_key(hash=key, rf=rf)
-        )
+    nodes: list[str] = (
+        client.request_receipt(workload=key, rf=rf).nodes if receipt else client.place_key(hash=key, rf=rf)
+    )
     if as_json:
         print_json(nodes, on_one_line=True)
     else:
@@ -38,7 +38,7 @@ def placement(key: str, rf: int, receipt: bool, coordinator: str | None, as_json
     "--io-tolerance", type=click.FloatRange(0, 1), help="The highest I/O pressure that the workload tolerates."
 )
 @click.option("--explain", is_flag=True, help="Show the rating of every node.")
-@coordinator_option
+@with_client
 @json_option
 def schedule(
     cpu: float | None,
@@ -47,7 +47,7 @@ def schedule(
     max_latency_ms: float | None,
     io_tolerance: float | None,
     explain: bool,
-    coordinator: str | None,
+    client: Client,
     as_json: bool,
 ) -> None:
     """Show the node that suits a workload best."""
@@ -58,15 +58,14 @@ def schedule(
         "max_latency_ms": max_latency_ms,
         "io_tolerance": io_tolerance,
     }
-    with open_client(coordinator) as client:
-        try:
-            chosen = client.schedule(explain=explain, **needs)
-        except NoSuitableNode as error:
-            if explain and not as_json:
-                _show(error.facts.get("explanation", []))
-            elif explain:
-                print_json({"node_id": None, "explanation": error.facts["explanation"]}, on_one_line=True)
-            raise CommandFailed("no suitable node; --explain says why each was refused") from error
+    try:
+        chosen = client.schedule(explain=explain, **needs)
+    except NoSuitableNode as error:
+        if explain and not as_json:
+            _show(error.facts.get("explanation", []))
+        elif explain:
+            print_json({"node_id": None, "explanation": error.facts["explanation"]}, on_one_line=True)
+        raise CommandFailed("no suitable node; --explain says why each was refused") from error
     if as_json:
         print_json(chosen, on_one_line=True)
         return

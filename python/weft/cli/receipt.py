@@ -11,10 +11,11 @@ from typing import TypeVar
 import click
 import msgspec
 
-from weft.cli.connection import coordinator_option, json_option, open_client
+from weft.cli.connection import json_option, with_client
 from weft.cli.failure import CommandFailed, failures_as_sentences, one_sentence
 from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
+from weft.client import Client
 from weft.model.receipt_file import OptimisticReceipt, SignedReceipt
 
 WAIT_S_MAX = 30
@@ -32,12 +33,11 @@ def receipt() -> None:
 @click.argument("workload")
 @click.option("--rf", type=click.IntRange(1, 1_024), default=3, show_default=True, help="How many nodes.")
 @click.option("--output", "-o", type=_FILE, help="Write the coordinator's own, optimistic receipt to this file.")
-@coordinator_option
+@with_client
 @json_option
-def request(workload: str, rf: int, output: Path | None, coordinator: str | None, as_json: bool) -> None:
+def request(workload: str, rf: int, output: Path | None, client: Client, as_json: bool) -> None:
     """Place a workload, and have the committee certify the placement."""
-    with open_client(coordinator) as client:
-        found = client.request_receipt(workload=workload, rf=rf)
+    found = client.request_receipt(workload=workload, rf=rf)
     if output is not None:
         _write(output, found.optimistic)
     if as_json:
@@ -57,11 +57,10 @@ def request(workload: str, rf: int, output: Path | None, coordinator: str | None
     help="Seconds to wait for it.",
 )
 @click.option("--output", "-o", type=_FILE, help="Write it to this file.")
-@coordinator_option
-def get(workload: str, wait_s: int, output: Path | None, coordinator: str | None) -> None:
+@with_client
+def get(workload: str, wait_s: int, output: Path | None, client: Client) -> None:
     """Get a workload's receipt as JSON."""
-    with open_client(coordinator) as client:
-        found = client.show_receipt(workload=workload, wait_ms=1_000 * wait_s)
+    found = client.show_receipt(workload=workload, wait_ms=1_000 * wait_s)
     if output is None:
         print_json(found)
         return
@@ -116,12 +115,11 @@ def challenge(optimistic: Path, file: Path) -> None:
 @receipt.command(name="list")
 @click.option("--after", type=click.IntRange(0), default=0, help="Begin after this number.")
 @click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="Show up to this many.")
-@coordinator_option
+@with_client
 @json_option
-def list_receipts(after: int, limit: int, coordinator: str | None, as_json: bool) -> None:
+def list_receipts(after: int, limit: int, client: Client, as_json: bool) -> None:
     """List receipts by number."""
-    with open_client(coordinator) as client:
-        found = client.list_receipts(after=after, limit=limit)
+    found = client.list_receipts(after=after, limit=limit)
     if as_json:
         print_json(found, on_one_line=True)
         return
@@ -140,12 +138,11 @@ def list_receipts(after: int, limit: int, coordinator: str | None, as_json: bool
 @click.option(
     "--replace", is_flag=True, help="As --rotate, for a committee that can no longer sign: without a hand-over."
 )
-@coordinator_option
+@with_client
 @json_option
-def committee(rotate: bool, replace: bool, coordinator: str | None, as_json: bool) -> None:
+def committee(rotate: bool, replace: bool, client: Client, as_json: bool) -> None:
     """Show the coordinators that sign receipts, and their public key."""
-    with open_client(coordinator) as client:
-        found = client.form_committee(replace=replace) if rotate or replace else client.show_committee()
+    found = client.form_committee(replace=replace) if rotate or replace else client.show_committee()
     if as_json:
         print_json(found, on_one_line=True)
         return

@@ -7,12 +7,12 @@ from typing import Any
 import click
 from rich.table import Table
 
-from weft.cli.connection import connect, coordinator_option, end_without_nodes, json_option
+from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
 from weft.cli.state_words import region_state
-from weft.client import AttachmentInfo, ExtentInfo, RegionInfo
+from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
 from weft.model.errors import RegionInUse
 from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.sizes import format_size
@@ -32,7 +32,6 @@ replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.opti
 
 @click.group(
     cls=LazyGroup,
-    modules={},
     meant={"ls": "`weft region list`", "rm": "`weft region delete NAME`", "remove": "`weft region delete NAME`"},
 )
 def region() -> None:
@@ -40,11 +39,11 @@ def region() -> None:
 
 
 @region.command("list")
-@coordinator_option
+@with_cluster
 @json_option
-def list_regions(coordinator: str | None, as_json: bool) -> None:
+def list_regions(cluster: Cluster, as_json: bool) -> None:
     """List the regions."""
-    with connect(coordinator) as cluster, nullcontext() if as_json else end_without_nodes(cluster):
+    with nullcontext() if as_json else end_without_nodes(cluster):
         listed = cluster.capacity()
     if as_json:
         print_json(listed)
@@ -61,14 +60,11 @@ def list_regions(coordinator: str | None, as_json: bool) -> None:
 @click.argument("size")
 @click.option("--lenders", type=click.IntRange(min=1), help="Spread it over at most this many machines.")
 @replicas_option
-@coordinator_option
+@with_cluster
 @json_option
-def create_region(
-    name: str, size: str, lenders: int | None, replicas: int, coordinator: str | None, as_json: bool
-) -> None:
+def create_region(name: str, size: str, lenders: int | None, replicas: int, cluster: Cluster, as_json: bool) -> None:
     """Create a region and wait until its lenders have reserved the memory."""
-    with connect(coordinator) as cluster:
-        made = cluster.region(name, size=size, lenders=lenders, replicas=replicas).wait_ready()
+    made = cluster.region(name, size=size, lenders=lenders, replicas=replicas).wait_ready()
     if as_json:
         print_json(made.info)
     else:
@@ -77,12 +73,11 @@ def create_region(
 
 @region.command("show")
 @click.argument("name")
-@coordinator_option
+@with_cluster
 @json_option
-def show_region(name: str, coordinator: str | None, as_json: bool) -> None:
+def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
     """Show where each part of a region is, and how often programs read it over the network."""
-    with connect(coordinator) as cluster:
-        info = cluster.ask(cluster.coordinator.region(name))
+    info = cluster.ask(cluster.coordinator.region(name))
     if as_json:
         print_json(info)
         return
@@ -105,36 +100,33 @@ def show_region(name: str, coordinator: str | None, as_json: bool) -> None:
 
 @region.command("seal")
 @click.argument("name")
-@coordinator_option
-def seal_region(name: str, coordinator: str | None) -> None:
+@with_cluster
+def seal_region(name: str, cluster: Cluster) -> None:
     """End writing to a region, so that any number of programs may read it."""
-    with connect(coordinator) as cluster:
-        cluster.region(name).seal()
+    cluster.region(name).seal()
     click.echo(f"region {name} is sealed; `weft region unseal {name}` undoes this")
 
 
 @region.command("unseal")
 @click.argument("name")
-@coordinator_option
-def unseal_region(name: str, coordinator: str | None) -> None:
+@with_cluster
+def unseal_region(name: str, cluster: Cluster) -> None:
     """Allow writing to a sealed region again."""
-    with connect(coordinator) as cluster:
-        cluster.region(name).unseal()
+    cluster.region(name).unseal()
     click.echo(f"region {name} can be written")
 
 
 @region.command("delete")
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Close its attachments first; what they did not flush is lost.")
-@coordinator_option
+@with_cluster
 @json_option
-def delete_region(name: str, force: bool, coordinator: str | None, as_json: bool) -> None:
+def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> None:
     """Delete a region and return the memory to its lenders."""
-    with connect(coordinator) as cluster:
-        try:
-            cluster.ask(cluster.coordinator.delete_region(name, force=force))
-        except RegionInUse as error:
-            raise CommandFailed(f"{error}; --force closes them, and loses what they did not flush") from error
+    try:
+        cluster.ask(cluster.coordinator.delete_region(name, force=force))
+    except RegionInUse as error:
+        raise CommandFailed(f"{error}; --force closes them, and loses what they did not flush") from error
     if as_json:
         print_json({"status": "deleting", "name": name}, on_one_line=True)
     else:
@@ -144,18 +136,17 @@ def delete_region(name: str, force: bool, coordinator: str | None, as_json: bool
 @region.command("detach")
 @click.argument("name")
 @click.option("--holder", help="Only the attachments of this holder, as `weft region list` shows it.")
-@coordinator_option
+@with_cluster
 @json_option
-def detach_region(name: str, holder: str | None, coordinator: str | None, as_json: bool) -> None:
+def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool) -> None:
     """Close the attachments of a region whose holders are gone; their unflushed writes are lost."""
-    with connect(coordinator) as cluster:
-        open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
-        closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
-        if holder is not None and not closing:
-            holders = ", ".join(attachment.holder for attachment in open_ones) or "no program"
-            raise CommandFailed(f"region {name} is not attached by {holder}; it is attached by {holders}")
-        for attachment in closing:
-            cluster.ask(cluster.coordinator.detach(name, attachment.attachment_id))
+    open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
+    closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
+    if holder is not None and not closing:
+        holders = ", ".join(attachment.holder for attachment in open_ones) or "no program"
+        raise CommandFailed(f"region {name} is not attached by {holder}; it is attached by {holders}")
+    for attachment in closing:
+        cluster.ask(cluster.coordinator.detach(name, attachment.attachment_id))
     if as_json:
         closed = [{"attachment_id": attachment.attachment_id, "holder": attachment.holder} for attachment in closing]
         print_json({"name": name, "closed": closed}, on_one_line=True)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from weft.cli.connection import connect, coordinator_option
+from weft.cli.connection import with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
 from weft.cli.region import region, replicas_option
@@ -23,13 +23,13 @@ _PART_BYTES = 8 << 20
 @click.argument("file", type=FilePath(exists=True, dir_okay=False))
 @click.argument("name")
 @replicas_option
-@coordinator_option
-def load_region(file: Path, name: str, replicas: int, coordinator: str | None) -> None:
+@with_cluster
+def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
     """Make a sealed region from a file."""
     size_bytes = file.stat().st_size
     if not size_bytes:
         raise CommandFailed(f"{file} is empty, and a region has at least one byte")
-    with connect(coordinator) as cluster, file.open("rb") as source:
+    with file.open("rb") as source:
 
         def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
             data = source.read(part_bytes)
@@ -44,20 +44,19 @@ def load_region(file: Path, name: str, replicas: int, coordinator: str | None) -
 @region.command("save")
 @click.argument("name")
 @click.argument("file", type=FilePath(dir_okay=False))
-@coordinator_option
-def save_region(name: str, file: Path, coordinator: str | None) -> None:
+@with_cluster
+def save_region(name: str, file: Path, cluster: Cluster) -> None:
     """Write a sealed region to a file, which appears when it is complete, or to a device or a pipe."""
-    with connect(coordinator) as cluster:
-        source = cluster.region(name)
-        with source.attach("read") as memory, progress_bar(f"saving {name}", source.size_bytes) as advance:
+    source = cluster.region(name)
+    with source.attach("read") as memory, progress_bar(f"saving {name}", source.size_bytes) as advance:
 
-            def produce(write: Write) -> None:
-                for offset in range(0, source.size_bytes, _PART_BYTES):
-                    part_bytes = min(_PART_BYTES, source.size_bytes - offset)
-                    write(memory.read(offset, part_bytes))
-                    advance(offset + part_bytes)
+        def produce(write: Write) -> None:
+            for offset in range(0, source.size_bytes, _PART_BYTES):
+                part_bytes = min(_PART_BYTES, source.size_bytes - offset)
+                write(memory.read(offset, part_bytes))
+                advance(offset + part_bytes)
 
-            stream_into_path(produce, file)
+        stream_into_path(produce, file)
     message = f"{file} holds the {format_size(source.size_bytes)} of region {name}"
     click.echo(message, err=own_descriptor(file) is not None)
 
@@ -66,17 +65,16 @@ def save_region(name: str, file: Path, coordinator: str | None) -> None:
 @click.argument("source")
 @click.argument("name")
 @replicas_option
-@coordinator_option
-def copy_region(source: str, name: str, replicas: int, coordinator: str | None) -> None:
+@with_cluster
+def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None:
     """Make another sealed region with the content of a sealed one."""
-    with connect(coordinator) as cluster:
-        original = cluster.region(source)
-        with original.attach("read") as content:
+    original = cluster.region(source)
+    with original.attach("read") as content:
 
-            def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
-                memory.write(offset, content.read(offset, part_bytes))
+        def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
+            memory.write(offset, content.read(offset, part_bytes))
 
-            _make(cluster, name, original.size_bytes, replicas, fill)
+        _make(cluster, name, original.size_bytes, replicas, fill)
     click.echo(f"region {name} holds the {format_size(original.size_bytes)} of {source}, and is sealed")
 
 

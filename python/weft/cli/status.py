@@ -9,10 +9,10 @@ from msgspec import Struct
 from rich.table import Table
 
 from weft.cli.cache import cache_table
-from weft.cli.connection import connect, coordinator_option, end_without_nodes, json_option
+from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.state_words import given_back, node_state, region_state, troubles
-from weft.client import CacheSummary, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
+from weft.client import CacheSummary, Cluster, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
 from weft.model.errors import NotFound
@@ -30,11 +30,11 @@ class Status(Struct, frozen=True, kw_only=True):
 
 @click.command()
 @click.option("--peers", is_flag=True, help="Show how each node reaches others, and why no better transport is used.")
-@coordinator_option
+@with_cluster
 @json_option
-def status(peers: bool, coordinator: str | None, as_json: bool) -> None:
+def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the nodes, the regions and the caches."""
-    with connect(coordinator) as cluster, nullcontext() if as_json else end_without_nodes(cluster):
+    with nullcontext() if as_json else end_without_nodes(cluster):
         caches = []
         # A coordinator of an earlier version has no such route.
         with suppress(NotFound):

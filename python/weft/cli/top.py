@@ -10,10 +10,10 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from weft.cli.connection import PATIENCE_S, coordinator_option, json_option, open_client
+from weft.cli.connection import PATIENCE_S, json_option, with_client
 from weft.cli.output import console, format_count, print_json
 from weft.cli.state_words import lending_words, overview_state
-from weft.client import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
+from weft.client import Client, ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
 from weft.model.errors import WeftError
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_size
@@ -39,32 +39,31 @@ _HEADINGS: Final = 8
 
 
 @click.command()
-@coordinator_option
+@with_client
 @json_option
-def top(coordinator: str | None, as_json: bool) -> None:
+def top(client: Client, as_json: bool) -> None:
     """Show the cluster live: machines, regions, traffic and the log. Ctrl-C ends it."""
-    with open_client(coordinator) as client:
-        shown: OverviewPart = client.call("show_overview", patience_s=PATIENCE_S)
-        if as_json:
-            print_json(shown)
-            return
-        out = console()
-        if not out.is_terminal:
-            out.print(draw(shown, lines=10_000))
-            return
-        trouble = ""
-        with Live(console=out, screen=True, auto_refresh=False) as live:
-            while True:
-                live.update(draw(shown, lines=shutil.get_terminal_size().lines, trouble=trouble), refresh=True)
-                try:
-                    time.sleep(_EVERY_S)
-                    shown, trouble = client.call("show_overview", patience_s=PATIENCE_S), ""
-                except KeyboardInterrupt:
-                    return
-                except WeftError as error:
-                    if not error.temporary:
-                        raise
-                    trouble = str(error)
+    shown: OverviewPart = client.call("show_overview", patience_s=PATIENCE_S)
+    if as_json:
+        print_json(shown)
+        return
+    out = console()
+    if not out.is_terminal:
+        out.print(draw(shown, lines=10_000))
+        return
+    trouble = ""
+    with Live(console=out, screen=True, auto_refresh=False) as live:
+        while True:
+            live.update(draw(shown, lines=shutil.get_terminal_size().lines, trouble=trouble), refresh=True)
+            try:
+                time.sleep(_EVERY_S)
+                shown, trouble = client.call("show_overview", patience_s=PATIENCE_S), ""
+            except KeyboardInterrupt:
+                return
+            except WeftError as error:
+                if not error.temporary:
+                    raise
+                trouble = str(error)
 
 
 def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableType:

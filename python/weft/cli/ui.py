@@ -5,19 +5,19 @@ import os
 import click
 
 from weft import config
-from weft.cli.connection import connect, coordinator_option
+from weft.cli.connection import with_cluster
+from weft.client import Cluster
 from weft.dataplane.own_address import own_address
 
 
 @click.command()
-@coordinator_option
-def ui(coordinator: str | None) -> None:
+@with_cluster
+def ui(cluster: Cluster) -> None:
     """Print the link to the page that shows the cluster in a browser."""
-    with connect(coordinator) as cluster:
-        cluster.health()
-        token = config.client_token(os.environ)
-        link = f"{_reached_from_elsewhere(cluster.url)}/ui"
-        click.echo(link + (f"#token={token}" if token is not None else ""))
+    cluster.health()
+    token = config.client_token(os.environ)
+    link = f"{_reached_from_elsewhere(cluster.url)}/ui"
+    click.echo(link + (f"#token={token}" if token is not None else ""))
     if token is not None:
         click.echo("The link has a token, which gives access to the cluster. Treat it like a key.", err=True)
 

@@ -18,7 +18,7 @@ import time
 from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import Self
 
 from weft.cli.demo.interrupt import stop_repeating
@@ -174,9 +174,7 @@ class Crew:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         # A second Ctrl-C during the clean-up must not leave anything behind.
         stop_repeating()
         previous = signal.signal(signal.SIGINT, signal.SIG_IGN)

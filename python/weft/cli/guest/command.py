@@ -5,10 +5,11 @@ The commands for guests that run already are here: `list`, `send`, `save` and `r
 
 import click
 
-from weft.cli.connection import connect, coordinator_option, json_option
+from weft.cli.connection import json_option, with_cluster
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, new_table, print_json
+from weft.client import Cluster
 from weft.client.guest.control_socket import GuestAnswer, GuestRequest, ask_guest
 from weft.client.guest.regions import guest_of, machine_of
 from weft.model.region import GUEST_PREFIX
@@ -28,12 +29,11 @@ def guest() -> None:
 
 
 @guest.command("list")
-@coordinator_option
+@with_cluster
 @json_option
-def list_guests(coordinator: str | None, as_json: bool) -> None:
+def list_guests(cluster: Cluster, as_json: bool) -> None:
     """List the guests: where each runs, and how much of its memory is there."""
-    with connect(coordinator) as cluster:
-        guests = [region.info for region in cluster.regions() if region.name.startswith(GUEST_PREFIX)]
+    guests = [region.info for region in cluster.regions() if region.name.startswith(GUEST_PREFIX)]
     if as_json:
         print_json(guests)
         return
