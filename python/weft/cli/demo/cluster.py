@@ -1,13 +1,17 @@
 """Starts the demo's coordinator and nodes, and waits until each is ready."""
 
 import re
+import time
 from collections.abc import Mapping
+from contextlib import suppress
 from types import MappingProxyType
 
 from msgspec import Struct
 
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.failure import CommandFailed
+from weft.client import Client, CommitteeInfo
+from weft.model.errors import CommitteeNotFound
 
 COORDINATOR = "WEFT_COORDINATOR"
 OWN_SETTINGS = frozenset(
@@ -67,6 +71,7 @@ OWN_SETTINGS = frozenset(
 """Variables that a user may have set for a real cluster. No demo may reach that, its journal or its layers."""
 # How long a process may take to be ready: starting Python, opening a journal, binding a port.
 _START_S = 15.0
+_COMMITTEE_S = 20.0
 
 
 class DemoNode(Struct, frozen=True, kw_only=True):
@@ -78,11 +83,11 @@ class DemoNode(Struct, frozen=True, kw_only=True):
     port: int
 
 
-def start_coordinator(crew: Crew, settings: Mapping[str, str] = MappingProxyType({})) -> str:
+def start_coordinator(crew: Crew, settings: Mapping[str, str] = MappingProxyType({}), host: str = "127.0.0.1") -> str:
     """Start a coordinator on a free port and return its URL."""
     child = crew.start(
         "coordinator",
-        *("-m", "weft.coordinator", "--host", "127.0.0.1", "--port", "0", "--data-dir", str(crew.folder)),
+        *("-m", "weft.coordinator", "--host", host, "--port", "0", "--data-dir", str(crew.folder)),
         environment=settings,
     )
     line = child.line_with("http://", _START_S)
@@ -99,14 +104,25 @@ def start_node(
     lend_bytes: int,
     *,
     port: int | None = None,
+    host: str | None = None,
     drain_ms: int = 0,
     environment: Mapping[str, str] = MappingProxyType({}),
 ) -> DemoNode:
     """Start a node and wait until it lends memory. Unless `drain_ms` is set, it ends without moving its extents."""
-    ports = crew.ports.flags(port)
+    address = (*crew.ports.flags(port), *(("--host", host) if host else ()))
     # Uses a temporary store, not the one that a node of this name may have on this machine.
     own = ("--objects", str(crew.folder / "objects" / name))
     flags = ("--name", name, "--lend", str(lend_bytes), "--coordinator", url, "--drain-ms", str(drain_ms))
-    child = crew.start(name, "-m", "weft.agent", *flags, *own, *ports, environment=environment)
+    child = crew.start(name, "-m", "weft.agent", *flags, *own, *address, environment=environment)
     line = child.line_with(f"weft node {name} lending", _START_S)
     return DemoNode(name=name, child=child, line=line, port=int(line.rpartition(":")[2]))
+
+
+def wait_for_committee(client: Client) -> CommitteeInfo | None:
+    """The committee that coordinators form after their start; None if they form none in time."""
+    ends_s = time.monotonic() + _COMMITTEE_S
+    while time.monotonic() < ends_s:
+        with suppress(CommitteeNotFound):
+            return client.show_committee()
+        time.sleep(0.05)
+    return None

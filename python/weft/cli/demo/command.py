@@ -58,7 +58,7 @@ def memory(file: Path | None, size: str) -> None:
                 "give a smaller --size, or a smaller file"
             )
     with demo_failures():
-        run(Console(), corpus)
+        run(Console(highlight=False), corpus)
 
 
 demo.add_command(guest)

@@ -41,7 +41,7 @@ def guest() -> None:
     if (obstacle := find_guest_obstacle()) is not None:
         raise CommandFailed(f"`weft guest` does not work here: {obstacle}")
     with demo_failures():
-        run(Console())
+        run(Console(highlight=False))
 
 
 def run(console: Console) -> None:
@@ -50,11 +50,10 @@ def run(console: Console) -> None:
     with Crew({"WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp"}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
         for name in LENDERS:
-            console.print(start_node(crew, name, url, _LEND_BYTES).line, highlight=False)
+            console.print(start_node(crew, name, url, _LEND_BYTES).line)
         linux = SmallLinux.make(crew.folder / "linux")
         console.print(
-            f"\nbooting a Linux with {_MEMORY_MIB} MiB, of which {_LOCAL} may be here; it writes {_FILES} MiB of files",
-            highlight=False,
+            f"\nbooting a Linux with {_MEMORY_MIB} MiB, of which {_LOCAL} may be here; it writes {_FILES} MiB of files"
         )
         here = _start(crew, url, linux)
         here.line_with("filled", _BOOT_S)
@@ -66,20 +65,19 @@ def run(console: Console) -> None:
             if use is not None:
                 console.print(
                     f"  {format_size(use.resident_bytes)} of it are here; {use.remote_faults:,} times its processors "
-                    "waited for the rest",
-                    highlight=False,
+                    "waited for the rest"
                 )
         there = _start(crew, url, linux, "--again", "--node", "next-door")
         there.line_with("waiting for the guest", _MOVE_S)
-        console.print("\nsending it to another QEMU while it runs", highlight=False)
+        console.print("\nsending it to another QEMU while it runs")
         sent = crew.start(
             "send", "-m", "weft.cli", "guest", "send", _NAME, "--to", "next-door", environment={COORDINATOR: url}
         )
         if sent.wait(_MOVE_S) != 0:
             raise CommandFailed(f"the guest could not be sent: {sent.last_line}")
         for line in sent.lines:
-            console.print(f"  {line}", highlight=False)
-        console.print(f"  {there.line_with('goes on here', _MOVE_S).removeprefix('weft: ')}", highlight=False)
+            console.print(f"  {line}")
+        console.print(f"  {there.line_with('goes on here', _MOVE_S).removeprefix('weft: ')}")
         _check_files(console, there)
     console.print("\nevery process has ended, and all files are removed")
     console.print("next: `weft guest qemu -- ARGUMENTS` starts your own guest so")
@@ -101,4 +99,4 @@ def _check_files(console: Console, guest: Child) -> None:
         if found[2] != "right":
             raise CommandFailed(f"a file of the guest has changed: {line}; please report this")
         unchecked.discard(int(found[1]) % _FILES)
-    console.print(f"  it has checked its {_FILES} files: all right", highlight=False)
+    console.print(f"  it has checked its {_FILES} files: all right")

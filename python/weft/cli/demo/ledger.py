@@ -7,7 +7,7 @@ is a test double. The demo never waits for a fixed time; each line is printed wh
 import re
 import secrets
 import time
-from collections.abc import Callable
+from dataclasses import dataclass
 
 import click
 from msgspec import Struct
@@ -63,25 +63,23 @@ def run(console: Console) -> None:
     console.print("\nevery process has ended, and all files are removed")
 
 
+@dataclass
 class _Story:
     """The steps of the demo, and the acknowledged writes."""
 
-    def __init__(
-        self,
-        console: Console,
-        crew: Crew,
-        client: Client,
-        chain: DemoChain,
-        validators: list[tuple[Child, str]],
-        node_secret: str,
-    ) -> None:
-        self._console, self._crew, self._client = console, crew, client
-        self._chain, self._validators, self._node_secret = chain, validators, node_secret
+    _console: Console
+    _crew: Crew
+    _client: Client
+    _chain: DemoChain
+    _validators: list[tuple[Child, str]]
+    _node_secret: str
+
+    def __post_init__(self) -> None:
         self._acknowledged: list[str] = []
 
     def run(self) -> None:
         """Run all steps."""
-        self._wait_until("healthy", lambda: self._standing() == "healthy")
+        self._wait_until("healthy")
         self._before()
         self._outage()
         self._worse()
@@ -114,7 +112,7 @@ class _Story:
         for child, _ in self._validators[:2]:
             child.kill()
         self._console.print("\nkill -9 of two validators, so three cannot sign:")
-        self._wait_until("emergency", lambda: self._standing() == "emergency")
+        self._wait_until("emergency")
         self._write_many("the emergency server")
         self._show()
 
@@ -125,7 +123,7 @@ class _Story:
         for number, (_, url) in enumerate(self._validators[:2]):
             _start_witness(self._crew, "validator", number, int(re.findall(r":(\d+)", url)[-1]))
         began_s = time.monotonic()
-        self._wait_until("healthy", lambda: self._standing() == "healthy")
+        self._wait_until("healthy")
         now = self._client.show_ledger()
         self._console.print(
             f"  {pending} pending blobs copied to it in order, {now.reconciliation_count} reconciliation for "
@@ -170,15 +168,11 @@ class _Story:
         self._acknowledged.append(name)
         return (time.monotonic() - began_s) * 1_000
 
-    def _standing(self) -> str | None:
-        standing: str | None = self._client.show_ledger().da_state
-        return standing
-
-    def _wait_until(self, what: str, look: Callable[[], bool]) -> None:
+    def _wait_until(self, what: str) -> None:
         ends_s = time.monotonic() + _SEEN_S
-        while not look():
+        while (standing := self._client.show_ledger().da_state) != what:
             if time.monotonic() > ends_s:
-                raise CommandFailed(f"{what} was not seen in {_SEEN_S:.0f} s; availability is {self._standing()}")
+                raise CommandFailed(f"{what} was not seen in {_SEEN_S:.0f} s; availability is {standing}")
             time.sleep(0.05)
 
     def _show(self) -> None:

@@ -13,12 +13,12 @@ import click
 import msgspec
 from rich.console import Console
 
-from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.cli.demo.cluster import OWN_SETTINGS, wait_for_committee
 from weft.cli.demo.crew import Child, Crew
 from weft.cli.demo.interrupt import demo_failures
 from weft.cli.failure import CommandFailed
 from weft.client import Client, CommitteeInfo
-from weft.model.errors import CommitteeNotFound, ReceiptPending
+from weft.model.errors import ReceiptPending
 from weft.model.grant import http_token
 from weft.model.receipt_file import SignedReceipt
 
@@ -40,30 +40,29 @@ def receipts() -> None:
 def run(console: Console) -> None:
     """Run the demo. Raises CommandFailed when a result is wrong."""
     secret = secrets.token_hex(32)
-    with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
-        story = _Story(console, crew, http_token(secret.encode()))
-        try:
-            story.run()
-        finally:
-            story.close()
+    with (
+        Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew,
+        Client(_url(crew.ports.first), token=http_token(secret.encode())) as client,
+    ):
+        _Story(console, crew, client).run()
     console.print("\nevery process has ended, and all files are removed")
 
 
 class _Story:
     """The steps of the demo."""
 
-    def __init__(self, console: Console, crew: Crew, token: str) -> None:
-        self._console, self._crew = console, crew
+    def __init__(self, console: Console, crew: Crew, client: Client) -> None:
+        self._console, self._crew, self._client = console, crew, client
         self._ports = [crew.ports.first + number for number in range(COUNT)]
         self._children: dict[int, Child] = {}
-        self._client = Client(_url(self._ports[0]), token=token)
         self._count = 0
 
     def run(self) -> None:
         """Run all steps."""
         for number in range(COUNT):
             self._start(number)
-        committee = self._wait_for_committee()
+        if (committee := wait_for_committee(self._client)) is None:
+            raise CommandFailed(f"the coordinators formed no committee; the last line: {self._children[0].last_line}")
         self._console.print(
             f"{COUNT} coordinators made a key together that none of them has; {committee.threshold} must sign\n"
             f"public key  {committee.group_key}\n"
@@ -87,10 +86,6 @@ class _Story:
         self._show_refusal()
         self._verify(committee)
 
-    def close(self) -> None:
-        """Close the connections."""
-        self._client.close()
-
     def _start(self, number: int, module: str = "weft.coordinator") -> None:
         port = self._ports[number]
         child = self._crew.start(
@@ -101,17 +96,6 @@ class _Story:
         )
         child.line_with("listening on", _START_S)
         self._children[number] = child
-
-    def _wait_for_committee(self) -> CommitteeInfo:
-        ends_s = time.monotonic() + _START_S
-        while time.monotonic() < ends_s:
-            try:
-                found: CommitteeInfo = self._client.show_committee()
-            except CommitteeNotFound:
-                time.sleep(0.05)
-                continue
-            return found
-        raise CommandFailed(f"the coordinators formed no committee; the last line: {self._children[0].last_line}")
 
     def _receipt(self) -> tuple[SignedReceipt, float]:
         """Request a receipt for a new workload, and wait for it. Returns how long that took, in milliseconds."""

@@ -52,13 +52,13 @@ def run(console: Console, corpus: Corpus) -> None:
     # machine would map each other's memory; TCP shows what happens between machines.
     with Crew({"WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp"}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
-        console.print(f"coordinator at {url}", highlight=False)
+        console.print(f"coordinator at {url}")
         console.print("everything moves over TCP, as between machines")
         # Room for the files, and for the same again, sorted, or for the last program.
         lend_bytes = _share_bytes(corpus.size_bytes) + _share_bytes(max(corpus.size_bytes, REMOTE_BYTES))
         nodes = {name: start_node(crew, name, url, lend_bytes) for name in LENDERS}
         for node in nodes.values():
-            console.print(node.line, highlight=False)
+            console.print(node.line)
         with connect(url, secret=secret) as cluster:
             # The demo's nodes have no certificates, even if the user's own cluster has.
             leave_tls()
@@ -78,8 +78,7 @@ def _put(console: Console, cluster: Cluster, corpus: Corpus) -> None:
     """Write the files through an exclusive attachment, flush them, and seal the region so that many can read it."""
     console.print(
         f"\nputting {format_size(corpus.size_bytes)} of {corpus.file_count:,} files into region {REGION!r} "
-        f"over {len(LENDERS)} lenders",
-        highlight=False,
+        f"over {len(LENDERS)} lenders"
     )
     region = cluster.region(REGION, size=corpus.size_bytes)
     with region.attach("exclusive") as memory:
@@ -88,7 +87,7 @@ def _put(console: Console, cluster: Cluster, corpus: Corpus) -> None:
         started_s = time.monotonic()
         flushed_bytes = memory.flush()
         duration_s = time.monotonic() - started_s
-    console.print(f"flushed {format_size(flushed_bytes)} in {duration_s:.2f} s, sealed", highlight=False)
+    console.print(f"flushed {format_size(flushed_bytes)} in {duration_s:.2f} s, sealed")
     region.seal()
 
 
@@ -120,7 +119,7 @@ def _read(console: Console, crew: Crew, url: str, corpus: Corpus) -> None:
             f"instead of {expected.sha256}; please report this"
         )
     show_reading(console, reading, -(-corpus.size_bytes // PAGE_BYTES))
-    console.print(f"SHA-256 {expected.sha256}: equal to the files read directly", highlight=False)
+    console.print(f"SHA-256 {expected.sha256}: equal to the files read directly")
 
 
 def _sort(console: Console, crew: Crew, cluster: Cluster, url: str) -> None:
@@ -129,8 +128,7 @@ def _sort(console: Console, crew: Crew, cluster: Cluster, url: str) -> None:
     local_bytes = max(LOCAL_BYTES_MIN, size_bytes // 2)
     region = cluster.region(SORTED, size=size_bytes)
     console.print(
-        f"\nsorting {format_size(size_bytes)} in another region, with {format_size(local_bytes)} of local memory",
-        highlight=False,
+        f"\nsorting {format_size(size_bytes)} in another region, with {format_size(local_bytes)} of local memory"
     )
     arguments = ("-m", "weft.cli.demo.sorter", REGION, SORTED, str(local_bytes))
     sorter = crew.start("sorter", *arguments, environment={COORDINATOR: url})
@@ -139,11 +137,11 @@ def _sort(console: Console, crew: Crew, cluster: Cluster, url: str) -> None:
         step = msgspec.json.decode(sorter.line_with("{", _READ_S), type=Step)
         most_bytes = max(most_bytes, step.own_bytes)
         if step.done:
-            console.print(f"  {step.name:6} {step.duration_s:5.1f} s", highlight=False)
+            console.print(f"  {step.name:6} {step.duration_s:5.1f} s")
     if (status := sorter.wait(_READ_S)) != 0:
         raise CommandFailed(f"the sorter ended by {describe_status(status)}: {sorter.last_line}")
-    console.print("  the values are in order, and their sum is that of the files", highlight=False)
-    console.print(f"  the process held at most {format_size(most_bytes)}", highlight=False)
+    console.print("  the values are in order, and their sum is that of the files")
+    console.print(f"  the process held at most {format_size(most_bytes)}")
     region.delete()
 
 
@@ -157,19 +155,19 @@ def _lose_a_lender(console: Console, crew: Crew, cluster: Cluster, url: str, nod
     node.child.kill()
     child.say("touch")
     status = child.wait(_SIGNAL_S)
-    console.print(f"  {child.last_line}", highlight=False, soft_wrap=True)
-    console.print(f"  child {child.pid} ended by {describe_status(status)}", highlight=False)
+    console.print(f"  {child.last_line}", soft_wrap=True)
+    console.print(f"  child {child.pid} ended by {describe_status(status)}")
     if status != -signal.SIGBUS:
         raise CommandFailed(f"the child should have ended by SIGBUS, but ended by {describe_status(status)}")
 
     console.print(f"\n{node.name} comes back at the same port:")
     again = start_node(crew, node.name, url, lend_bytes, port=node.port)
-    console.print(f"  {again.line}", highlight=False)
+    console.print(f"  {again.line}")
     with region.attach("read", salvage=True) as memory:
         try:
             memory.read(offset, PAGE_BYTES)
         except PageUnavailable as lost:
-            console.print(f"  read byte {offset:,}: {type(lost).__name__}: {lost}", highlight=False, soft_wrap=True)
+            console.print(f"  read byte {offset:,}: {type(lost).__name__}: {lost}", soft_wrap=True)
             if not lost.reason.startswith("extent_lost"):
                 raise CommandFailed(
                     f"the page should be lost, but is unavailable for another reason: {lost.reason}"
