@@ -7,10 +7,10 @@ Each floor program runs alternately with Weft. So the ratios stay comparable whi
 """
 
 import argparse
-import json
 import os
 import platform
 import time
+from functools import partial
 from pathlib import Path
 
 from benches import (
@@ -29,12 +29,12 @@ from benches import (
 from benches.far import compressed, orders, unchanged
 from benches.far import suite as far
 from benches.links import suite as links
-from benches.rounds import ROUNDS, Row, busy_process, floor_program, heading, in_turn, weft_program
+from benches.rounds import ROUNDS, Row, busy_process, end_run, floor_program, heading, in_turn, weft_program
+from benches.timed_transfers import COUNTS, row_of
+from weft.model.constants import KIB, MIB
 
-OUT = Path(os.environ.get("WEFT_BENCH_OUT", "benches/out"))
 PAGED_RANDOM, PAGED_IN_ORDER = 6_000, 131_072
-KIB, MIB = 1 << 10, 1 << 20
-SIZES = ((4 * KIB, 8_000), (64 * KIB, 3_000), (MIB, 300), (64 * MIB, 9))
+READS_PROMISED = {4 * KIB: "≤ 1.30", MIB: "≥ 0.85", 64 * MIB: "≥ 0.85"}
 
 
 def paging() -> list[Row]:
@@ -73,16 +73,11 @@ def transfers(congestion: str, buffer_kib: int) -> list[Row]:
     os.environ["WEFT_TCP_CONGESTION"] = congestion
     rows: list[Row] = []
     for operation in ("read", "write"):
-        for size_bytes, count in SIZES:
-            small = size_bytes == 4 * KIB
-            key = "p50_us" if small else "gb_per_s"
-            bound = "≤ 1.30" if small else "≥ 0.85" if size_bytes >= MIB else ""
-            size = f"{size_bytes // KIB} KiB" if size_bytes < MIB else f"{size_bytes // MIB} MiB"
-            row = Row(f"{operation} {size}", "µs" if small else "GB/s", bound if operation == "read" else "")
+        for size_bytes, count in COUNTS.items():
             rows += in_turn(
-                {key: row},
-                lambda: floor_program("net", operation, size_bytes, count, congestion, buffer_kib),  # noqa: B023
-                lambda: weft_program("move", operation, size_bytes, count),  # noqa: B023
+                row_of(operation, size_bytes, READS_PROMISED.get(size_bytes, "") if operation == "read" else ""),
+                partial(floor_program, "net", operation, size_bytes, count, congestion, buffer_kib),
+                partial(weft_program, "move", operation, size_bytes, count),
             )
     rows += in_turn(
         {"gb_per_s": Row("read sixteen 4 KiB", "GB/s", "")},
@@ -134,14 +129,9 @@ def main(arguments: list[str] | None = None) -> None:
     results = {name: [vars(row) | {"ratio": row.ratio, "kept": row.kept} for row in SUITES[name]()] for name in wanted}
     withheld, ticks = cpu_ticks()
     share = (withheld - withheld_before) / (ticks - all_before)
-    OUT.mkdir(parents=True, exist_ok=True)
-    path = OUT / "bench.json"
-    run = {"at": started, "rounds": ROUNDS, "withheld_cpu_share": share, "suites": results}
-    path.write_text(json.dumps(run, indent=1, ensure_ascii=False))
-    missed = [row["name"] for rows in results.values() for row in rows if row["kept"] is False]
     print(f"\nThe host withheld {share:.1%} of the CPU time. Figures of a run with more than a few percent vary.")
-    print(f"{path} has every sample. " + (f"Missed: {', '.join(missed)}." if missed else "Every promise was kept."))
-    raise SystemExit(1 if missed else 0)
+    missed = [row["name"] for rows in results.values() for row in rows if row["kept"] is False]
+    end_run("bench.json", {"at": started, "rounds": ROUNDS, "withheld_cpu_share": share, "suites": results}, missed)
 
 
 if __name__ == "__main__":

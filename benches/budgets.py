@@ -51,7 +51,8 @@ def run() -> list[Row]:
     return shown(*made.values())
 
 
-def registration(number: int) -> bytes:
+def node_of(number: int) -> bytes:
+    """The body with which a node registers."""
     body = {
         "node_id": f"n{number}",
         "machine_id": f"m{number}",
@@ -59,7 +60,7 @@ def registration(number: int) -> bytes:
         "pools": ["pool-0"],
         "capabilities": {"gpus": [], "cpu_cores": 16, "ram_total_bytes": 64_000_000_000},
     }
-    return spell("POST", "/v2/nodes/register", json.dumps(body).encode())
+    return json.dumps(body).encode()
 
 
 def beat(number: int) -> bytes:
@@ -98,7 +99,8 @@ async def generate(port: int, seconds: float) -> dict[str, float]:
     beaten: list[float] = []
     placed: list[float] = []
     # All nodes at once, as after a power failure.
-    await asyncio.gather(*(lines.ask(registration(number), loop.time(), registered) for number in range(NODES)))
+    registrations = [spell("POST", "/v2/nodes/register", node_of(number)) for number in range(NODES)]
+    await asyncio.gather(*(lines.ask(request, loop.time(), registered) for request in registrations))
     await asyncio.gather(*(lines.ask(beat(number), loop.time(), beaten) for number in range(NODES)))
     began_s = loop.time()
     place = spell("POST", "/v2/placements", b"{}")
@@ -109,15 +111,11 @@ async def generate(port: int, seconds: float) -> dict[str, float]:
             due.append((began_s + offset_s, beat(number), beaten))
             offset_s += BEAT_EVERY_S
     due.sort(key=lambda one: one[0])
-    under_way: set[asyncio.Task[None]] = set()
-    for due_s, request, took_ms in due:
-        if (early_s := due_s - loop.time()) > 0:
-            await asyncio.sleep(early_s)
-        task = asyncio.ensure_future(lines.ask(request, due_s, took_ms))
-        under_way.add(task)
-        task.add_done_callback(under_way.discard)
-    while under_way:
-        await asyncio.wait(set(under_way))
+    async with asyncio.TaskGroup() as under_way:
+        for due_s, request, took_ms in due:
+            if (early_s := due_s - loop.time()) > 0:
+                await asyncio.sleep(early_s)
+            under_way.create_task(lines.ask(request, due_s, took_ms))
     return {
         "register_ms": p99(registered),
         "beat_ms": p99(beaten),

@@ -12,17 +12,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from benches.budgets import node_of
 from benches.rounds import ROUNDS, Row, Sample, figure, heading, measured, shown, weft_program
-from benches.servers import CLOUD, Server, bench_folder, coordinator, serving
+from benches.servers import CLOUD, Server, bench_folder, coordinator, cpu_s_of, serving
 
 CONNECTIONS = 32
 SECONDS = 2.0
 COMMAND_BYTES = 176
 """The size of a node's registration in the log, without the batch that it shares with others."""
-POOL_NODE = (
-    '{"node_id":"n%d","machine_id":"m","address":"http://10.0.0.1:9200","pools":["pool-0"],'
-    '"capabilities":{"gpus":[],"cpu_cores":16,"ram_total_bytes":64000000000},"version":"0.1.0"}'
-)
 ENDPOINT = b'{"transport_type":"tcp","tcp_addr":"192.168.1.10","tcp_port":50051}'
 ASGI = str(Path(__file__).parent / "asgi.py")
 
@@ -122,14 +119,14 @@ def with_nodes() -> Iterator[Server]:
     """A coordinator that has a node for each connection."""
     with coordinator(**CLOUD) as server:
         for number in range(CONNECTIONS):
-            server.call("POST", "/v2/nodes/register", (POOL_NODE % number).encode())
+            server.call("POST", "/v2/nodes/register", node_of(number))
             server.call("POST", f"/nodes/n{number}/endpoint", ENDPOINT)
         yield server
 
 
 def loaded(server: Server, kind: str) -> Sample:
     """Measures a server under load, and the CPU time that it uses for each request."""
-    before = server.cpu_s()
+    before = cpu_s_of(server.pid)
     sample = measured([sys.executable, "-m", "benches.load", str(server.port), str(CONNECTIONS), str(SECONDS), kind])
-    sample["cpu_us"] = (server.cpu_s() - before) / sample["requests"] * 1e6
+    sample["cpu_us"] = (cpu_s_of(server.pid) - before) / sample["requests"] * 1e6
     return sample

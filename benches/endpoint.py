@@ -6,12 +6,12 @@ which is ipc with memory that Weft allocated.
 """
 
 import os
-import subprocess
 import sys
 
 import numpy as np
 
 import weft
+from benches.rounds import beside
 from benches.timed_transfers import WALK_BYTES, content, time_transfers
 from weft.client.security import configure_tls
 from weft.dataplane.endpoint import Endpoint
@@ -47,10 +47,8 @@ def main() -> None:
         return
     operation, size_bytes, count, way = sys.argv[1], int(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
     hot = sys.argv[5:] == ["hot"]
-    command = [sys.executable, "-m", "benches.endpoint", "own", way]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as owner:
-        assert owner.stdout is not None
-        metadata, advert_text = owner.stdout.readline().split()
+    with beside([sys.executable, "-m", "benches.endpoint", "own", way]) as line:
+        metadata, advert_text = line.split()
         advert = weft.Advert(bytes.fromhex(advert_text))
         with endpoint("reader", way) as other, other.connect(bytes.fromhex(metadata)) as peer:
             assert peer.transport == transport_of(way)

@@ -12,7 +12,7 @@ import time
 
 import numpy as np
 
-from benches.lender import CLUSTER_ID, INCARNATION, SECRET, Lender, congestion, grant
+from benches.lender import CLUSTER_ID, INCARNATION, SECRET, congestion, grant, lender
 from weft import _native
 
 PAGE_BYTES = 4096
@@ -28,15 +28,16 @@ def main() -> None:
         os.sched_setaffinity(0, {0})
     stripe_bytes = 2 << 20
     size_bytes = -(-window_pages * PAGE_BYTES // stripe_bytes) * stripe_bytes
-    with Lender(size_bytes) as lender:
-        with lender.connect() as peer:
-            peer.write_now(lender.extent(), np.arange(size_bytes // 8, dtype="u8"))
+    with lender(size_bytes) as (peer, extent):
+        host, port = peer.address
+        with peer:
+            peer.write_now(extent, np.arange(size_bytes // 8, dtype="u8"))
         window = _native.Window.attach_region(
             region="bench",
             size_bytes=size_bytes,
             mode="read",
             bands=[(0, size_bytes // stripe_bytes, [(0, "lender", INCARNATION)])],
-            peers=[("lender", "127.0.0.1", lender.port, None)],
+            peers=[("lender", host, port, None)],
             grant=grant(),
             cluster_id=CLUSTER_ID,
             secret=SECRET,

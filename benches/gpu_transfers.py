@@ -7,33 +7,31 @@ the highest possible cost of the pinned buffers.
 import json
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 from tests.dataplane.gpus import VARIABLE, Driver, GpuArray, build_double
 from tests.process.programs.gpu_owner import SECRET
 
+from benches.rounds import ROUNDS, beside, paired
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
 
 SIZES = (64 << 10, 1 << 20, 64 << 20)
 MOVED_BYTES = 128 << 20
-ROUNDS = int(os.environ.get("WEFT_BENCH_ROUNDS", "5"))
 WAYS = [("cpu", "cpu"), ("gpu", "cpu"), ("cpu", "gpu"), ("gpu", "gpu")]
 
 
 class Owner:
     """A process that shares memory of one kind, and the connection to it."""
 
-    def __init__(self, endpoint: Endpoint, kind: str) -> None:
+    def __init__(self, stack: ExitStack, endpoint: Endpoint, kind: str) -> None:
         command = [sys.executable, "-m", "tests.process.programs.gpu_owner", kind, str(SIZES[-1])]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-        assert self.process.stdout is not None
-        told = json.loads(self.process.stdout.readline())
-        self.peer: Peer = endpoint.connect(bytes.fromhex(told["metadata"]))
+        told = json.loads(stack.enter_context(beside(command)))
+        self.peer: Peer = stack.enter_context(endpoint.connect(bytes.fromhex(told["metadata"])))
         self.advert = Advert(bytes.fromhex(told["advert"]))
 
     def rate(self, verb: str, memory: Any, size: int) -> float:
@@ -54,8 +52,8 @@ def main() -> None:
         if VARIABLE not in os.environ:
             os.environ[VARIABLE] = str(build_double(Path(folder)))
         driver = Driver()
-        with Endpoint.listen(secret=SECRET, transport="tcp") as endpoint:
-            owners = {kind: Owner(endpoint, kind) for kind in ("cpu", "gpu")}
+        with Endpoint.listen(secret=SECRET, transport="tcp") as endpoint, ExitStack() as stack:
+            owners = {kind: Owner(stack, endpoint, kind) for kind in ("cpu", "gpu")}
             print("on a double of CUDA's driver" if driver.is_double else "on this machine's GPU")
             print(f"{'GB/s (theirs, ours)':24}" + "".join(f"{f'{theirs}, {ours}':>18}" for theirs, ours in WAYS))
             for size in SIZES:
@@ -68,12 +66,9 @@ def main() -> None:
                     plain = rates["cpu", "cpu"][1:]
                     shown = []
                     for way in WAYS:
-                        ratio = statistics.median(a / b for a, b in zip(rates[way][1:], plain, strict=True))
+                        ratio = paired(rates[way][1:], plain)
                         shown.append(f"{statistics.median(rates[way][1:]):>10.2f} ({ratio:.2f})")
                     print(f"{f'{verb} {size >> 10} KiB':24}" + "".join(f"{one:>18}" for one in shown), flush=True)
-            for owner in owners.values():
-                owner.peer.close()
-                owner.process.communicate(timeout=30)
 
 
 if __name__ == "__main__":

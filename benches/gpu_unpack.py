@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from benches.unpack import fragments_of
 from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import NotSupported
@@ -85,13 +86,6 @@ class Bench:
         assert np.array_equal(got, expected), "the GPU gathered something else"
 
 
-def fragments_of(size: int, shift: int) -> list[tuple[int, int, int]]:
-    random = np.random.default_rng(size + shift)
-    count = MOVED_BYTES // size
-    pairs = zip(random.permutation(count), random.permutation(count), strict=True)
-    return [(int(source) * size + shift, size, int(place) * size + 2 * shift) for source, place in pairs]
-
-
 def main() -> None:
     try:
         bench = Bench()
@@ -104,7 +98,7 @@ def main() -> None:
     results: dict[str, Any] = {"device": bench.device.name, "device_copy": device_copy, "rows": []}
     for size in SIZES:
         for shift in (0, 5):
-            fragments = fragments_of(size, shift)
+            fragments = fragments_of(size, shift, MOVED_BYTES)
             blocks = [
                 UnpackBlock.of(part, bench.size, bench.size)
                 for part in (fragments[start : start + 64] for start in range(0, len(fragments), 64))

@@ -6,13 +6,15 @@ syncs.
 """
 
 import asyncio
+import contextlib
 import os
 import signal
 import sqlite3
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import asyncpg
@@ -22,9 +24,11 @@ from tests.journal_servers import NatsServer, PostgresServer, find_nats_server, 
 
 from benches.rounds import Row, Sample, heading, in_turn
 from benches.servers import coordinator
-from weft.journal import Journal, SqliteJournal, open_journal
+from weft.journal import Journal, SqliteJournal, open_shared_journal
 from weft.model.batch import SealedBatch
 from weft.model.ids import Position
+from weft.model.journal_address import JournalPlace
+from weft.runtime.closing import closing
 
 BATCHES, EVENTS = 400, 64
 RESTART_EVENTS = 100_000
@@ -37,27 +41,27 @@ def make_log() -> list[SealedBatch]:
     return core.log
 
 
-def rate(took_s: float, log: list[SealedBatch]) -> Sample:
+async def timed(append: Callable[[SealedBatch], Awaitable[object]], log: list[SealedBatch]) -> Sample:
+    began_s = time.perf_counter()
+    for sealed in log:
+        await append(sealed)
+    took_s = time.perf_counter() - began_s
     return {"events_per_s": sum(len(sealed.batch.entries) for sealed in log) / took_s}
 
 
-def ours(open_it: Callable[[], Awaitable[Journal]], log: list[SealedBatch]) -> Sample:
-    async def run() -> float:
-        journal = await open_it()
-        began_s = time.perf_counter()
-        for place, sealed in enumerate(log):
-            await journal.append(sealed, Position(place))
-        took_s = time.perf_counter() - began_s
-        await journal.close()
-        return took_s
-
-    return rate(asyncio.run(run()), log)
+async def ours(journal: Journal, log: list[SealedBatch]) -> Sample:
+    async with closing(journal):
+        return await timed(lambda sealed: journal.append(sealed, Position(sealed.batch.position - 1)), log)
 
 
-def sqlite_client(path: Path, log: list[SealedBatch]) -> Sample:
+async def ours_at(place: JournalPlace, log: list[SealedBatch]) -> Sample:
+    return await ours(await open_shared_journal(place), log)
+
+
+async def sqlite_client(path: Path, log: list[SealedBatch]) -> Sample:
     """Stores the same rows as the journal. Like the journal, a separate thread waits for the disk."""
 
-    def write(connection: sqlite3.Connection, sealed: SealedBatch) -> None:
+    def write(sealed: SealedBatch) -> None:
         batch = sealed.batch
         connection.execute("BEGIN IMMEDIATE")
         connection.execute("UPDATE tail SET position = ?, digest = ?", (batch.position, sealed.digest))
@@ -66,54 +70,30 @@ def sqlite_client(path: Path, log: list[SealedBatch]) -> Sample:
         )
         connection.execute("COMMIT")
 
-    async def run() -> float:
-        connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
-        connection.executescript(
-            "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"
-            "CREATE TABLE batches (position INTEGER PRIMARY KEY, parent BLOB, digest BLOB, body BLOB);"
-            "CREATE TABLE tail (position INTEGER, digest BLOB); INSERT INTO tail VALUES (0, x'00')"
-        )
-        began_s = time.perf_counter()
-        with ThreadPoolExecutor(max_workers=1) as thread:
-            for sealed in log:
-                await asyncio.get_running_loop().run_in_executor(thread, write, connection, sealed)
-        took_s = time.perf_counter() - began_s
-        connection.close()
-        return took_s
-
-    return rate(asyncio.run(run()), log)
+    connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    connection.executescript(
+        "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"
+        "CREATE TABLE batches (position INTEGER PRIMARY KEY, parent BLOB, digest BLOB, body BLOB);"
+        "CREATE TABLE tail (position INTEGER, digest BLOB); INSERT INTO tail VALUES (0, x'00')"
+    )
+    with contextlib.closing(connection), ThreadPoolExecutor(max_workers=1) as thread:
+        return await timed(partial(asyncio.get_running_loop().run_in_executor, thread, write), log)
 
 
-def nats_client(url: str, name: str, log: list[SealedBatch]) -> Sample:
-    async def run() -> float:
-        connection = await nats.connect(url)
+async def nats_client(url: str, name: str, log: list[SealedBatch]) -> Sample:
+    async with closing(await nats.connect(url)) as connection:
         jetstream = connection.jetstream()
         await jetstream.add_stream(name=name.upper(), subjects=[f"{name}.log"])
-        began_s = time.perf_counter()
-        for sealed in log:
-            await jetstream.publish(f"{name}.log", sealed.body)
-        took_s = time.perf_counter() - began_s
-        await connection.close()
-        return took_s
-
-    return rate(asyncio.run(run()), log)
+        return await timed(lambda sealed: jetstream.publish(f"{name}.log", sealed.body), log)
 
 
-def postgres_client(url: str, name: str, log: list[SealedBatch]) -> Sample:
-    async def run() -> float:
-        connection = await asyncpg.connect(url)
+async def postgres_client(url: str, name: str, log: list[SealedBatch]) -> Sample:
+    async with closing(await asyncpg.connect(url)) as connection:
         await connection.execute(
             f"CREATE TABLE {name} (position bigint PRIMARY KEY, parent bytea, digest bytea, body bytea)"
         )
         insert = await connection.prepare(f"INSERT INTO {name} VALUES ($1, $2, $3, $4)")
-        began_s = time.perf_counter()
-        for sealed in log:
-            await insert.fetch(sealed.batch.position, sealed.batch.parent, sealed.digest, sealed.body)
-        took_s = time.perf_counter() - began_s
-        await connection.close()
-        return took_s
-
-    return rate(asyncio.run(run()), log)
+        return await timed(lambda one: insert.fetch(one.batch.position, one.batch.parent, one.digest, one.body), log)
 
 
 def restart(folder: Path) -> Sample:
@@ -130,14 +110,7 @@ def long_log(folder: Path) -> None:
     core = CoreHarness.with_cluster()
     for first in range(0, RESTART_EVENTS, 500):
         core.execute_batch(*(register_node(f"n{number}") for number in range(first, first + 500)))
-
-    async def write() -> None:
-        journal = SqliteJournal(folder)
-        for place, sealed in enumerate(core.log):
-            await journal.append(sealed, Position(place))
-        await journal.close()
-
-    asyncio.run(write())
+    asyncio.run(ours(SqliteJournal(folder), core.log))
 
 
 def run() -> list[Row]:
@@ -146,22 +119,16 @@ def run() -> list[Row]:
     log = make_log()
     turn = iter(range(1_000))
     with tempfile.TemporaryDirectory() as folder:
-        root = Path(folder)
 
         def fresh() -> Path:
-            made = root / str(next(turn))
-            made.mkdir()
-            return made
-
-        async def sqlite_journal() -> Journal:
-            return SqliteJournal(fresh())
+            return Path(tempfile.mkdtemp(dir=folder))
 
         rows += in_turn(
             {"events_per_s": Row("sqlite", "events/s", "≥ 0.80")},
-            lambda: sqlite_client(fresh() / "own.sqlite", log),
-            lambda: ours(sqlite_journal, log),
+            lambda: asyncio.run(sqlite_client(fresh() / "own.sqlite", log)),
+            lambda: asyncio.run(ours(SqliteJournal(fresh()), log)),
         )
-        engines: list[tuple[str, NatsServer | PostgresServer, Callable[..., Sample]]] = []
+        engines: list[tuple[str, NatsServer | PostgresServer, Callable[..., Coroutine[None, None, Sample]]]] = []
         if find_nats_server() is not None:
             engines.append(("nats", NatsServer(fresh()), nats_client))
         if find_postgres() is not None:
@@ -170,8 +137,8 @@ def run() -> list[Row]:
             try:
                 rows += in_turn(
                     {"events_per_s": Row(kind, "events/s", "≥ 0.80")},
-                    lambda: client(server.url, f"own{next(turn)}", log),  # noqa: B023
-                    lambda: ours(lambda: open_journal(server.place(f"ours{next(turn)}"), root), log),  # noqa: B023
+                    lambda: asyncio.run(client(server.url, f"own{next(turn)}", log)),  # noqa: B023
+                    lambda: asyncio.run(ours_at(server.place(f"ours{next(turn)}"), log)),  # noqa: B023
                 )
             finally:
                 server.kill()

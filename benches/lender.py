@@ -1,14 +1,15 @@
 """A lender in a separate process, for the other benchmarks. It prints its port, and ends with its standard input."""
 
 import ctypes
-import functools
 import os
 import signal
-import subprocess
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import weft.dataplane
+from benches.rounds import beside
 from weft.dataplane.endpoint import Advert, Endpoint, Peer
 from weft.model.attachment import Mode, Right
 from weft.model.grant import Grant, grant_key, mint
@@ -35,37 +36,14 @@ def grant() -> bytes:
     return mint(whole, grant_key(SECRET))
 
 
-class Lender:
-    """Starts the lender's process. As a context manager it ends the process."""
-
-    def __init__(self, size_bytes: int) -> None:
-        command = [sys.executable, "-m", "benches.lender", str(size_bytes)]
-        self._size_bytes = size_bytes
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self._process.stdout is not None
-        self.port = int(self._process.stdout.readline())
-
-    def __enter__(self) -> "Lender":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.close()
-        self._process.wait(timeout=10)
-
-    def connect(self) -> Peer:
-        """Connects to the lender over TCP, with the congestion control under test."""
-        return caller().connect(("127.0.0.1", self.port))
-
-    def extent(self) -> Advert:
-        """The advert of the lender's extent."""
-        return Advert.of_extent(REGION_ID, 0, INCARNATION, self._size_bytes, grant())
-
-
-@functools.cache
-def caller() -> Endpoint:
-    """This process's endpoint, made once."""
-    return Endpoint.caller(cluster_id=CLUSTER_ID, secret=SECRET, name="bench", congestion=congestion(), transport="tcp")
+@contextmanager
+def lender(size_bytes: int) -> Iterator[tuple[Peer, Advert]]:
+    """Runs the lender's process. Yields a TCP connection with the congestion control under test, and its extent."""
+    caller = Endpoint.caller(
+        cluster_id=CLUSTER_ID, secret=SECRET, name="bench", congestion=congestion(), transport="tcp"
+    )
+    with beside([sys.executable, "-m", "benches.lender", str(size_bytes)]) as port, caller:
+        yield caller.connect(("127.0.0.1", int(port))), Advert.of_extent(REGION_ID, 0, INCARNATION, size_bytes, grant())
 
 
 def congestion() -> str | None:
@@ -74,7 +52,7 @@ def congestion() -> str | None:
 
 def main() -> None:
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
-    lender = weft.dataplane.Lender.listen(
+    server = weft.dataplane.Lender.listen(
         host="127.0.0.1",
         port_first=0,
         port_last=0,
@@ -84,10 +62,10 @@ def main() -> None:
         incarnation=INCARNATION,
         congestion=congestion(),
     )
-    lender.reserve_extent(REGION_ID, 0, int(sys.argv[1]), 1)
-    print(lender.port, flush=True)
+    server.reserve_extent(REGION_ID, 0, int(sys.argv[1]), 1)
+    print(server.port, flush=True)
     sys.stdin.read()
-    lender.close()
+    server.close()
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx
 
-from benches.servers import Server, coordinator
+from benches.servers import Server, coordinator, cpu_s_of
 
 NODES, VIEWERS, SECONDS = 1_000, 10, 8
 
@@ -51,9 +51,9 @@ async def run(server: Server) -> None:
             await beat(http)
             viewing = [asyncio.create_task(view(http, sizes)) for _ in range(viewers)]
             await asyncio.sleep(1)
-            before = server.cpu_s()
+            before = cpu_s_of(server.pid)
             await change(http, SECONDS)
-            spent.append(server.cpu_s() - before)
+            spent.append(cpu_s_of(server.pid) - before)
             for task in viewing:
                 task.cancel()
             await asyncio.gather(*viewing, return_exceptions=True)

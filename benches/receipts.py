@@ -12,18 +12,17 @@ from statistics import median
 
 from benches.control import CONNECTIONS, loaded
 from benches.load import TOKEN
-from benches.rounds import ROUNDS, Row, heading, shown
+from benches.rounds import ROUNDS, Row, heading, meanwhile, shown
 from benches.servers import Server, coordinator
+from weft.cli.demo.cluster import wait_for_committee
 from weft.cli.demo.ports import PortBlock
 from weft.client import Client
-from weft.model.errors import CommitteeNotFound
 from weft.receipts import Domain, SigningKey
 
 MEMBERS = 4
 SINGLE = 5
 APPEND_ROUNDS = 4 * ROUNDS
 _BURST_S = 5.0
-_FORMED_S_MAX = 20.0
 
 
 def run() -> list[Row]:
@@ -48,22 +47,16 @@ def run() -> list[Row]:
 @contextmanager
 def _requesting_receipts(server: Server) -> Iterator[None]:
     """Requests a receipt every tenth of a second."""
-    ended = threading.Event()
 
-    def ask() -> None:
+    def ask(ended: threading.Event) -> None:
         with _client(server.port) as client:
             while not ended.wait(0.1):
                 client.request_receipt(workload=str(time.time_ns()), rf=1)
 
-    asking = threading.Thread(target=ask)
-    asking.start()
-    try:
+    with meanwhile(ask):
         # After a pause, the first receipts are signed at once. What matters is how it goes on.
         time.sleep(_BURST_S)
         yield
-    finally:
-        ended.set()
-        asking.join()
 
 
 @contextmanager
@@ -82,20 +75,10 @@ def coordinators(count: int) -> Iterator[Server]:
             }
             servers.append(stack.enter_context(coordinator(LLORCH_API_TOKEN=TOKEN, **settings)))
         servers[0].call("POST", "/register", b'{"id":"n1","zone":"a","addr":"n1:1","capacity_gb":1}')
-        _wait_for_committee(servers[0].port)
+        with _client(servers[0].port) as client:
+            if wait_for_committee(client) is None:
+                raise SystemExit("the coordinators formed no committee")
         yield servers[0]
-
-
-def _wait_for_committee(port: int) -> None:
-    ends_s = time.monotonic() + _FORMED_S_MAX
-    while time.monotonic() < ends_s:
-        try:
-            _client(port).show_committee()
-        except CommitteeNotFound:
-            time.sleep(0.05)
-        else:
-            return
-    raise SystemExit("the coordinators formed no committee")
 
 
 def _plain_per_s() -> float:

@@ -11,14 +11,17 @@ import signal
 import statistics
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NoReturn
 
 Sample = dict[str, float]
 ROUNDS = int(os.environ.get("WEFT_BENCH_ROUNDS", "5"))
 PROGRAM_SECONDS_MAX = 60
+OUT = Path(os.environ.get("WEFT_BENCH_OUT", "benches/out"))
 
 
 @dataclass
@@ -97,6 +100,28 @@ def measured(command: list[str], environment: dict[str, str] | None = None) -> S
 
 
 @contextmanager
+def beside(command: list[str], environment: dict[str, str] | None = None) -> Iterator[str]:
+    """Runs a program that ends with its standard input. Yields its first line, which it prints when it is ready."""
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=os.environ | (environment or {})) as process:
+        assert process.stdout is not None
+        yield process.stdout.readline().strip()
+
+
+@contextmanager
+def meanwhile(work: Callable[[threading.Event], None]) -> Iterator[None]:
+    """Runs work in a thread. The event tells it that the block has ended."""
+    ended = threading.Event()
+    thread = threading.Thread(target=work, args=(ended,))
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+@contextmanager
 def busy_process() -> Iterator[None]:
     """Another process of this machine that always wants a CPU."""
     process = subprocess.Popen([sys.executable, "-c", "while True: pass"])
@@ -125,6 +150,15 @@ def show(row: Row) -> None:
         f"{row.name:<26}{row.unit:>8}{figure(floor):>12}{figure(weft):>12}{row.ratio:>8.2f}  {row.bound:<7}{mark}",
         flush=True,
     )
+
+
+def end_run(file: str, samples: dict[str, object], missed: list[str]) -> NoReturn:
+    """Stores the samples of a run, and ends with status 1 if a promise was missed."""
+    OUT.mkdir(parents=True, exist_ok=True)
+    (OUT / file).write_text(json.dumps(samples, indent=1, ensure_ascii=False))
+    verdict = f"Missed: {'; '.join(missed)}." if missed else "Every promise was kept."
+    print(f"{OUT / file} has every sample. {verdict}")
+    raise SystemExit(1 if missed else 0)
 
 
 def figure(value: float) -> str:

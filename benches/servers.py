@@ -27,10 +27,11 @@ class Server(NamedTuple):
         assert answer.status in (200, 201), (answer.status, answer.read())
         connection.close()
 
-    def cpu_s(self) -> float:
-        """The CPU time that the server has used, in user mode and in the kernel."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+def cpu_s_of(process: int | str) -> float:
+    """The CPU time that a process has used, in user mode and in the kernel. The name before them may have spaces."""
+    fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 @contextmanager

@@ -5,9 +5,19 @@ import time
 
 import numpy as np
 
+from benches.rounds import Row
 from weft import Advert, Peer
+from weft.model.constants import KIB, MIB
 
-WALK_BYTES = 64 << 20
+WALK_BYTES = 64 * MIB
+COUNTS = {4 * KIB: 8_000, 64 * KIB: 3_000, MIB: 300, 64 * MIB: 9}
+"""How often each size is moved."""
+
+
+def row_of(operation: str, size_bytes: int, bound: str = "") -> dict[str, Row]:
+    """The row of transfers of one size, under the key of its figure: the time of small ones, the rate of others."""
+    name = f"{operation} " + (f"{size_bytes // KIB} KiB" if size_bytes < MIB else f"{size_bytes // MIB} MiB")
+    return {"p50_us": Row(name, "µs", bound)} if size_bytes == 4 * KIB else {"gb_per_s": Row(name, "GB/s", bound)}
 
 
 def content() -> np.ndarray:

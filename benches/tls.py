@@ -10,10 +10,9 @@ from functools import partial
 from pathlib import Path
 
 from benches.rounds import Row, heading, in_turn, measured
+from benches.timed_transfers import COUNTS, row_of
 from weft.dataplane import issue_certificate, make_authority
 
-KIB, MIB = 1 << 10, 1 << 20
-SIZES = ((4 * KIB, 8_000), (64 * KIB, 3_000), (MIB, 300), (64 * MIB, 9))
 _HOUR_S = 3_600
 
 
@@ -24,13 +23,10 @@ def run() -> list[Row]:
     with tempfile.TemporaryDirectory(prefix="weft-bench-") as folder:
         certificates = _certificates(Path(folder))
         for operation in ("read", "write"):
-            for size_bytes, count in SIZES:
-                small = size_bytes == 4 * KIB
-                size = f"{size_bytes // KIB} KiB" if size_bytes < MIB else f"{size_bytes // MIB} MiB"
-                row = Row(f"{operation} {size}", "µs" if small else "GB/s", "")
+            for size_bytes, count in COUNTS.items():
                 command = [sys.executable, "-m", "benches.endpoint", operation, str(size_bytes), str(count), "tcp"]
                 plain, under_tls = partial(measured, command), partial(measured, command, certificates)
-                rows += in_turn({"p50_us" if small else "gb_per_s": row}, plain, under_tls)
+                rows += in_turn(row_of(operation, size_bytes), plain, under_tls)
     return rows
 
 

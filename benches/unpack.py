@@ -28,19 +28,23 @@ COUNT = 15
 FRAGMENTS_MAX, SLICE_BYTES_MAX = 2048, 4 * MIB
 
 
-def blocks(fragment_bytes: int, shift: int) -> list[list[tuple[int, int, int]]]:
-    """Fragments with sources and targets in random order, in as few blocks as possible. Sources are `shift` bytes off
-    alignment, targets twice as many.
-    """
+def fragments_of(fragment_bytes: int, shift: int, moved_bytes: int) -> list[tuple[int, int, int]]:
+    """Fragments with sources and targets in random order. Sources are `shift` bytes off alignment, targets twice as
+    many."""
     random = np.random.default_rng(fragment_bytes + shift)
-    count = MOVED_BYTES // fragment_bytes
+    count = moved_bytes // fragment_bytes
     sources, targets = random.permutation(count), random.permutation(count)
-    fragments = [
+    return [
         (int(source) * fragment_bytes + shift, fragment_bytes, int(target) * fragment_bytes + 2 * shift)
         for source, target in zip(sources, targets, strict=True)
     ]
+
+
+def blocks(fragment_bytes: int, shift: int) -> list[list[tuple[int, int, int]]]:
+    """The fragments in as few blocks as possible."""
+    fragments = fragments_of(fragment_bytes, shift, MOVED_BYTES)
     size = min(FRAGMENTS_MAX, SLICE_BYTES_MAX // fragment_bytes)
-    return [fragments[start : start + size] for start in range(0, count, size)]
+    return [fragments[start : start + size] for start in range(0, len(fragments), size)]
 
 
 def run() -> list[Row]:

@@ -8,20 +8,17 @@ program with its pager, without the lenders. With `--zram`, swap to zram takes t
 
 import argparse
 import math
-import os
 import statistics
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
 
 from benches.far import unchanged
-from benches.far.suite import PEAK_MIB, Environment, ended_by_signals, two_lenders
+from benches.far.suite import PEAK_MIB, Environment, two_lenders
 from benches.far.swap import zram_area
 from benches.far.unavailable import Unavailable
-from benches.far.unchanged import LOCAL_BYTES_MIN, ROUNDS, RUN_S_MAX, SHARES, ProgramFailed, Ran, TooSlow
+from benches.far.unchanged import LOCAL_BYTES_MIN, RUN_S_MAX, SHARES, ProgramFailed, Ran
 from benches.far.zram import run_with_zram
 from benches.links import network
 from benches.links.lender import lenders
@@ -67,22 +64,13 @@ def compare(names: Sequence[str], shares: Sequence[float], *, megabits: int = 0,
     print(f"\nthe compressed tier, {f'{megabits} Mbit/s' if megabits else 'loopback'}; seconds (of CPU time)")
     print(f"{'':<34}" + "".join(f"{way:>18}" for way in ("ordinary", other, TIER)) + f"{'ratio':>8}", flush=True)
     rows = []
-    with (
-        ended_by_signals(),
-        tempfile.TemporaryDirectory(dir=os.environ.get("WEFT_BENCH_OUT", "benches")) as name,
-        _cluster(megabits) as (before, environment),
-    ):
-        folder = Path(name).absolute()
-        unchanged.prepare(folder)
-        for program in names:
-            if (needed := unchanged.missing(folder, PROGRAMS[program])) is not None:
-                print(f"{program} is left out: {needed} is not installed")
-                continue
+    with unchanged.workplace() as folder, _cluster(megabits) as (before, environment):
+        for program in unchanged.installed(folder, {name: PROGRAMS[name] for name in names}):
             run_it = partial(unchanged.run_timed, folder, PROGRAMS[program])
             peak_bytes = unchanged.peak_bytes_of(folder, PROGRAMS[program])
             bound = THIRD if megabits and program != RANDOM else PROMISED.get(program, "")
             for share in shares:
-                local_bytes = max(LOCAL_BYTES_MIN, int(peak_bytes * share) & -4096)
+                local_bytes = unchanged.local_bytes_of(peak_bytes, share)
                 sizes = ("--local", str(local_bytes), "--remote", str(2 * peak_bytes))
                 under = [*before, sys.executable, "-m", "weft.cli", "run", "--library", *sizes, "--"]
                 without = partial(run_it, under, environment | {"WEFT_COMPRESSED_TIER": "off"})
@@ -91,7 +79,8 @@ def compare(names: Sequence[str], shares: Sequence[float], *, megabits: int = 0,
                     TIER: partial(run_it, under, environment | {"WEFT_COMPRESSED_TIER": "on"}),
                 }
                 label = f"{program}, {share:.0%}" + ", link" * bool(megabits) + ", zram" * with_zram
-                rows += _show(label, ZRAM_PROMISED if with_zram else bound, _in_turn(label, run_it, ways))
+                runs = unchanged.run_in_turn(label, run_it, ways, given_up={})
+                rows += _show(label, ZRAM_PROMISED if with_zram else bound, list(runs.values()))
     return rows
 
 
@@ -114,27 +103,6 @@ def _with_zram(run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int) ->
     except ProgramFailed as why:
         print(f"with zram, {str(why)[:200]}")
         return KILLED
-
-
-def _in_turn(label: str, ordinary: Callable[[], Ran], ways: dict[str, Callable[[], Ran]]) -> list[list[Ran]]:
-    """The ordinary runs, and those of each way."""
-    runs: dict[str, list[Ran]] = {way: [] for way in ("ordinary", *ways)}
-    for _ in range(ROUNDS):
-        plain = ordinary()
-        runs["ordinary"].append(plain)
-        for way, run_so in ways.items():
-            # What was too slow or did not fit once is not tried again.
-            if runs[way] and runs[way][-1].seconds >= RUN_S_MAX:
-                runs[way].append(runs[way][-1])
-                continue
-            try:
-                ran = run_so()
-            except TooSlow:
-                ran = Ran(RUN_S_MAX, plain.digest, 0.0)
-            if ran != KILLED and ran.digest != plain.digest:
-                raise SystemExit(f"{label}, {way}: the output is not that of the ordinary run; please report it")
-            runs[way].append(ran)
-    return list(runs.values())
 
 
 def _show(name: str, bound: str, runs: list[list[Ran]]) -> list[Row]:

@@ -17,9 +17,9 @@ import weft
 from benches.far.jobs import JOBS, Words
 from benches.far.region import Sample, measured_in
 from benches.far.suite import PEAK_MIB, REGION, SHARES, two_lenders
+from benches.servers import cpu_s_of
 
 NAMES = ("sort", "group-by", "random reads")
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 def main() -> None:
@@ -69,12 +69,6 @@ def lender_processes() -> list[str]:
     """The processes that lend to this one."""
     children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
     return [child for child in children if b"weft.agent" in Path(f"/proc/{child}/cmdline").read_bytes()]
-
-
-def cpu_s_of(process: str) -> float:
-    """User and system time. The name before them may have spaces."""
-    fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
 if __name__ == "__main__":

@@ -10,9 +10,10 @@ import time
 import numpy as np
 
 import weft
-from benches.far.cpu_time import cpu_s_of, lender_processes
+from benches.far.cpu_time import lender_processes
 from benches.far.jobs import Words
 from benches.far.suite import two_lenders
+from benches.servers import cpu_s_of
 
 SIZE_BYTES = 64 << 20
 PAGE_WORDS = 512

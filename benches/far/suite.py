@@ -19,8 +19,8 @@ from benches.far.memory_limit import control_group
 from benches.far.region import REUSE
 from benches.far.swap import ENDING, file_area, swapped_to, zram_area
 from benches.far.unavailable import Unavailable
+from benches.rounds import OUT, ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
-from benches.rounds import ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 
@@ -66,10 +66,9 @@ def _ways(stack: ExitStack, lenders: Environment) -> dict[str, Run]:
 
     ways: dict[str, Run] = {WEFT: region(), REUSING: region(REUSE)}
     area_bytes = 2 * (PEAK_MIB << 20)  # A page that came back keeps its place until the area is half full.
-    out = Path(os.environ.get("WEFT_BENCH_OUT", "benches/out")).absolute()
     areas: dict[str, Callable[[], AbstractContextManager[Path]]] = {
         "swap to zram": lambda: zram_area(area_bytes),
-        "swap to a file": lambda: file_area(out / f"swap-{os.getpid()}", area_bytes),
+        "swap to a file": lambda: file_area(OUT.absolute() / f"swap-{os.getpid()}", area_bytes),
     }
     for name, area in areas.items():
         try:

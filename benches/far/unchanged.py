@@ -18,8 +18,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -29,7 +29,7 @@ from benches.far.suite import TRIES_MAX, Environment, ended_by_signals, two_lend
 from benches.far.swap import file_area, swapped_to
 from benches.far.swap_path import show_page_times
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
-from benches.rounds import Row, figure
+from benches.rounds import Row, figure, meanwhile
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.cli.run.swap import find_swap_obstacle
 
@@ -91,26 +91,34 @@ def run(names: Collection[str] = PROGRAMS, chosen: Collection[str] = (FILE, *FAR
         return []
     print("\nunchanged programs")
     rows: list[Row] = []
-    with (
-        ended_by_signals(),
-        tempfile.TemporaryDirectory(dir=os.environ.get("WEFT_BENCH_OUT", "benches")) as name,
-        two_lenders() as environment,
-    ):
-        folder = Path(name).absolute()
-        prepare(folder)
+    with workplace() as folder, two_lenders() as environment:
         if "--swap" in chosen:
             show_page_times(folder, PAGES_BYTES, environment)
         print(f"{'':<28}{'ordinary':>10}{FILE:>16}" + "".join(f"{way:>12}{'ratio':>7}" for way in FAR))
         with file_area(folder / "swap", 1 << 30) as area:
-            for program in names:
-                if (needed := missing(folder, PROGRAMS[program])) is not None:
-                    print(f"{program} is left out: {needed} is not installed")
-                else:
-                    rows += _compare(program, folder, area, environment, chosen)
+            for program in installed(folder, {name: PROGRAMS[name] for name in names}):
+                rows += _compare(program, folder, area, environment, chosen)
     return rows
 
 
-def missing(folder: Path, command: str) -> str | None:
+@contextmanager
+def workplace() -> Iterator[Path]:
+    """A folder on a disk with what the programs need. Signals end the block in order."""
+    with ended_by_signals(), tempfile.TemporaryDirectory(dir=os.environ.get("WEFT_BENCH_OUT", "benches")) as name:
+        prepare(Path(name))
+        yield Path(name).absolute()
+
+
+def installed(folder: Path, commands: dict[str, str]) -> Iterator[str]:
+    """The names of the programs that can run here. Says why the others cannot."""
+    for program, command in commands.items():
+        if (needed := _missing(folder, command)) is None:
+            yield program
+        else:
+            print(f"{program} is left out: {needed} is not installed")
+
+
+def _missing(folder: Path, command: str) -> str | None:
     """What a program needs and this machine lacks."""
     if command.endswith("server.sh"):
         return None if shutil.which("redis-benchmark") else "redis-server"
@@ -162,26 +170,38 @@ def _compare(program: str, folder: Path, area: Path, environment: Environment, c
 
     ways: dict[str, Callable[[int], Ran]] = {FILE: swapped} | {way: partial(far, way) for way in FAR}
     ways = {way: ways[way] for way in chosen if way != "--library" or program not in STATIC}
-    rows, too_slow = [], set[str]()
+    # What was too slow would take even longer with less memory.
+    rows, given_up = [], dict[str, Ran]()
     for share in SHARES:
-        local_bytes = max(LOCAL_BYTES_MIN, int(peak_bytes * share) & -4096)
-        name = f"{program}, {share:.0%}"
-        seconds: dict[str, list[float]] = {way: [] for way in ("ordinary", *ways)}
-        for _ in range(ROUNDS):
-            plain = run_it()
-            seconds["ordinary"].append(plain.seconds)
-            for way, run_so in ways.items():
-                try:
-                    # With less memory it would take even longer.
-                    ran = None if way in too_slow else run_so(local_bytes)
-                except TooSlow:
-                    too_slow.add(way)
-                    ran = None
-                if ran is not None and ran.digest != plain.digest:
-                    raise SystemExit(f"{name}, {way}: the output is not that of the ordinary run; please report it")
-                seconds[way].append(RUN_S_MAX if ran is None else ran.seconds)
-        rows += _show(name, seconds)
+        name, local_bytes = f"{program}, {share:.0%}", local_bytes_of(peak_bytes, share)
+        runs = run_in_turn(name, run_it, {way: partial(run_so, local_bytes) for way, run_so in ways.items()}, given_up)
+        rows += _show(name, {way: [ran.seconds for ran in each] for way, each in runs.items()})
     return rows
+
+
+def local_bytes_of(peak_bytes: int, share: float) -> int:
+    return max(LOCAL_BYTES_MIN, int(peak_bytes * share) & -4096)
+
+
+def run_in_turn(
+    name: str, ordinary: Callable[[], Ran], ways: dict[str, Callable[[], Ran]], given_up: dict[str, Ran]
+) -> dict[str, list[Ran]]:
+    """The ordinary runs, and those of each way. What was too slow or did not fit joins `given_up`, and is not tried
+    again."""
+    runs: dict[str, list[Ran]] = {way: [] for way in ("ordinary", *ways)}
+    for _ in range(ROUNDS):
+        runs["ordinary"].append(plain := ordinary())
+        for way, run_so in ways.items():
+            try:
+                ran = given_up.get(way) or run_so()
+            except TooSlow:
+                ran = Ran(RUN_S_MAX, "", 0.0)
+            if ran.seconds >= RUN_S_MAX:
+                given_up[way] = ran
+            elif ran.digest != plain.digest:
+                raise SystemExit(f"{name}, {way}: the output is not that of the ordinary run; please report it")
+            runs[way].append(ran)
+    return runs
 
 
 def _show(name: str, seconds: dict[str, list[float]]) -> list[Row]:
@@ -209,22 +229,18 @@ def run_limited(local_bytes: int, run_it: Callable[..., Ran]) -> Ran:
     """Run in a control group like that of `weft run`."""
     group = new_group(f"weft-bench-{secrets.token_hex(4)}")
     group.make(local_bytes)
-    ended = threading.Event()
     shortage = group.watch()
 
-    def ease() -> None:
+    def ease(ended: threading.Event) -> None:
         """What `weft run` does for a program that waits at its limit."""
         while shortage is not None and not ended.is_set():
             if select.select([shortage], [], [], 0.1)[0]:
                 group.ease(shortage, local_bytes)
 
-    helper = threading.Thread(target=ease)
-    helper.start()
     try:
-        return run_it(enter=group)
+        with meanwhile(ease):
+            return run_it(enter=group)
     finally:
-        ended.set()
-        helper.join()
         group.end()
 
 

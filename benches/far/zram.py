@@ -12,6 +12,7 @@ from pathlib import Path
 from benches.far.memory_limit import control_group
 from benches.far.swap import swapped_to, zram_area
 from benches.far.unchanged import Ran
+from benches.rounds import meanwhile
 from weft.cli.run.control_group import ControlGroup
 
 _USED = 2
@@ -25,9 +26,8 @@ def run_with_zram(run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int)
     with zram_area(2 * peak_bytes) as area, swapped_to(area), control_group() as folder:
         limit = next(path for name in ("memory.max", "memory.limit_in_bytes") if (path := folder / name).exists())
         limit.write_text(str(local_bytes))
-        ended = threading.Event()
 
-        def follow() -> None:
+        def follow(ended: threading.Event) -> None:
             taken_bytes = 0
             while not ended.wait(_LOOK_S):
                 now_bytes = int(Path("/sys/block", area.name, "mm_stat").read_text().split()[_USED])
@@ -37,10 +37,5 @@ def run_with_zram(run_it: Callable[..., Ran], local_bytes: int, peak_bytes: int)
                         limit.write_text(str(max(0, local_bytes - now_bytes)))
                         taken_bytes = now_bytes
 
-        follower = threading.Thread(target=follow)
-        follower.start()
-        try:
+        with meanwhile(follow):
             return run_it(enter=ControlGroup(folder))
-        finally:
-            ended.set()
-            follower.join()

@@ -4,18 +4,15 @@ Prints the coordinator's URL, and ends with its standard input.
 """
 
 import os
-import re
 import secrets
-import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from benches.links import network
-from weft.cli.demo.cluster import OWN_SETTINGS
+from benches.rounds import beside
+from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
-
-_START_S = 30.0
 
 
 @contextmanager
@@ -23,36 +20,18 @@ def lenders(mib: int, count: int = 1) -> Iterator[dict[str, str]]:
     """Starts lenders of this size each on their machine, and returns the environment of programs on the other."""
     secret = secrets.token_hex(32)
     program = (sys.executable, "-m", "benches.links.lender", network.LENDER_ADDRESS, str(mib), str(count))
-    pipe = subprocess.PIPE
-    environment = os.environ | {"WEFT_SECRET": secret}
-    with subprocess.Popen(
-        network.on(network.LENDER, *program), stdin=pipe, stdout=pipe, text=True, env=environment
-    ) as process:
-        assert process.stdout is not None
-        assert process.stdin is not None
-        try:
-            yield {"WEFT_COORDINATOR": process.stdout.readline().strip(), "WEFT_SECRET": secret}
-        finally:
-            process.stdin.close()
-            process.wait()
+    with beside(network.on(network.LENDER, *program), {"WEFT_SECRET": secret}) as url:
+        yield {"WEFT_COORDINATOR": url, "WEFT_SECRET": secret}
 
 
 def main() -> None:
     address, mib, count = sys.argv[1:]
     settings = {"WEFT_SECRET": os.environ["WEFT_SECRET"], "WEFT_MIGRATE": "off"}
     with Crew(settings, without=OWN_SETTINGS) as crew:
-        here = ("--host", address)
-        coordinator = crew.start(
-            "coordinator", "-m", "weft.coordinator", *here, "--port", "0", "--data-dir", str(crew.folder)
-        )
-        found = re.search(r"http://\S+:\d+", coordinator.line_with("http://", _START_S))
-        assert found is not None
+        url = start_coordinator(crew, host=address)
         for number in range(int(count)):
-            name = f"lender{number}"
-            own = ("--name", name, "--objects", str(crew.folder / name), *crew.ports.flags())
-            node = crew.start(name, "-m", "weft.agent", *here, *own, "--lend", f"{mib}MiB", "--coordinator", found[0])
-            node.line_with("lending", _START_S)
-        print(found[0], flush=True)
+            start_node(crew, f"lender{number}", url, int(mib) << 20, host=address)
+        print(url, flush=True)
         sys.stdin.read()
 
 

@@ -37,15 +37,11 @@ def _cable(delay_ms: float) -> Iterator[None]:
     command = [sys.executable, "-m", "benches.links.cable", LENDER, BORROWER, str(delay_ms)]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
-        assert process.stdin is not None
         assert process.stdout is not None
         assert process.stderr is not None
-        try:
-            if not process.stdout.readline():
-                raise Unavailable(f"a link with delay: {process.stderr.read().strip().rpartition(chr(10))[2]}")
-            yield
-        finally:
-            process.stdin.close()
+        if not process.stdout.readline():
+            raise Unavailable(f"a link with delay: {process.stderr.read().strip().rpartition(chr(10))[2]}")
+        yield
 
 
 @contextmanager

@@ -1,6 +1,6 @@
 """One job on the content of a file: `python -m benches.links.program JOB PATH MEMORY [...]` prints JSON.
 
-JOB is `fill`, `walk`, `sort`, `store` or `pages`. MEMORY is `region NAME`, or `disk GROUP` for a memory map of the file
+JOB is `walk`, `sort`, `store` or `pages`. MEMORY is `region NAME`, or `disk GROUP` for a memory map of the file
 in that control group. Half of the content may be in local memory, and a quarter while it is stored.
 """
 
@@ -26,14 +26,7 @@ def main() -> None:
     job, path, memory, where = sys.argv[1:]
     file = Path(path)
     size_bytes = file.stat().st_size
-    if job == "fill":
-        with (
-            weft.connect(os.environ["WEFT_COORDINATOR"]) as cluster,
-            cluster.region(where, size=size_bytes).attach("exclusive") as attachment,
-        ):
-            attachment.write(0, file.read_bytes())
-        sample: Sample = {"seconds": 0.0}
-    elif job == "store":
+    if job == "store":
         sample = _store(file.read_bytes(), where)
     elif memory == "region":
         sample = measured_in(where, size_bytes, LOCAL, lambda _, words: measure(job, words))

@@ -9,7 +9,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import contextmanager
 from pathlib import Path
 
 from benches.far.memory_limit import control_group
@@ -18,7 +18,7 @@ from benches.links import network
 from benches.links.content import CONTENTS
 from benches.links.lender import lenders
 from benches.links.program import PAGES
-from benches.rounds import ROUNDS, Row, Sample, heading, in_turn, measured, show
+from benches.rounds import ROUNDS, Row, Sample, heading, in_turn, measured, shown
 
 MIB = int(os.environ.get("WEFT_BENCH_LINK_MIB", "128"))
 _SPEEDS = {"10 Gbit/s": 10_000, "1 Gbit/s": 1_000, "100 Mbit/s": 100}
@@ -34,11 +34,7 @@ def run() -> list[Row]:
     """Prints and returns the measured rows; none where this machine allows no namespaces."""
     heading(f"slow links ({MIB} MiB, half of it local; floor: the same without compression)")
     try:
-        with ExitStack() as stack:
-            stack.enter_context(network.link())
-            folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
-            network.limit(max(_SPEEDS.values()))
-            borrower = stack.enter_context(lenders(2 * len(CONTENTS) * MIB))
+        with _machines(0.0, 2 * len(CONTENTS) * MIB) as (folder, borrower):
             rows = list(_rows(folder, borrower))
         return [*rows, *_far_rows()]
     except Unavailable as why:
@@ -46,23 +42,28 @@ def run() -> list[Row]:
         return []
 
 
+@contextmanager
+def _machines(delay_ms: float, lend_mib: int) -> Iterator[tuple[Path, dict[str, str]]]:
+    """A lender behind the fastest link. Yields a folder on a disk, and the environment of programs that borrow."""
+    with network.link(delay_ms), tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
+        network.limit(max(_SPEEDS.values()))
+        with lenders(lend_mib) as borrower:
+            yield Path(folder), borrower
+
+
 def _far_rows() -> list[Row]:
     """The same links with delay, and content that nothing can make smaller."""
     rows = []
-    with ExitStack() as stack:
-        stack.enter_context(network.link(_DELAY_MS))
-        path = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")), "random")
+    with _machines(_DELAY_MS, 2 * MIB) as (folder, borrower):
+        path = folder / "random"
         CONTENTS["random"](path, MIB << 20)
-        network.limit(max(_SPEEDS.values()))
-        borrower = stack.enter_context(lenders(2 * MIB))
         for speed in ("1 Gbit/s", "100 Mbit/s"):
             network.limit(_SPEEDS[speed])
             carried_s = (MIB << 20) / (_SPEEDS[speed] * 125_000)
             for job, floor_s in (("store", carried_s), ("walk", carried_s), ("pages", PAGES * 2 * _DELAY_MS / 1000)):
                 row = Row(f"{job}, {speed}, {_DELAY_MS:.0f} ms away", "s", "", floor=[floor_s])
                 row.weft = [_on_region(job, path, borrower)["seconds"] for _ in range(ROUNDS)]
-                show(row)
-                rows.append(row)
+                rows += shown(row)
     return rows
 
 
@@ -75,7 +76,7 @@ def _rows(folder: Path, borrower: dict[str, str]) -> Iterator[Row]:
         except Unavailable as why:
             print(f"{content} is left out: {why}")
             continue
-        _on_region("fill", path, borrower)
+        _on_region("store", path, borrower)
         paths[content] = path
     for speed, megabits in _SPEEDS.items():
         network.limit(megabits)

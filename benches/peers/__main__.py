@@ -22,12 +22,10 @@ from pathlib import Path
 from benches.peers import environment
 from benches.peers.ask_cache import SECRET
 from benches.peers.timing import PROGRAM_SECONDS_MAX, Operation
-from benches.rounds import ROUNDS, Row, busy_process, figure, paired
+from benches.rounds import ROUNDS, Row, busy_process, end_run, figure, floor_path
 
 KIB, MIB = 1 << 10, 1 << 20
 FLOOR = "floor"
-OUT = Path(os.environ.get("WEFT_BENCH_OUT", "benches/out"))
-FLOORS = Path(os.environ.get("WEFT_FLOORS", ".build/floor"))
 NIXL_PLUGINS = Path(os.environ.get("WEFT_NIXL_PLUGINS", ".build/nixl/plugins")).absolute()
 HERE = Path(__file__).parent
 # Later than a program's own alarm, which ends it properly.
@@ -120,19 +118,13 @@ class Party:
 
 def output_of(command: list[str], extra: dict[str, str]) -> dict[str, float]:
     """Runs a program, and decodes the last line that it prints as JSON. Processes that it started end with it."""
-    process = subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, **extra}
+    done = subprocess.run(
+        command, capture_output=True, text=True, env=os.environ | extra, timeout=KILL_AFTER_SECONDS, check=False
     )
-    try:
-        printed, said = process.communicate(timeout=KILL_AFTER_SECONDS)
-    except subprocess.TimeoutExpired:
-        process.kill()
-        process.communicate()
-        raise
-    if process.returncode != 0 or not printed.strip():
-        told = said.strip().splitlines() or [f"it ended with {process.returncode}"]
+    if done.returncode != 0 or not done.stdout.strip():
+        told = done.stderr.strip().splitlines() or [f"it ended with {done.returncode}"]
         raise RuntimeError(told[-1])
-    return {name: float(value) for name, value in json.loads(printed.splitlines()[-1]).items()}
+    return {name: float(value) for name, value in json.loads(done.stdout.splitlines()[-1]).items()}
 
 
 def floor(congestion: str, buffer_kib: int) -> Callable[[list[Operation]], dict[str, float]]:
@@ -140,7 +132,7 @@ def floor(congestion: str, buffer_kib: int) -> Callable[[list[Operation]], dict[
         results = {}
         for operation in operations:
             numbers = [str(operation.size_bytes), str(operation.count), congestion, str(buffer_kib)]
-            results[operation.name] = output_of([str(FLOORS / "net"), operation.kind, *numbers], {})["p50_us"]
+            results[operation.name] = output_of([floor_path("net"), operation.kind, *numbers], {})["p50_us"]
         return results
 
     return run
@@ -195,18 +187,15 @@ def judge(line: Line, measured_parties: list[Party]) -> tuple[float | None, list
     ours = weft.median(line)
     if ours is None or the_floor.median(line) is None:
         return None, ["not measured"]
-    ratio, missed = paired(weft.values(line), the_floor.values(line)), []
-    if line.bound:
-        sign, limit = line.bound.split()
-        if not (ratio <= float(limit) if sign == "≤" else ratio >= float(limit)):
-            missed.append(f"{line.bound} of the floor")
+    row = Row(line.name, line.unit, line.bound, the_floor.values(line), weft.values(line))
+    missed = [f"{line.bound} of the floor"] if row.kept is False else []
     for peer in peers:
         theirs = peer.median(line)
         if theirs is None or peer.is_ours or line.ahead_of not in ("all", peer.name):
             continue
         if not (ours < theirs if line.unit == "µs" else ours > theirs):
             missed.append(f"behind {peer.name}")
-    return ratio, missed
+    return row.ratio, missed
 
 
 def compare(congestion: str, buffer_kib: int) -> dict[str, object]:
@@ -247,13 +236,8 @@ def compare(congestion: str, buffer_kib: int) -> dict[str, object]:
 def batch_promise(weft: Party, congestion: str) -> list[str]:
     """Compares sixteen small reads in one call with Weft's own read of their total size."""
     found = {line.name: weft.values(line) for line in lines()}
-    batch, whole = found["read sixteen 4 KiB"], found["read 64 KiB"]
-    if not batch or not whole:
-        return []
-    ratio = paired(batch, whole)
-    verdict = "kept" if ratio >= 0.75 else "MISSED"
-    print(f"sixteen 4 KiB reads in one call: {ratio:.2f} of a 64 KiB read's rate (promised ≥ 0.75) {verdict}")
-    return [] if ratio >= 0.75 else [f"sixteen 4 KiB under {congestion}: {ratio:.2f} of a 64 KiB read"]
+    row = Row("sixteen 4 KiB in one call", "GB/s", "≥ 0.75", found["read 64 KiB"], found["read sixteen 4 KiB"])
+    return check_promise(row, "a 64 KiB read's rate", congestion)
 
 
 def cache_promises(named: dict[str, Party], congestion: str) -> list[str]:
@@ -262,10 +246,16 @@ def cache_promises(named: dict[str, Party], congestion: str) -> list[str]:
     for name, other, bound in CACHE_PROMISES:
         line = by_name[name]
         row = Row(f"cache: {name}", line.unit, bound, named[other].values(line), named["its cache"].values(line))
-        if row.floor and row.weft:
-            print(f"{row.name}: {row.ratio:.2f} of {other} (promised {bound}) {'kept' if row.kept else 'MISSED'}")
-            missed += [] if row.kept else [f"{row.name} under {congestion}: {row.ratio:.2f} of {other}"]
+        missed += check_promise(row, other, congestion)
     return missed
+
+
+def check_promise(row: Row, floor_name: str, congestion: str) -> list[str]:
+    """Prints a row if both of its sides were measured. Returns its promise if that was missed."""
+    if not row.floor or not row.weft:
+        return []
+    print(f"{row.name}: {row.ratio:.2f} of {floor_name} (promised {row.bound}) {'kept' if row.kept else 'MISSED'}")
+    return [] if row.kept else [f"{row.name} under {congestion}: {row.ratio:.2f} of {floor_name}"]
 
 
 def main() -> None:
@@ -280,12 +270,8 @@ def main() -> None:
             print(f"\n{congestion} is not in this kernel ({', '.join(available)}): not compared")
             continue
         results.append(compare(congestion, BBR_BUFFER_KIB if congestion == "bbr" else 0))
-    OUT.mkdir(parents=True, exist_ok=True)
-    path = OUT / "peers.json"
-    path.write_text(json.dumps({"at": started, "rounds": ROUNDS, "results": results}, indent=1, ensure_ascii=False))
     missed = [what for result in results for what in result["missed"]]  # type: ignore[attr-defined]
-    print(f"\n{path} has every sample. " + (f"Missed: {'; '.join(missed)}." if missed else "Every promise was kept."))
-    raise SystemExit(1 if missed else 0)
+    end_run("peers.json", {"at": started, "rounds": ROUNDS, "results": results}, missed)
 
 
 if __name__ == "__main__":

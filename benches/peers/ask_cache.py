@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import numpy as np
 
 import weft
-from benches.peers.timing import FILLED, WALK_BYTES, Operation, finish, measure, operations
+from benches.peers.timing import FILLED, WALK_BYTES, Operation, finish, measure_all, operations
 from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 
@@ -48,11 +48,9 @@ def calls(cache: weft.Cache, operation: Operation, memory: memoryview) -> Callab
 
 
 def main() -> None:
-    wanted, memory, results = operations(), memoryview(np.ones(WALK_BYTES, np.uint8)), {}
+    wanted, memory = operations(), memoryview(np.ones(WALK_BYTES, np.uint8))
     with lenders(1, 2 * WALK_BYTES) as (cluster, _), cluster.cache("bench", patience_ms=PATIENCE_MS) as cache:
-        for operation in wanted:
-            results[operation.name] = measure(operation, calls(cache, operation, memory))
-            assert operation.kind != "read" or memory[0] == FILLED, "what was got is not what was put"
+        results = measure_all(wanted, lambda operation: calls(cache, operation, memory), memory)
     finish(results)
 
 

@@ -2,13 +2,14 @@
 
 import os
 import sys
+from functools import partial
 
 os.environ.setdefault("MC_LOG_LEVEL", "ERROR")
 os.environ.setdefault("GLOG_minloglevel", "2")
 
 import numpy as np
 from mooncake.engine import TransferEngine
-from timing import FILLED, WALK_BYTES, beside, end_with_parent, finish, measure, operations
+from timing import FILLED, WALK_BYTES, Operation, beside, end_with_parent, finish, measure_all, operations
 
 
 def started() -> tuple[TransferEngine, "np.ndarray"]:
@@ -42,24 +43,17 @@ def main() -> None:
     here, there = memory.ctypes.data, int(text)
     one = {"read": engine.transfer_sync_read, "write": engine.transfer_sync_write}
     many = {"read": engine.batch_transfer_sync_read, "write": engine.batch_transfer_sync_write}
-    results = {}
-    for operation in wanted:
-        size = operation.size_bytes
 
-        def call(index: int) -> None:
-            offsets = operation.offsets(index)  # noqa: B023
-            if len(offsets) == 1:
-                code = one[operation.kind](segment, here + offsets[0], there + offsets[0], size)  # noqa: B023
-            else:
-                sizes = [size] * len(offsets)  # noqa: B023
-                ours, theirs = [here + offset for offset in offsets], [there + offset for offset in offsets]
-                code = many[operation.kind](segment, ours, theirs, sizes)  # noqa: B023
-            assert code == 0, f"it answered {code}"
+    def call(operation: Operation, index: int) -> None:
+        offsets, size = operation.offsets(index), operation.size_bytes
+        if len(offsets) == 1:
+            code = one[operation.kind](segment, here + offsets[0], there + offsets[0], size)
+        else:
+            ours, theirs = [here + offset for offset in offsets], [there + offset for offset in offsets]
+            code = many[operation.kind](segment, ours, theirs, [size] * len(offsets))
+        assert code == 0, f"it answered {code}"
 
-        results[operation.name] = measure(operation, call)
-        if operation.kind == "read":
-            assert memory[0] == FILLED, "what was read is not what is there"
-    finish(results)
+    finish(measure_all(wanted, lambda operation: partial(call, operation), memory))
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from timing import (
     end_with_parent,
     finish,
     free_port,
-    measure,
+    measure_all,
     operations,
 )
 
@@ -60,7 +60,7 @@ def calls(store: MooncakeDistributedStore, operation: Operation, memory: np.ndar
 
 
 def main() -> None:
-    wanted, port, results = operations(), free_port(), {}
+    wanted, port = operations(), free_port()
     program = Path(mooncake.__file__).with_name("mooncake_master")
     daemon([str(program), "--rpc_address=127.0.0.1", f"--rpc_port={port}", f"--metrics_port={free_port()}"])
     lender = beside("lend", f"127.0.0.1:{port}")
@@ -68,10 +68,7 @@ def main() -> None:
     assert any(line == "ready\n" for line in lender.stdout)
     store, memory = joined(f"127.0.0.1:{port}", 0), np.ones(WALK_BYTES, np.uint8)
     assert store.register_buffer(memory.ctypes.data, WALK_BYTES) == 0
-    for operation in wanted:
-        results[operation.name] = measure(operation, calls(store, operation, memory))
-        assert operation.kind != "read" or memory[0] == FILLED, "what was got is not what was put"
-    finish(results)
+    finish(measure_all(wanted, lambda operation: calls(store, operation, memory), memory))
 
 
 if __name__ == "__main__" and sys.argv[1] == "lend":

@@ -4,6 +4,7 @@ import itertools
 import os
 import select
 import sys
+from collections.abc import Callable
 
 os.environ.setdefault("NIXL_LOG_LEVEL", "ERROR")
 os.environ["UCX_TLS"] = "tcp"
@@ -18,7 +19,7 @@ from timing import (
     beside,
     end_with_parent,
     finish,
-    measure,
+    measure_all,
     operations,
 )
 
@@ -60,7 +61,7 @@ def main() -> None:
             state = agent.check_xfer_state(handle)
         assert state == "DONE", state
 
-    def prepared(operation: Operation) -> list[object]:
+    def calls(operation: Operation) -> Callable[[int], None]:
         def described(base: int, offsets: list[int]) -> object:
             return agent.get_xfer_descs([(base + offset, operation.size_bytes, 0) for offset in offsets], "DRAM")
 
@@ -69,15 +70,10 @@ def main() -> None:
             offsets = operation.offsets(index)
             here, there = described(memory.ctypes.data, offsets), described(int(remote), offsets)
             handles.append(agent.initialize_xfer(operation.kind.upper(), here, there, "target"))
-        return handles
+        prepared = itertools.cycle(handles)
+        return lambda _: carry_out(next(prepared))
 
-    results = {}
-    for operation in wanted:
-        handles = itertools.cycle(prepared(operation))
-        results[operation.name] = measure(operation, lambda _: carry_out(next(handles)))  # noqa: B023
-        if operation.kind == "read":
-            assert memory[0] == FILLED, "what was read is not what is there"
-    finish(results)
+    finish(measure_all(wanted, calls, memory))
 
 
 if __name__ == "__main__":

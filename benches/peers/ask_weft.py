@@ -3,10 +3,12 @@
 import itertools
 import os
 import sys
+from collections.abc import Callable
 
 import numpy as np
 
-from benches.peers.timing import FILLED, WALK_BYTES, beside, end_with_parent, finish, measure, operations
+from benches.peers.timing import FILLED, WALK_BYTES, Operation, beside, end_with_parent, finish, measure_all, operations
+from weft.dataplane import Peer
 from weft.dataplane.endpoint import Advert, Endpoint
 
 SECRET = b"a bench's secret"
@@ -24,6 +26,28 @@ def serve() -> None:
         sys.stdin.read()
 
 
+def calls(peer: Peer, advert: Advert, operation: Operation, view: memoryview) -> Callable[[int], None]:
+    """Prepares the parts, like NIXL's descriptors, so that only the transfer is measured."""
+    size = operation.size_bytes
+    cut = [
+        [(advert, offset, view[offset : offset + size]) for offset in operation.offsets(index)]
+        for index in range(max(1, WALK_BYTES // (size * operation.ranges)))
+    ]
+    if operation.ranges > 1:
+        many, vectors = getattr(peer, f"{operation.kind}v_now"), itertools.cycle(cut)
+        return lambda _: many(next(vectors))
+    one, single = (
+        getattr(peer, f"{operation.kind}_now"),
+        itertools.cycle((part, offset) for ((_, offset, part),) in cut),
+    )
+
+    def call(_: int) -> None:
+        part, offset = next(single)
+        one(advert, part, offset=offset)
+
+    return call
+
+
 def main() -> None:
     wanted = operations()
     other = beside("serve")
@@ -33,35 +57,8 @@ def main() -> None:
     memory = np.ones(WALK_BYTES, np.uint8)  # Ones, because the pages of zeros are allocated only at their first use.
     here = endpoint("initiator")
     peer = here.connect(metadata)
-    move = {"read": peer.read_now, "write": peer.write_now}
-    move_many = {"read": peer.readv_now, "write": peer.writev_now}
-    results, view = {}, memoryview(memory)
     with here.register(memory):
-        for operation in wanted:
-            size = operation.size_bytes
-            # Prepare the parts, like NIXL's descriptors, so that only the transfer is measured.
-            calls = max(1, WALK_BYTES // (size * operation.ranges))
-            cut = [
-                [(advert, offset, view[offset : offset + size]) for offset in operation.offsets(index)]
-                for index in range(calls)
-            ]
-            one, many = move[operation.kind], move_many[operation.kind]
-
-            if operation.ranges == 1:
-                single = itertools.cycle((part, offset) for ((_, offset, part),) in cut)
-
-                def call(_: int) -> None:
-                    part, offset = next(single)  # noqa: B023
-                    one(advert, part, offset=offset)  # noqa: B023
-            else:
-                vectors = itertools.cycle(cut)
-
-                def call(_: int) -> None:
-                    many(next(vectors))  # noqa: B023
-
-            results[operation.name] = measure(operation, call)
-            if operation.kind == "read":
-                assert memory[0] == FILLED, "what was read is not what is there"
+        results = measure_all(wanted, lambda operation: calls(peer, advert, operation, memoryview(memory)), memory)
     finish(results)
 
 

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from typing import NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 PORTS = range(10_000, 20_000)
 WALK_BYTES = 64 << 20
@@ -67,6 +67,17 @@ def measure(operation: Operation, call: Callable[[int], None]) -> float:
             break
     took = sorted(took[len(took) // 10 + 1 :])
     return took[len(took) // 2] / 1e3
+
+
+def measure_all(
+    wanted: list[Operation], calls: Callable[[Operation], Callable[[int], None]], memory: Any
+) -> dict[str, float]:
+    """Measures each operation by the call that `calls` returns. Reads must begin at the start of `memory`."""
+    results = {}
+    for operation in wanted:
+        results[operation.name] = measure(operation, calls(operation))
+        assert operation.kind != "read" or memory[0] == FILLED, "what was read is not what is there"
+    return results
 
 
 def finish(results: dict[str, float]) -> NoReturn:
