@@ -76,7 +76,7 @@ def iso_time(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def copy_fields(source: msgspec.Struct, kind: type[Kind], **others: Any) -> Kind:
+def copy_fields(source: msgspec.Struct, kind: type[Kind], /, **others: Any) -> Kind:
     """Make a struct of type `kind` from the fields of `source`. `others` are fields that the source does not have.
 
     A field that is in neither raises an error, even if it has a default, so that no given value is silently replaced by

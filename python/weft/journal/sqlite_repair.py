@@ -36,7 +36,7 @@ def repair_checksums(path: Path) -> None:
         path.write_bytes(content)
 
 
-def _with_checksums(log: bytes, *, mends_salts: bool) -> bytearray | None:
+def _with_checksums(log: bytes, *, mends_salts: bool) -> bytes | None:
     """A write-ahead log with the checksums that its frames should have; None if it is not one.
 
     With `mends_salts`, a frame with wrong salts counts too if the next one has the right ones.
@@ -61,7 +61,7 @@ def _with_checksums(log: bytes, *, mends_salts: bool) -> bytearray | None:
         sums = _sum(content[start : start + 8], sums, order)
         sums = _sum(content[start + _FRAME_BYTES : following], sums, order)
         struct.pack_into(">II", content, start + 16, *sums)
-    return content
+    return bytes(content)
 
 
 def was_cut_by_copying(journal: Path, note: Path) -> bool:
