@@ -14,14 +14,14 @@ from weft.availability.layers import MemoryLayer
 from weft.availability.notes import Notes
 from weft.availability.service import LogAvailability
 from weft.coordinator.app import Coordinator, Limits
-from weft.coordinator.writer.idempotency import Cause, CommandResult
+from weft.coordinator.writer.idempotency import CommandResult
 from weft.core.state import state_digest
 from weft.journal import MemoryJournal
 from weft.journal.envelope import Kind, unwrap
 from weft.model.availability import AvailabilityPolicy, LayerStanding, ReconcilePolicy, Role, Thresholds
 from weft.model.batch import SealedBatch
 from weft.model.commands import Command, FoundCluster
-from weft.model.ids import ClusterId, Position, RequestId
+from weft.model.ids import Cause, ClusterId, Position, RequestId
 from weft.receipts import Domain, SigningKey
 from weft.telemetry import Log, Metrics
 from weft.testing.clock import ProcessClock

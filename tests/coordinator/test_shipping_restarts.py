@@ -11,13 +11,12 @@ from tests.coordinator.outages import NO_TIMER, SHORT_TIMEOUTS, E, P, S
 from tests.core_harness import register_node
 from weft.availability.layer import commit_to
 from weft.availability.layers import MemoryLayer
-from weft.coordinator.writer.idempotency import Cause
 from weft.coordinator.writer.writer import Writer
 from weft.journal.envelope import Kind, wrap
 from weft.model.availability import LayerStanding
 from weft.model.batch import seal
 from weft.model.errors import NoLayer, NotAvailableYet
-from weft.model.ids import Position, RequestId
+from weft.model.ids import Cause, Position, RequestId
 from weft.telemetry import Log, Metrics
 from weft.testing.faults import Fault
 

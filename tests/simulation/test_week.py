@@ -21,12 +21,11 @@ from weft.config import read_coordinator_settings
 from weft.coordinator.app import Coordinator, Limits
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
-from weft.coordinator.writer.idempotency import Cause
 from weft.journal import SqliteJournal
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, ReconcilePolicy, Role
 from weft.model.errors import JournalFailed, WeftError
-from weft.model.ids import RequestId
+from weft.model.ids import Cause, RequestId
 from weft.receipts import Domain, SigningKey
 from weft.runtime.durable_sqlite import opening
 from weft.telemetry import Log

@@ -6,7 +6,7 @@ the log.
 """
 
 import re
-from typing import Final, NewType
+from typing import Final, NamedTuple, NewType
 
 from weft.model.errors import InvalidField
 
@@ -32,6 +32,13 @@ _PLACEMENT_ID = re.compile(r"p[0-9a-f]{16}")
 _INCARNATION = re.compile(r"[0-9a-f]{16}")
 _CANONICAL_INTEGER = re.compile(r"0|[1-9][0-9]{0,18}")
 _REGION_NAME = re.compile(r"(?=.{1,128}\Z)[A-Za-z0-9_.-]+(/[A-Za-z0-9_.-]+)*")
+
+
+class Cause(NamedTuple):
+    """The request that a command comes from. `named` means that the caller chose the id and may repeat the request."""
+
+    request_id: RequestId
+    named: bool = False
 
 
 def parse_node_id(value: str | int, field: str = "node_id") -> NodeId:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl
 
@@ -11,7 +12,7 @@ from weft.api.errors import NO_SUCH_FIELD
 from weft.api.fields import words_for
 from weft.model.constants import COUNT_MAX
 from weft.model.errors import BodyTooLarge, Disconnected, InvalidField, MalformedJson, TimedOut
-from weft.model.ids import RequestId
+from weft.model.ids import Cause, RequestId
 from weft.serve.asgi import Receive
 from weft.serve.field_choices import accepted_values
 
@@ -32,43 +33,27 @@ NOT_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 Headers = Iterable[tuple[bytes, bytes]]
 
 
+@dataclass(eq=False, repr=False, slots=True)
 class Call:
     """One request. `request_id_given` says whether the caller chose the id, and so may repeat the request.
 
     `correlation_id` connects the log lines of related requests, and `identity` is the caller's name for the log.
     """
 
-    __slots__ = (
-        "_receive",
-        "body",
-        "correlation_id",
-        "headers",
-        "identity",
-        "path",
-        "query",
-        "request_id",
-        "request_id_given",
-    )
+    request_id: RequestId
+    request_id_given: bool
+    path: Mapping[str, str]
+    headers: Headers
+    _receive: Receive
+    correlation_id: str = ""
+    identity: str = ""
+    body: Any = None
+    query: Any = None
 
-    def __init__(
-        self,
-        request_id: RequestId,
-        request_id_given: bool,
-        path: Mapping[str, str],
-        headers: Headers,
-        receive: Receive,
-        correlation_id: str = "",
-        identity: str = "",
-    ) -> None:
-        self._receive = receive
-        self.correlation_id = correlation_id
-        self.identity = identity
-        self.request_id = request_id
-        self.request_id_given = request_id_given
-        self.path = path
-        self.headers = headers
-        self.body: Any = None
-        self.query: Any = None
+    @property
+    def cause(self) -> Cause:
+        """The cause that this call's command has in the log."""
+        return Cause(self.request_id, self.request_id_given)
 
     def header(self, name: bytes) -> bytes | None:
         """A header by its lower-case name."""

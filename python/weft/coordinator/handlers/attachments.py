@@ -20,7 +20,6 @@ from weft.api.regions import (
     GrantRenewed,
     RegionInfo,
 )
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.handlers.regions import show_region
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -62,7 +61,7 @@ class AttachmentHandlers:
         name, body = parse_region_name(call.path["name"]), call.body
         command = OpenAttachment(region=name, mode=Mode(body.mode), holder=body.holder, takeover=body.takeover)
         await self._lapsed.release(name)
-        answer = await self._writer.submit(command, cause_of(call))
+        answer = await self._writer.submit(command, call.cause)
         opened = answer.events[-1]
         assert isinstance(opened, AttachmentOpened), "opening an attachment ends with its event"
         await self._await_lenders(name, opened.attachment_id)
@@ -111,7 +110,7 @@ class AttachmentHandlers:
         if call.query != FaultCounts():
             self._faults.see(attachment_id, call.query)
         command = CloseAttachment(region=name, attachment_id=attachment_id, reason=Closing.DETACHED)
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         return AttachmentDetached(attachment_id=attachment_id)
 
     def _grant(self, region: Region, attachment: Attachment) -> tuple[bytes, int]:

@@ -6,7 +6,6 @@ from typing import Final
 
 from weft.api.caches import CacheDeletedBody, CacheInfo, CacheLender, CacheList, CacheSummary
 from weft.api.heartbeat import BeatBody
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
 from weft.core.cache import existing_cache
@@ -43,7 +42,7 @@ class CacheHandlers:
     async def define_cache(self, call: Call) -> CacheInfo:
         """POST /caches."""
         name = CacheName(parse_region_name(call.body.name, noun="cache"))
-        await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), cause_of(call))
+        await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), call.cause)
         return self._describe(existing_cache(self._writer.state, name))
 
     async def show_cache(self, call: Call) -> CacheInfo:
@@ -56,7 +55,7 @@ class CacheHandlers:
 
     async def delete_cache(self, call: Call) -> CacheDeletedBody:
         """DELETE /caches/{name}."""
-        await self._writer.submit(DeleteCache(name=CacheName(call.path["name"])), cause_of(call))
+        await self._writer.submit(DeleteCache(name=CacheName(call.path["name"])), call.cause)
         return CacheDeletedBody(name=call.path["name"])
 
     def take_report(self, node_id: NodeId, body: BeatBody) -> None:

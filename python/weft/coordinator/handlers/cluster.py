@@ -13,7 +13,6 @@ from weft.api.cluster import (
     member_to_body,
 )
 from weft.api.fields import iso_time
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
@@ -43,7 +42,7 @@ class ClusterHandlers:
     async def found_cluster(self, call: Call) -> ClusterCreated:
         """POST /cluster."""
         command = cluster_to_command(call.body)
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         active = [joining.node.machine for joining in command.nodes if joining.node.status == "online"]
         machines = [machine for machine in active if machine is not None]
         return ClusterCreated(
@@ -88,7 +87,7 @@ class ClusterHandlers:
 
     async def destroy_cluster(self, call: Call) -> ClusterDestroyedBody:
         """DELETE /cluster."""
-        answer = await self._writer.submit(DestroyCluster(), cause_of(call))
+        answer = await self._writer.submit(DestroyCluster(), call.cause)
         (event,) = answer.events
         assert isinstance(event, ClusterDestroyed), "destroying a cluster is one event"
         return ClusterDestroyedBody(cluster_name=event.name)

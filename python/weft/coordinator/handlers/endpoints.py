@@ -12,7 +12,6 @@ from typing import Final, cast
 import msgspec
 
 from weft.api.endpoints import EndpointInfo, EndpointList, EndpointRegisteredBody, endpoint_to_body, endpoint_to_command
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
 from weft.core.endpoint import existing_endpoint
@@ -70,7 +69,7 @@ class EndpointHandlers:
         """POST /nodes/{node_id}/endpoint."""
         node_id = parse_node_id(call.path["node_id"])
         command = endpoint_to_command(node_id, call.body)
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         return EndpointRegisteredBody(node_id=spell_node_id(node_id), transport_type=call.body.transport_type)
 
     async def show_endpoint(self, call: Call) -> EndpointInfo:

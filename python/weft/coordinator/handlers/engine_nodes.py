@@ -27,7 +27,6 @@ from weft.api.engine_nodes import (
 from weft.api.fields import copy_fields, iso_time
 from weft.api.heartbeat import SeatBody
 from weft.api.route import Route
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import LastPoolReport, NodeObservations
@@ -133,7 +132,7 @@ class PoolNodeHandlers:
     async def register_pool_node(self, call: Call) -> RegistrationReply:
         """POST /v2/nodes/register."""
         command = registration_to_command(call.body, self._cluster_name)
-        answer = await self._writer.submit(command, cause_of(call))
+        answer = await self._writer.submit(command, call.cause)
         self._beats.notice(command.node_id)
         is_new = any(isinstance(event, NodeRegistered) for event in answer.events)
         what = "node registered" if is_new else "node re-registered"
@@ -163,7 +162,7 @@ class PoolNodeHandlers:
         """DELETE /v2/nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
         self._existing(node_id)
-        await self._writer.submit(RemoveNode(node_id=node_id), cause_of(call))
+        await self._writer.submit(RemoveNode(node_id=node_id), call.cause)
         self.node_events.log_call("node deregistered", node_id, call)
 
     async def list_pool_nodes(self, call: Call) -> PoolNodeList:

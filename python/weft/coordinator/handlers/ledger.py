@@ -34,12 +34,11 @@ from weft.availability.layer import Commitment, LayerHealth
 from weft.availability.service import LogAvailability
 from weft.availability.state import Routing
 from weft.availability.watched_layer import Counts
-from weft.coordinator.handlers.causes import cause_of
-from weft.coordinator.writer.idempotency import Cause
 from weft.coordinator.writer.writer import Writer
 from weft.core.receipt import current_committee
 from weft.model.availability import Acknowledgement, LayerStanding, PendingBlob, Role
 from weft.model.errors import BadHex, BodyTooLarge, NoLayer, Unavailable
+from weft.model.ids import Cause
 from weft.runtime.interfaces import Clock
 from weft.serve import Call
 
@@ -105,7 +104,7 @@ class AvailabilityHandlers:
         if not call.body.receipt:
             return BlobPosted(commitment=commitment, height=height)
         digest = bytes.fromhex(commitment)
-        number = await self._certify(digest, digest, (placed.role.value,), cause_of(call))
+        number = await self._certify(digest, digest, (placed.role.value,), call.cause)
         return BlobPosted(commitment=commitment, height=height, receipt_number=number)
 
     async def show_blob(self, call: Call) -> BlobInfo:

@@ -5,7 +5,6 @@ from itertools import chain, islice, takewhile
 
 from weft.api.fields import copy_fields, iso_time
 from weft.api.names import NameInfo, NameList, NameRemoved
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
 from weft.core.object_names import existing_name
@@ -31,7 +30,7 @@ class NameHandlers:
         """POST /names."""
         name = parse_object_name(call.body.name)
         command = copy_fields(call.body, NameObject, name=name, object_hash=parse_object_hash(call.body.hash))
-        answer = await self._writer.submit(command, cause_of(call))
+        answer = await self._writer.submit(command, call.cause)
         self._replan_after_deletion(answer.events)
         return self._describe(existing_name(self._writer.state, name))
 
@@ -42,7 +41,7 @@ class NameHandlers:
     async def unname_object(self, call: Call) -> NameRemoved:
         """DELETE /names/{object_name}."""
         command = UnnameObject(name=parse_object_name(call.path["object_name"]), with_object=call.query.with_object)
-        answer = await self._writer.submit(command, cause_of(call))
+        answer = await self._writer.submit(command, call.cause)
         return NameRemoved(name=command.name, object_deleted=self._replan_after_deletion(answer.events))
 
     async def list_names(self, call: Call) -> NameList:

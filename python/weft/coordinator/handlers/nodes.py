@@ -16,7 +16,6 @@ from weft.api.nodes import (
     storage_node_to_body,
     storage_node_to_command,
 )
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
@@ -43,19 +42,19 @@ class NodeHandlers:
     async def register_node(self, call: Call) -> NodeJoined:
         """POST /nodes."""
         command = node_to_command(call.body)
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         return NodeJoined(node_id=spell_node_id(command.node.node_id), cluster_nodes=len(self._writer.state.nodes))
 
     async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit(RemoveNode(node_id=node_id), cause_of(call))
+        await self._writer.submit(RemoveNode(node_id=node_id), call.cause)
         return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(self._writer.state.nodes))
 
     async def register_storage_node(self, call: Call) -> Done:
         """POST /register."""
         command = storage_node_to_command(call.body, self._cluster_name)
-        answer = await self._writer.submit(command, cause_of(call))
+        answer = await self._writer.submit(command, call.cause)
         if any(isinstance(event, NodeRegistered) for event in answer.events):
             self._node_events.log_call("node registered", command.node_id, call)
         elif answer.events:
@@ -91,13 +90,13 @@ class NodeHandlers:
     async def drain_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/drain."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit(DrainNode(node_id=node_id), cause_of(call))
+        await self._writer.submit(DrainNode(node_id=node_id), call.cause)
         return self._standing(node_id)
 
     async def resume_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/resume."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit(ResumeNode(node_id=node_id), cause_of(call))
+        await self._writer.submit(ResumeNode(node_id=node_id), call.cause)
         return self._standing(node_id)
 
     def _standing(self, node_id: NodeId) -> NodeStanding:

@@ -5,7 +5,6 @@ from typing import Final
 
 from weft.api.nodes import Done
 from weft.api.objects import ObjectInfo, ObjectList, ObjectState, ObjectTargets
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
 from weft.core.object import existing_object
@@ -39,13 +38,13 @@ class ObjectHandlers:
         command = RegisterObject(
             object_hash=parse_object_hash(body.hash), size_bytes=body.size, replicas_wanted=body.rf
         )
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         return Done()
 
     async def delete_object(self, call: Call) -> Done:
         """DELETE /object/{hash}. It is gone at once; holders delete their copies after their next heartbeat."""
         command = DeleteObject(object_hash=parse_object_hash(call.path["hash"]))
-        await self._writer.submit(command, cause_of(call))
+        await self._writer.submit(command, call.cause)
         self._repair.replan_when_due()
         return Done()
 
@@ -69,7 +68,7 @@ class ObjectHandlers:
         object_hash, node_id = parse_object_hash(call.body.hash), parse_node_id(call.body.node_id)
         self._check_leader()
         if not self._repair.can_verify(node_id, object_hash, now=True):
-            await self._writer.submit(MarkMissing(object_hash=object_hash, node_id=node_id), cause_of(call))
+            await self._writer.submit(MarkMissing(object_hash=object_hash, node_id=node_id), call.cause)
         self._repair.doubt(node_id, object_hash)
         return Done()
 
@@ -84,7 +83,7 @@ class ObjectHandlers:
         if self._repair.can_verify(node_id, object_hash):
             existing_object(self._writer.state, object_hash)
         else:
-            await self._writer.submit(MarkHealed(object_hash=object_hash, node_id=node_id), cause_of(call))
+            await self._writer.submit(MarkHealed(object_hash=object_hash, node_id=node_id), call.cause)
         self._repair.doubt(node_id, object_hash)
         return Done()
 

@@ -19,7 +19,6 @@ from weft.api.placement import (
     SchedulerConfiguredBody,
     VerdictInfo,
 )
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.scheduling.session_slots import Job, Jobs
@@ -76,7 +75,7 @@ class PlacementHandlers:
 
     async def configure_scheduler(self, call: Call) -> SchedulerConfiguredBody:
         """POST /scheduler/config."""
-        await self._writer.submit(ConfigureScheduler(weights=copy_fields(call.body, Weights)), cause_of(call))
+        await self._writer.submit(ConfigureScheduler(weights=copy_fields(call.body, Weights)), call.cause)
         return SchedulerConfiguredBody(config=_config_info(scheduler_config(self._writer.state)))
 
 

@@ -16,14 +16,13 @@ from weft.api.receipts import (
 )
 from weft.coordinator.committee.peers import PeerHealth
 from weft.coordinator.committee.receipt_signing import Receipts
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.writer.changes import Changes
-from weft.coordinator.writer.idempotency import Cause
 from weft.coordinator.writer.writer import Writer
 from weft.core.receipt import claims_between, current_committee, run_of, signed_claim
 from weft.model.commands import RequestReceipt
 from weft.model.errors import BadMessage, CommitteeNotFound, NoSuitableNode, ReceiptNotFound, ReceiptPending
+from weft.model.ids import Cause
 from weft.model.merkle import MerkleTree
 from weft.model.receipt import Committee, workload_id
 from weft.model.receipt_file import SignedReceipt
@@ -58,7 +57,7 @@ class ReceiptHandlers:
         if not nodes:
             raise NoSuitableNode("there is no node to place this on", nodes=0)
         workload = workload_id(body.workload)
-        number = await self.certify(workload, workload, tuple(nodes), cause_of(call))
+        number = await self.certify(workload, workload, tuple(nodes), call.cause)
         claim = self._writer.state.claims.get(number)
         assert claim is not None, "a receipt that has a number has a claim"
         return ReceiptRequestedBody(

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from weft.api.cluster import PageBody, parse_address
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.regions import RegionDeleting, RegionInfo, RegionList, region_info
-from weft.coordinator.handlers.causes import cause_of
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -54,11 +53,11 @@ class RegionHandlers:
             borrower=call.body.borrower,
         )
         try:
-            answer = await self._writer.submit(command, cause_of(call))
+            answer = await self._writer.submit(command, call.cause)
         except CapacityExceeded:
             if not await self._lapsed.make_room():
                 raise
-            answer = await self._writer.submit(command, cause_of(call))
+            answer = await self._writer.submit(command, call.cause)
         (event,) = answer.events
         assert isinstance(event, RegionPlanned), "planning a region is one event"
         return show_region(self._writer.state, self._current(name), self._faults)
@@ -122,21 +121,21 @@ class RegionHandlers:
         """POST /regions/{name}/seal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
-        await self._writer.submit(SealRegion(name=name), cause_of(call))
+        await self._writer.submit(SealRegion(name=name), call.cause)
         return show_region(self._writer.state, self._current(name), self._faults)
 
     async def unseal_region(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/unseal."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
-        await self._writer.submit(UnsealRegion(name=name), cause_of(call))
+        await self._writer.submit(UnsealRegion(name=name), call.cause)
         return show_region(self._writer.state, self._current(name), self._faults)
 
     async def delete_region(self, call: Call) -> RegionDeleting:
         """DELETE /regions/{name}."""
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
-        await self._writer.submit(DeleteRegion(name=name, force=call.query.force), cause_of(call))
+        await self._writer.submit(DeleteRegion(name=name, force=call.query.force), call.cause)
         return RegionDeleting(name=name)
 
     def _is_planned(self, name: RegionName) -> bool:

@@ -17,16 +17,9 @@ from weft.model.batch import Batch
 from weft.model.commands import Command
 from weft.model.digest_encoding import canonical_bytes, log_digest
 from weft.model.events import Event
-from weft.model.ids import Position, RequestId
+from weft.model.ids import Cause, Position
 
 _DIGITS = 16
-
-
-class Cause(NamedTuple):
-    """The request that a command comes from. `named` means that the caller chose the id and may repeat the request."""
-
-    request_id: RequestId
-    named: bool = False
 
 
 class CommandResult(NamedTuple):

@@ -23,7 +23,7 @@ from typing import Final, Protocol
 
 from weft.coordinator.writer.deciding import BatchDecider, Drafted, Pending
 from weft.coordinator.writer.group_commit import GroupCommit
-from weft.coordinator.writer.idempotency import Cause, CommandResult, RepeatWindow, spell_cause
+from weft.coordinator.writer.idempotency import CommandResult, RepeatWindow, spell_cause
 from weft.core.replay import follow
 from weft.core.snapshot import Answered
 from weft.core.state import Draft, State
@@ -44,7 +44,7 @@ from weft.model.errors import (
     WeftError,
 )
 from weft.model.events import Event
-from weft.model.ids import NodeId, Position, RequestId, Term
+from weft.model.ids import Cause, NodeId, Position, RequestId, Term
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log, Metrics
 
