@@ -42,6 +42,7 @@ from weft.dataplane.own_address import outward_address
 from weft.dataplane.transfer import Transfer
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import BadArgument, Closed, WeftError
+from weft.runtime.closing import Closeable
 
 _LASTS_MS: Final = 30 * 365 * 24 * 3_600_000
 """An item is valid as long as its registration; this lifetime is practically unlimited."""
@@ -88,7 +89,7 @@ class _Memory(NamedTuple):
         return self.base <= ptr and ptr + size <= self.base + self.registration.size_bytes
 
 
-class Endpoint:
+class Endpoint(Closeable):
     """An endpoint whose methods return tuples, and never raise for problems with a peer."""
 
     parse_metadata = staticmethod(parse_metadata)
@@ -481,12 +482,6 @@ class Endpoint:
     def close(self) -> None:
         """Close everything. Closing twice is harmless."""
         self._endpoint.close()
-
-    def __enter__(self) -> "Endpoint":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def _keep(self, peer: Peer) -> int:
         with self._lock:

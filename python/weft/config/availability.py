@@ -15,9 +15,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft.config.reading import text_of
-from weft.config.values import count_of, is_set
+from weft.config.values import choice_of, count_of, is_set
 from weft.model.availability import Acknowledgement, AvailabilityPolicy, ReconcilePolicy, Thresholds
-from weft.model.errors import Misconfigured
 
 INTERVAL_MS_MAX: Final = 3_600_000
 BATCH_SIZE_MAX: Final = 1_000
@@ -42,13 +41,7 @@ def read_availability_policy(env: Mapping[str, str]) -> AvailabilityPolicy:
             parallel=is_set(env, "RECONCILE_PARALLEL"),
             auto=is_set(env, "WEFT_DA_AUTO_RECONCILE") if text_of(env, "WEFT_DA_AUTO_RECONCILE") else True,
         ),
-        acknowledgement=_acknowledgement(env),
+        acknowledgement=Acknowledgement(
+            choice_of(env, "WEFT_ACK", (Acknowledgement.AVAILABLE, Acknowledgement.COMMITTED))
+        ),
     )
-
-
-def _acknowledgement(env: Mapping[str, str]) -> Acknowledgement:
-    text = text_of(env, "WEFT_ACK") or Acknowledgement.AVAILABLE.value
-    try:
-        return Acknowledgement(text)
-    except ValueError:
-        raise Misconfigured(f"WEFT_ACK is available or committed, not {text!r}", variable="WEFT_ACK") from None

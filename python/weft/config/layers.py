@@ -184,12 +184,9 @@ def _quorum(env: Mapping[str, str]) -> QuorumSettings:
     keys = [validator.public_key for validator in validators if validator.public_key is not None]
     if len({validator.url.lower() for validator in validators}) < len(validators) or len(set(keys)) < len(keys):
         raise Misconfigured(f"{variable} names a validator twice", variable=variable)
-    percent = count_of(env, "QUORUM_THRESHOLD", QUORUM_THRESHOLD)
-    if percent > 100:
-        raise Misconfigured(f"QUORUM_THRESHOLD is 1 to 100, not {percent}", variable="QUORUM_THRESHOLD")
     return QuorumSettings(
         validators=validators,
-        threshold_percent=percent,
+        threshold_percent=count_of(env, "QUORUM_THRESHOLD", QUORUM_THRESHOLD, highest=100),
         timeout_ms=count_of(env, "QUORUM_SIGNATURE_TIMEOUT_MS", QUORUM_SIGNATURE_TIMEOUT_MS),
         token=_token(env, "WEFT_QUORUM_TOKEN"),
     )

@@ -462,11 +462,8 @@ def _check_size_and_replicas(found: RegionInfo, size_bytes: int | None, replicas
 
 def addresses(endpoints: EndpointList, *, without: str | None = None) -> list[tuple[str, str, int]]:
     """The TCP addresses of nodes: (node id, host, port). Leaves out nodes without one."""
-    return [
-        (node_id, endpoint.tcp_addr, endpoint.tcp_port)
-        for node_id, endpoint in endpoints.endpoints.items()
-        if node_id != without and endpoint.tcp_addr is not None and endpoint.tcp_port is not None
-    ]
+    records = endpoint_records(endpoints.endpoints)
+    return [(node_id, one.host, one.port) for node_id, one in records.items() if node_id != without]
 
 
 def endpoint_records(endpoints: dict[str, EndpointInfo]) -> dict[str, RegisteredEndpoint]:

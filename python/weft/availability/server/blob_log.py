@@ -26,12 +26,13 @@ import struct
 import zlib
 from bisect import bisect_right
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from weft.model.digest_encoding import sha3_hex
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, LayerUnknown, Misconfigured
-from weft.runtime.files import sync_directory, try_lock
+from weft.runtime.files import sync_directory, try_lock, write_synced
 
 FILE_NAME: Final = "blobs.log"
 LOCK_NAME: Final = "lock"
@@ -81,26 +82,23 @@ class BlobLog:
         self.torn_bytes = 0
         self._entries: list[BlobEntry] = []
         self._by_commitment: dict[str, BlobEntry] = {}
-        self._refuses: str | None = None
+        self.refuses: str | None = None
+        """Why no more blobs are accepted, or None."""
         try:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._lock = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            try:
-                self._take_lock(directory)
+            with ExitStack() as opened:
+                lock = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+                opened.callback(os.close, lock)
+                self._take_lock(lock, directory)
                 self._file = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-                try:
-                    self._size_bytes = self._begin()
-                    self._find_records()
-                    # An earlier process may have ended between writing and syncing a record. A client that puts this
-                    # blob again is told at once that it is stored, so it must be on disk by then.
-                    os.fsync(self._file)
-                    sync_directory(directory)
-                except BaseException:
-                    os.close(self._file)
-                    raise
-            except BaseException:
-                os.close(self._lock)
-                raise
+                opened.callback(os.close, self._file)
+                self.size_bytes = self._begin()
+                self._find_records()
+                # An earlier process may have ended between writing and syncing a record. A client that puts this
+                # blob again is told at once that it is stored, so it must be on disk by then.
+                os.fsync(self._file)
+                sync_directory(directory)
+                self._opened = opened.pop_all()
         except OSError as error:
             raise Misconfigured(f"cannot use {directory}: {error.strerror}", variable="--data") from error
 
@@ -110,19 +108,9 @@ class BlobLog:
         return self._entries[-1].height if self._entries else 0
 
     @property
-    def size_bytes(self) -> int:
-        """Size of the file."""
-        return self._size_bytes
-
-    @property
     def count(self) -> int:
         """Number of stored blobs."""
         return len(self._by_commitment)
-
-    @property
-    def refuses(self) -> str | None:
-        """Why no more blobs are accepted, or None."""
-        return self._refuses
 
     def found(self, commitment: str) -> BlobEntry | None:
         """The location of a blob, if it is stored."""
@@ -160,12 +148,12 @@ class BlobLog:
         Raises `LayerFailed` when none was stored, and `LayerUnknown` when a sync failed. After that nothing is accepted
         until the file is opened again, because the disk may have dropped data that it reported as written.
         """
-        if self._refuses is not None:
-            raise LayerFailed(f"{self.path} accepts no blobs: {self._refuses}")
+        if self.refuses is not None:
+            raise LayerFailed(f"{self.path} accepts no blobs: {self.refuses}")
         kept: dict[str, BlobEntry] = {}
         fresh: list[BlobEntry] = []
         parts: list[bytes] = []
-        height, offset = self.height, self._size_bytes
+        height, offset = self.height, self.size_bytes
         for draft in drafts:
             if draft.commitment in kept or self._is_kept(draft.commitment, kept):
                 continue
@@ -184,8 +172,7 @@ class BlobLog:
 
     def close(self) -> None:
         """Close the file and release the lock."""
-        os.close(self._file)
-        os.close(self._lock)
+        self._opened.close()
 
     def _is_kept(self, commitment: str, kept: dict[str, BlobEntry]) -> bool:
         """Whether an undamaged blob is stored; then adds it to `kept`."""
@@ -201,7 +188,7 @@ class BlobLog:
 
     def _write(self, data: bytes, end: int) -> None:
         try:
-            view, offset = memoryview(data), self._size_bytes
+            view, offset = memoryview(data), self.size_bytes
             while view:
                 count = os.pwrite(self._file, view, offset)
                 view, offset = view[count:], offset + count
@@ -212,19 +199,19 @@ class BlobLog:
         try:
             os.fsync(self._file)
         except OSError as error:
-            self._refuses = f"the disk failed to sync ({error.strerror}); restart the server once the disk is repaired"
-            raise LayerUnknown(f"{self.path}: {self._refuses}") from error
-        self._size_bytes = end
+            self.refuses = f"the disk failed to sync ({error.strerror}); restart the server once the disk is repaired"
+            raise LayerUnknown(f"{self.path}: {self.refuses}") from error
+        self.size_bytes = end
 
     def _take_back(self) -> None:
         """Remove an incompletely written record."""
         try:
-            os.ftruncate(self._file, self._size_bytes)
+            os.ftruncate(self._file, self.size_bytes)
         except OSError as error:
-            self._refuses = f"the disk failed in the middle of a record ({error.strerror}); restart the server"
+            self.refuses = f"the disk failed in the middle of a record ({error.strerror}); restart the server"
 
-    def _take_lock(self, directory: Path) -> None:
-        if not try_lock(self._lock):
+    def _take_lock(self, lock: int, directory: Path) -> None:
+        if not try_lock(lock):
             raise Misconfigured(
                 f"{directory} is used by another witness; stop that one, or give this one its own directory",
                 variable="--data",
@@ -244,7 +231,7 @@ class BlobLog:
         return size_bytes
 
     def _find_records(self) -> None:
-        offset, end = len(_START), self._size_bytes
+        offset, end = len(_START), self.size_bytes
         while offset < end:
             run = self._run_from(offset, end, self.height)
             if run is None:
@@ -328,23 +315,12 @@ class BlobLog:
 
     def _put_aside(self, offset: int, end: int) -> None:
         """Cut off the damaged end, after copying it to a separate file."""
-        aside = os.open(
-            self.path.with_name(f"torn-{offset}"), os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600
-        )
-        try:
-            at = offset
-            while at < end:
-                part = memoryview(_read(self._file, at, _SEARCH_BYTES))
-                at += len(part)
-                while part:
-                    part = part[os.write(aside, part) :]
-            os.fsync(aside)
-        finally:
-            os.close(aside)
+        parts = (_read(self._file, at, _SEARCH_BYTES) for at in range(offset, end, _SEARCH_BYTES))
+        write_synced(self.path.with_name(f"torn-{offset}"), parts)
         os.ftruncate(self._file, offset)
         os.fsync(self._file)
         self.torn_bytes = end - offset
-        self._size_bytes = offset
+        self.size_bytes = offset
 
     def _add(self, entry: BlobEntry) -> None:
         # In this order, because another thread that lists entries looks up each one it sees.

@@ -17,6 +17,7 @@ from weft.cli.run import swap_area
 from weft.cli.run.control_group import ControlGroup
 from weft.cli.run.helper_processes import SWAP_FILE, Setting
 from weft.model.errors import WeftError
+from weft.runtime.files import try_lock
 
 FOLDER: Final = Path("/run/weft/programs")
 _ALONE: Final = FOLDER.with_suffix(".lock")
@@ -33,12 +34,7 @@ def alone() -> Iterator[bool]:
     """
     _ALONE.parent.mkdir(parents=True, exist_ok=True)
     with _ALONE.open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            yield False
-        else:
-            yield True
+        yield try_lock(lock.fileno())
 
 
 @contextlib.contextmanager

@@ -11,11 +11,12 @@ import socket
 import struct
 import time
 from collections.abc import Iterator
-from typing import Final, Self
+from typing import Final
 
 import msgspec
 
 from weft.model.errors import BadArgument, Unreachable
+from weft.runtime.closing import Closeable
 
 _REQUEST_S: Final = 5.0
 _PAUSE_S: Final = 0.02
@@ -41,7 +42,7 @@ class GuestAnswer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     steps_s: dict[str, float] = {}
 
 
-class ControlSocket:
+class ControlSocket(Closeable):
     """Receives the requests for one guest."""
 
     def __init__(self, name: str, patience_s: float = 0.0) -> None:
@@ -82,12 +83,6 @@ class ControlSocket:
     def close(self) -> None:
         """Free the name."""
         self._listener.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
 
 class Received:
