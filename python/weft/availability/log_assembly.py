@@ -189,9 +189,8 @@ async def rebuild_from_layers(
     no layer has, or the position of a fork that cannot be decided.
     """
     for _ in range(REBUILD_FORKS_MAX):
-        assembly = _Assembly(target, until, chosen, base)
         try:
-            await _read(layers, public_keys, assembly, target, report, cluster_id)
+            await _Assembly(target, until, chosen, base).read(layers, Catalogue(public_keys, cluster_id), report)
         except OtherBranch as other:
             before = {position: digest for position, digest in chosen.items() if position < other.position}
             chosen = before | {other.position: other.digest}
@@ -206,37 +205,6 @@ async def rebuild_from_layers(
     )
 
 
-async def _read(
-    layers: Sequence[Layer],
-    public_keys: Collection[PublicKey],
-    assembly: "_Assembly",
-    target: Target,
-    report: OnProgress,
-    cluster_id: ClusterId | None,
-) -> None:
-    """Read the layers from start to end, and apply their batches as soon as they are next."""
-    catalogue = Catalogue(public_keys, cluster_id)
-    for layer in layers:
-        async for entries in catalogue.read(layer):
-            for entry in entries:
-                try:
-                    assembly.offer(entry)
-                except JournalDamaged:
-                    catalogue.passed_over += 1
-            await assembly.go_on()
-            marks = target.state.marks
-            report(
-                Progress(
-                    source=layer.name,
-                    position=marks.position,
-                    events=marks.sequence,
-                    blobs=catalogue.blob_count,
-                    passed_over=catalogue.passed_over,
-                )
-            )
-    await assembly.finish(", ".join(layer.name for layer in layers))
-
-
 class _Assembly:
     """Batches and snapshot pieces that were read before they can be applied."""
 
@@ -249,6 +217,28 @@ class _Assembly:
         self._lost: set[Digest] = set()
         self._waiting: dict[int, dict[Digest, SealedBatch]] = {}
         self._pieces: dict[int, dict[Digest, list[Envelope]]] = {}
+
+    async def read(self, layers: Sequence[Layer], catalogue: Catalogue, report: OnProgress) -> None:
+        """Read the layers from start to end, and apply their batches as soon as they are next."""
+        for layer in layers:
+            async for entries in catalogue.read(layer):
+                for entry in entries:
+                    try:
+                        self.offer(entry)
+                    except JournalDamaged:
+                        catalogue.passed_over += 1
+                await self.go_on()
+                marks = self._target.state.marks
+                report(
+                    Progress(
+                        source=layer.name,
+                        position=marks.position,
+                        events=marks.sequence,
+                        blobs=catalogue.blob_count,
+                        passed_over=catalogue.passed_over,
+                    )
+                )
+        await self.finish(", ".join(layer.name for layer in layers))
 
     def offer(self, entry: Entry) -> None:
         """Add an entry. Ignores what was applied or offered already, or is beyond the end of the rebuild."""
