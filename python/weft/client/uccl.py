@@ -26,15 +26,7 @@ from weft.client.transfers import endpoint as own
 from weft.client.transfers.uccl_descriptors import XferDesc, address_and_size, deserialize, serialize
 from weft.client.transfers.uccl_item import ITEM_BYTES, advert_of, is_part, pack_item
 from weft.client.transfers.uccl_item import update_item as update_item
-from weft.client.transfers.uccl_vectors import (
-    ManyTransfers,
-    all_or_none,
-    last_arguments,
-    row_call,
-    same_length,
-    vector_call,
-    vector_call_ipc,
-)
+from weft.client.transfers.uccl_vectors import ManyTransfers, all_or_none, last_arguments, same_length
 from weft.dataplane.endpoint import Advert, Peer, Registration
 from weft.dataplane.endpoint_metadata import Metadata
 from weft.dataplane.gpu_memory import has_gpu
@@ -87,6 +79,70 @@ class _Memory(NamedTuple):
     def has(self, ptr: int, size: int) -> bool:
         """Whether a range lies inside it."""
         return self.base <= ptr and ptr + size <= self.base + self.registration.size_bytes
+
+
+def _vector_call(verb: str, *, waits: bool, said: str) -> Any:
+    """Make a method that moves vectors of items with the method `verb` of `Peer`, waiting or in the background."""
+
+    def call(
+        self: "Endpoint",
+        conn_id: int,
+        mr_id_v: Sequence[int],
+        ptr_v: Sequence[int],
+        size_v: Sequence[int],
+        meta_blob_v: Sequence[bytes],
+        num_iovs: int | None = None,
+    ) -> bool | tuple[bool, int]:
+        same_length(num_iovs, mr_id_v, ptr_v, size_v, meta_blob_v)
+
+        def move(peer: Peer) -> Any:
+            return getattr(peer, verb)(self._vector(peer, mr_id_v, ptr_v, size_v, meta_blob_v))
+
+        return self._now(conn_id, move) if waits else self._begin(conn_id, move)
+
+    call.__doc__ = said
+    return call
+
+
+def _vector_call_ipc(verb: str, *, waits: bool, said: str) -> Any:
+    """Like `_vector_call`, for memory without a registration on this side."""
+
+    def call(
+        self: "Endpoint", conn_id: int, ptr_v: Sequence[int], size_v: Sequence[int], info_v: Sequence[bytes]
+    ) -> bool | tuple[bool, int]:
+        same_length(None, ptr_v, size_v, info_v)
+
+        def move(peer: Peer) -> Any:
+            return getattr(peer, verb)(self._vector(peer, [None] * len(ptr_v), ptr_v, size_v, info_v))
+
+        return self._now(conn_id, move) if waits else self._begin(conn_id, move)
+
+    call.__doc__ = said
+    return call
+
+
+def _row_call(verb: str, *, waits: bool, said: str) -> Any:
+    """Make a method that sends or receives several buffers, in order, as one transfer."""
+
+    def call(
+        self: "Endpoint",
+        conn_id: int,
+        mr_id_v: Sequence[int],
+        data_ptr_v: Sequence[int],
+        size_v: Sequence[int],
+        num_iovs: int | None = None,
+        tag: int = 0,
+    ) -> bool | tuple[bool, int]:
+        same_length(num_iovs, mr_id_v, data_ptr_v, size_v)
+
+        def begin(peer: Peer) -> ManyTransfers:
+            row = [self._memory_at(*one) for one in zip(mr_id_v, data_ptr_v, size_v, strict=True)]
+            return ManyTransfers(getattr(peer, verb), row, tag)
+
+        return self._now(conn_id, lambda peer: begin(peer).wait()) if waits else self._begin(conn_id, begin)
+
+    call.__doc__ = said
+    return call
 
 
 class Endpoint(Closeable):
@@ -366,8 +422,8 @@ class Endpoint(Closeable):
         begun: tuple[bool, int] = self.writev_async(conn_id, [mr_id], [ptr], [size], [meta])
         return begun
 
-    readv_async = vector_call("readv", waits=False, said="Start to read what items name: all or none.")
-    writev_async = vector_call("writev", waits=False, said="Start to write to what items name: all or none.")
+    readv_async = _vector_call("readv", waits=False, said="Start to read what items name: all or none.")
+    writev_async = _vector_call("writev", waits=False, said="Start to write to what items name: all or none.")
 
     def read(self, conn_id: int, mr_id: int, ptr: int, size: int, meta: bytes) -> bool:
         """Read what an item names."""
@@ -377,13 +433,13 @@ class Endpoint(Closeable):
         """Write to what an item names."""
         return bool(self.writev(conn_id, [mr_id], [ptr], [size], [meta]))
 
-    readv = vector_call("readv_now", waits=True, said="Read what items name.")
-    writev = vector_call("writev_now", waits=True, said="Write to what items name, or nowhere if one item is refused.")
+    readv = _vector_call("readv_now", waits=True, said="Read what items name.")
+    writev = _vector_call("writev_now", waits=True, said="Write to what items name, or nowhere if one item is refused.")
 
-    readv_ipc_async = vector_call_ipc("readv", waits=False, said="Start to read what items name: all or none.")
-    writev_ipc_async = vector_call_ipc("writev", waits=False, said="Start to write to what items name.")
-    readv_ipc = vector_call_ipc("readv_now", waits=True, said="Read what items name.")
-    writev_ipc = vector_call_ipc("writev_now", waits=True, said="Write to what items name.")
+    readv_ipc_async = _vector_call_ipc("readv", waits=False, said="Start to read what items name: all or none.")
+    writev_ipc_async = _vector_call_ipc("writev", waits=False, said="Start to write to what items name.")
+    readv_ipc = _vector_call_ipc("readv_now", waits=True, said="Read what items name.")
+    writev_ipc = _vector_call_ipc("writev_now", waits=True, said="Write to what items name.")
 
     def read_ipc_async(self, conn_id: int, ptr: int, size: int, info: bytes) -> tuple[bool, int]:
         """Start to read what an item names. The caller keeps the memory in place until the transfer ends."""
@@ -430,10 +486,10 @@ class Endpoint(Closeable):
     send_async_with_tag = send_async
     recv_async_with_tag = recv_async
 
-    sendv_async = row_call("send", waits=False, said="Start to send several buffers, each to one receive.")
-    recvv_async = row_call("recv", waits=False, said="Start to receive into several buffers, each from one send.")
-    sendv = row_call("send", waits=True, said="Send several buffers, and return once the peer has all.")
-    recvv = row_call("recv", waits=True, said="Receive into several buffers, and return once all have arrived.")
+    sendv_async = _row_call("send", waits=False, said="Start to send several buffers, each to one receive.")
+    recvv_async = _row_call("recv", waits=False, said="Start to receive into several buffers, each from one send.")
+    sendv = _row_call("send", waits=True, said="Send several buffers, and return once the peer has all.")
+    recvv = _row_call("recv", waits=True, said="Receive into several buffers, and return once all have arrived.")
 
     def send(self, conn_id: int, mr_id: int, ptr: int, size: int, tag: int = 0) -> bool:
         """Send, and return once the peer has the bytes."""

@@ -1,97 +1,10 @@
-"""The vector calls of `weft.client.uccl`: makes its methods that move several ranges at once.
-
-The methods belong to `uccl.Endpoint` and use its registrations and connections.
-"""
+"""Helps the calls of `weft.client.uccl` that move several ranges at once: their arguments, and their transfers."""
 
 from collections.abc import Sequence
-from typing import Any, Protocol
+from typing import Any
 
-from weft.dataplane.endpoint import Peer
 from weft.dataplane.transfer import Transfer
 from weft.model.errors import BadArgument, WeftError
-
-
-class Caller(Protocol):
-    """What the methods need of `uccl.Endpoint`."""
-
-    def _now(self, conn_id: int, move: Any) -> bool: ...
-
-    def _begin(self, conn_id: int, begin: Any) -> tuple[bool, int]: ...
-
-    def _memory_at(self, mr_id: int | None, ptr: int, size: int) -> Any: ...
-
-    def _vector(
-        self,
-        peer: Peer,
-        mr_ids: Sequence[int | None],
-        ptrs: Sequence[int],
-        sizes: Sequence[int],
-        items: Sequence[bytes],
-    ) -> list[Any]: ...
-
-
-def vector_call(verb: str, *, waits: bool, said: str) -> Any:
-    """Make a method that moves vectors of items with the method `verb` of `Peer`, waiting or in the background."""
-
-    def call(
-        self: Caller,
-        conn_id: int,
-        mr_id_v: Sequence[int],
-        ptr_v: Sequence[int],
-        size_v: Sequence[int],
-        meta_blob_v: Sequence[bytes],
-        num_iovs: int | None = None,
-    ) -> bool | tuple[bool, int]:
-        same_length(num_iovs, mr_id_v, ptr_v, size_v, meta_blob_v)
-
-        def move(peer: Peer) -> Any:
-            return getattr(peer, verb)(self._vector(peer, mr_id_v, ptr_v, size_v, meta_blob_v))
-
-        return self._now(conn_id, move) if waits else self._begin(conn_id, move)
-
-    call.__doc__ = said
-    return call
-
-
-def vector_call_ipc(verb: str, *, waits: bool, said: str) -> Any:
-    """Like `vector_call`, for memory without a registration on this side."""
-
-    def call(
-        self: Caller, conn_id: int, ptr_v: Sequence[int], size_v: Sequence[int], info_v: Sequence[bytes]
-    ) -> bool | tuple[bool, int]:
-        same_length(None, ptr_v, size_v, info_v)
-
-        def move(peer: Peer) -> Any:
-            return getattr(peer, verb)(self._vector(peer, [None] * len(ptr_v), ptr_v, size_v, info_v))
-
-        return self._now(conn_id, move) if waits else self._begin(conn_id, move)
-
-    call.__doc__ = said
-    return call
-
-
-def row_call(verb: str, *, waits: bool, said: str) -> Any:
-    """Make a method that sends or receives several buffers, in order, as one transfer."""
-
-    def call(
-        self: Caller,
-        conn_id: int,
-        mr_id_v: Sequence[int],
-        data_ptr_v: Sequence[int],
-        size_v: Sequence[int],
-        num_iovs: int | None = None,
-        tag: int = 0,
-    ) -> bool | tuple[bool, int]:
-        same_length(num_iovs, mr_id_v, data_ptr_v, size_v)
-
-        def begin(peer: Peer) -> ManyTransfers:
-            row = [self._memory_at(*one) for one in zip(mr_id_v, data_ptr_v, size_v, strict=True)]
-            return ManyTransfers(getattr(peer, verb), row, tag)
-
-        return self._now(conn_id, lambda peer: begin(peer).wait()) if waits else self._begin(conn_id, begin)
-
-    call.__doc__ = said
-    return call
 
 
 class ManyTransfers:
