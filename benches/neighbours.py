@@ -6,7 +6,7 @@ time. So an absolute time and rate are promised for allocated memory, and for re
 copy, which takes 1 to 2 µs.
 """
 
-from benches.rounds import Row, floor_program, heading, in_turn, show, weft_program
+from benches.rounds import Row, floor_program, heading, in_turn, shown, weft_program
 
 KIB, MIB = 1 << 10, 1 << 20
 SIZES = ((4 * KIB, "p50_us", "µs", 20_000), (64 * KIB, "gb_per_s", "GB/s", 5_000), (MIB, "gb_per_s", "GB/s", 600))
@@ -36,6 +36,5 @@ def promises(measured: list[Row]) -> list[Row]:
     for row in measured:
         if row.name in PROMISED:
             figure, bound = PROMISED[row.name]
-            made.append(Row(row.name, row.unit, bound, floor=[figure], weft=row.weft))
-            show(made[-1])
+            made += shown(Row(row.name, row.unit, bound, floor=[figure], weft=row.weft))
     return made

@@ -18,7 +18,7 @@ import numpy as np
 
 import weft
 from benches.far.memory_limit import confine, control_group
-from benches.far.unavailable import Unavailable
+from benches.far.unavailable import if_available
 from benches.rounds import PROGRAM_SECONDS_MAX, Row, Sample, heading, in_turn
 from weft.cli.demo.cluster import OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
@@ -115,7 +115,7 @@ def _disk() -> Path:
 def run() -> list[Row]:
     heading(f"a machine of {MACHINE_MIB} MiB holds {HELD_MIB}, and its owner needs {OWNERS_MIB} (floor: without Weft)")
     rows = []
-    try:
+    with if_available("the rest"):
         for name, program in (("grows at 100 MiB/s", GROWS), ("sorts", SORTS), ("only takes the memory", TAKES)):
             alone = partial(owner, program, MACHINE_MIB, OWNERS_MIB)
             rows += in_turn({"s": Row(name, "s", "≤ 1.10")}, alone, partial(alone, HELD_MIB))
@@ -123,6 +123,4 @@ def run() -> list[Row]:
         takes = partial(owner, TAKES, GIB_MACHINE_MIB, 1_024)
         rows += in_turn({"s": Row("to the disk", "s", "")}, write_file, partial(takes, 1_024))
         rows += in_turn({"s": Row("to another machine", "s", "")}, takes, move_away)
-    except Unavailable as why:
-        print(f"not measured: {why}")
     return rows

@@ -17,7 +17,7 @@ from functools import partial
 from benches.far import unchanged
 from benches.far.suite import PEAK_MIB, Environment, two_lenders
 from benches.far.swap import zram_area
-from benches.far.unavailable import Unavailable
+from benches.far.unavailable import if_available
 from benches.far.unchanged import LOCAL_BYTES_MIN, RUN_S_MAX, SHARES, ProgramFailed, Ran
 from benches.far.zram import run_with_zram
 from benches.links import network
@@ -40,19 +40,11 @@ KILLED = Ran(math.inf, "", math.inf)
 def run() -> list[Row]:
     """Run every program over loopback, and with half of its memory over the link and beside zram."""
     rows = compare(list(PROGRAMS), SHARES)
-    with _if_available("the link"):
+    with if_available("the link"):
         rows += compare([name for name in PROGRAMS if name != RANDOM], (0.5,), megabits=LINK_MEGABITS)
-    with _if_available("zram"):
+    with if_available("zram"):
         rows += compare(list(PROGRAMS), (0.5,), with_zram=True)
     return rows
-
-
-@contextmanager
-def _if_available(what: str) -> Iterator[None]:
-    try:
-        yield
-    except Unavailable as why:
-        print(f"{what} is left out: {why}")
 
 
 def compare(names: Sequence[str], shares: Sequence[float], *, megabits: int = 0, with_zram: bool = False) -> list[Row]:
@@ -133,7 +125,7 @@ def main() -> None:
     parser.add_argument("--zram", action="store_true", help="compare with swap to zram; needs root")
     chosen = parser.parse_args()
     names = [name for name in PROGRAMS if name.startswith(tuple(chosen.programs) or "")]
-    with _if_available("the comparison"):
+    with if_available("the comparison"):
         compare(names, chosen.share or SHARES, megabits=chosen.megabits, with_zram=chosen.zram)
 
 

@@ -18,7 +18,7 @@ from benches.far.jobs import JOBS
 from benches.far.memory_limit import control_group
 from benches.far.region import REUSE
 from benches.far.swap import ENDING, file_area, swapped_to, zram_area
-from benches.far.unavailable import Unavailable
+from benches.far.unavailable import if_available
 from benches.rounds import OUT, ProgramKilled, Row, Sample, figure, floor_program, heading, in_turn, measured, show
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
@@ -71,10 +71,8 @@ def _ways(stack: ExitStack, lenders: Environment) -> dict[str, Run]:
         "swap to a file": lambda: file_area(OUT.absolute() / f"swap-{os.getpid()}", area_bytes),
     }
     for name, area in areas.items():
-        try:
+        with if_available(name):
             ways[name] = _swapping(stack.enter_context(area()))
-        except Unavailable as why:
-            print(f"{name} is left out: {why}")
     return ways
 
 

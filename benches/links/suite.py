@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benches.far.memory_limit import control_group
-from benches.far.unavailable import Unavailable
+from benches.far.unavailable import if_available
 from benches.links import network
 from benches.links.content import CONTENTS
 from benches.links.lender import lenders
@@ -33,13 +33,11 @@ _SLOW_CONTENT = "Debian tree"
 def run() -> list[Row]:
     """Prints and returns the measured rows; none where this machine allows no namespaces."""
     heading(f"slow links ({MIB} MiB, half of it local; floor: the same without compression)")
-    try:
+    with if_available("all of it"):
         with _machines(0.0, 2 * len(CONTENTS) * MIB) as (folder, borrower):
             rows = list(_rows(folder, borrower))
         return [*rows, *_far_rows()]
-    except Unavailable as why:
-        print(f"left out: {why}")
-        return []
+    return []
 
 
 @contextmanager
@@ -71,13 +69,10 @@ def _rows(folder: Path, borrower: dict[str, str]) -> Iterator[Row]:
     paths: dict[str, Path] = {}
     for content, make in CONTENTS.items():
         path = folder / content.replace(" ", "-").lower()
-        try:
+        with if_available(content):
             make(path, MIB << 20)
-        except Unavailable as why:
-            print(f"{content} is left out: {why}")
-            continue
-        _on_region("store", path, borrower)
-        paths[content] = path
+            _on_region("store", path, borrower)
+            paths[content] = path
     for speed, megabits in _SPEEDS.items():
         network.limit(megabits)
         for content, path in paths.items():
