@@ -99,12 +99,9 @@ def main(arguments: list[str] | None = None) -> int:
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(_serve(settings, limits, listener, clock, log))
-    except (Misconfigured, JournalLocked) as error:
-        sys.stderr.write(f"weft coordinator: {error}\n")
-        return 2
     except WeftError as error:
         sys.stderr.write(f"weft coordinator: {error}\n")
-        return 1
+        return 2 if isinstance(error, Misconfigured | JournalLocked) else 1
     return 0
 
 

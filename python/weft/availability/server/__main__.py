@@ -50,12 +50,9 @@ def main(arguments: list[str] | None = None) -> int:
             asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
         ):
             runner.run(_serve(flags.kind, settings, listener, log))
-    except Misconfigured as error:
-        sys.stderr.write(f"weft witness {flags.kind}: {error}\n")
-        return 2
     except WeftError as error:
         sys.stderr.write(f"weft witness {flags.kind}: {error}\n")
-        return 1
+        return 2 if isinstance(error, Misconfigured) else 1
     return 0
 
 

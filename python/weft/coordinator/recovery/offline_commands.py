@@ -43,6 +43,9 @@ from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log, Metrics
 
+_Shown = tuple[OnProgress, Looked]
+"""Shows the progress of a rebuild, and of a search through the layers."""
+
 
 def choose_log(logs: Sequence[FoundLog], wanted: str | None) -> ClusterId | None:
     """The cluster whose log to use: the one whose id begins with `wanted`, or the only one.
@@ -86,7 +89,7 @@ class OfflineLedger:
             if source == JOURNAL:
                 restored = await self._rebuild_from_journal(snapshots, report, forced=forced)
             else:
-                restored = await self._rebuild_from_layers(source, wanted, snapshots, report, looked, forced=forced)
+                restored = await self._rebuild_from_layers(source, wanted, (report, looked), forced=forced)
         _say(f"rebuilt up to position {restored.position}, {restored.events} events")
         _say(f"state digest {restored.state_digest.hex()}")
         for doubt in restored.doubts:
@@ -132,7 +135,7 @@ class OfflineLedger:
         _say(f"the other branches are kept in {self._settings.data_dir / ASIDE}, and can be chosen from there")
 
     @asynccontextmanager
-    async def _branches(self, cluster: str | None) -> AsyncIterator[tuple[LogBranches, tuple[OnProgress, Looked]]]:
+    async def _branches(self, cluster: str | None) -> AsyncIterator[tuple[LogBranches, _Shown]]:
         snapshots = self._snapshots()
         async with self._open_layers() as opened:
             layers = [layer for layer in opened.values() if not isinstance(layer, MemoryLayer)]
@@ -200,16 +203,8 @@ class OfflineLedger:
                     raise
         return await salvage_journal(directory, snapshots, self._key, report, forced=forced)
 
-    async def _rebuild_from_layers(
-        self,
-        source: str,
-        wanted: str | None,
-        snapshots: SnapshotFolder,
-        report: OnProgress,
-        looked: Looked,
-        *,
-        forced: bool,
-    ) -> Restored:
+    async def _rebuild_from_layers(self, source: str, wanted: str | None, shown: _Shown, *, forced: bool) -> Restored:
+        report, looked = shown
         async with self._open_layers() as opened:
             layers = choose_layers(opened, source)
             survey = await survey_layers(layers, self._key.public, looked)
@@ -224,7 +219,7 @@ class OfflineLedger:
                 layers,
                 self._settings.journal,
                 self._settings.data_dir,
-                snapshots,
+                self._snapshots(),
                 self._key,
                 with_end(report, end),
                 cluster_id=cluster_id,
@@ -232,7 +227,7 @@ class OfflineLedger:
             )
 
     @contextmanager
-    def _show_progress(self) -> Iterator[tuple[OnProgress, Looked]]:
+    def _show_progress(self) -> Iterator[_Shown]:
         """Draw a bar with rates on a terminal; elsewhere print a line every second."""
         if not sys.stderr.isatty():
             yield throttled_progress(_say, self._clock.monotonic_ms), lambda _layer, _blobs: None
