@@ -60,35 +60,27 @@ __all__ = [
     "verify_receipt",
 ]
 
-_MODULES: Final = {
-    "Advert": "weft.dataplane.endpoint",
-    "AsyncClient": "weft.coordinator_client.client",
-    "Attachment": "weft.client.regions.attachment",
-    "Cache": "weft.client.cache",
-    "Client": "weft.coordinator_client.client",
-    "Cluster": "weft.client.cluster",
-    "Endpoint": "weft.client.transfers.endpoint",
-    "FaultStats": "weft.dataplane.stats",
-    "Local": "weft.dataplane.pager",
-    "Member": "weft.client.transfers.member",
-    "Notification": "weft.dataplane.endpoint",
-    "PagerHandle": "weft.client.start_pager",
-    "Peer": "weft.dataplane.endpoint",
-    "Region": "weft.client.regions.region",
-    "Registration": "weft.dataplane.endpoint",
-    "Remote": "weft.dataplane.pager",
-    "Transfer": "weft.dataplane.transfer",
-    "Unknown": "weft.dataplane.pager",
-    "connect": "weft.client.cluster",
-    "start_pager": "weft.client.start_pager",
-    "verify_receipt": "weft.receipts.verification",
+_NAMES_BY_MODULE: Final = {
+    "weft.client.cache": ("Cache",),
+    "weft.client.cluster": ("Cluster", "connect"),
+    "weft.client.regions.attachment": ("Attachment",),
+    "weft.client.regions.region": ("Region",),
+    "weft.client.start_pager": ("PagerHandle", "start_pager"),
+    "weft.client.transfers.endpoint": ("Endpoint",),
+    "weft.client.transfers.member": ("Member",),
+    "weft.coordinator_client.client": ("AsyncClient", "Client"),
+    "weft.dataplane.endpoint": ("Advert", "Notification", "Peer", "Registration"),
+    "weft.dataplane.pager": ("Local", "Remote", "Unknown"),
+    "weft.dataplane.stats": ("FaultStats",),
+    "weft.dataplane.transfer": ("Transfer",),
+    "weft.receipts.verification": ("verify_receipt",),
 }
 
 
 def __getattr__(name: str) -> Any:
     if name in ("errors", "uccl"):
         return import_module("weft.model.errors" if name == "errors" else "weft.client.uccl")
-    home = _MODULES.get(name)
+    home = next((module for module, names in _NAMES_BY_MODULE.items() if name in names), None)
     if home is None:
         raise AttributeError(f"module 'weft' has no attribute {name!r}")
     value = getattr(import_module(home), name)
