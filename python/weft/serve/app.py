@@ -166,7 +166,8 @@ class _Application:
                 family = self._table.family_near(scope["path"])
             status, media_type = status_of(error, family), JSON
             extra = (*_error_headers(error), (_VERSION_HEADER, self._version))
-            self._log_refusal(error, status, authorization, request_id, correlation_id, operation)
+            about = {"request_id": request_id, "correlation_id": correlation_id, "operation": operation}
+            self._log_refusal(error, status, authorization, about)
             body = self._encode(envelope(error, family))
         except Exception as error:
             request_id = request_id or self._mint_request_id()
@@ -196,35 +197,19 @@ class _Application:
             self._cross_origin.check(scope["method"], scope["headers"])
         return identity
 
-    def _log_refusal(
-        self,
-        error: WeftError,
-        status: int,
-        authorization: bytes | None,
-        request_id: RequestId,
-        correlation_id: str,
-        operation: str,
-    ) -> None:
-        """Log a refused token, and a failure of this server."""
+    def _log_refusal(self, error: WeftError, status: int, authorization: bytes | None, about: dict[str, str]) -> None:
+        """Log a refused token, and a failure of this server. `about` are the fields that name the request."""
         if isinstance(error, Unauthorized | CrossOrigin):
             is_foreign = isinstance(error, CrossOrigin)
             self._log.limited_warning(
                 f"a request was refused because of its {'origin' if is_foreign else 'token'}",
                 code=error.code,
                 token=fingerprint(authorization),
-                request_id=request_id,
-                correlation_id=correlation_id,
-                operation=operation,
+                **about,
             )
         # The component that is unavailable has logged that once. It is not logged again for every request.
         if status >= 500 and not isinstance(error, Unavailable):
-            self._log.warning(
-                error.message,
-                code=error.code,
-                request_id=request_id,
-                correlation_id=correlation_id,
-                operation=operation,
-            )
+            self._log.warning(error.message, code=error.code, **about)
 
     def _log_bug(self, error: Exception, request_id: RequestId, correlation_id: str, operation: str) -> Internal:
         """Log an unexpected error. Returns what the caller learns of it."""
