@@ -129,7 +129,7 @@ class ObjectRepair:
         self._changed_objects: dict[ObjectHash, None] = {}
         self._late: list[NodeId] = []
         self._last_generation = 0
-        self._plan = RepairPlan(generation=Generation(0))
+        self.plan = RepairPlan(generation=Generation(0))
         self._is_stale = True
         """Whether something that the plan depends on has changed."""
         self._reported_count = 0
@@ -156,7 +156,7 @@ class ObjectRepair:
             "Deleted objects that nodes still hold.",
             lambda: self.replication.deleted_count,
         )
-        metrics.gauge("weft_copies_planned", "Copies planned at this moment.", lambda: len(self._plan.copies))
+        metrics.gauge("weft_copies_planned", "Copies planned at this moment.", lambda: len(self.plan.copies))
 
     def initialize(self) -> None:
         """Start with the objects and nodes of the replayed state."""
@@ -165,11 +165,6 @@ class ObjectRepair:
         self._changed_objects.update(dict.fromkeys(state.objects.keys()))
         self._follow()
         self._replication.settle()
-
-    @property
-    def plan(self) -> RepairPlan:
-        """The current plan."""
-        return self._plan
 
     @property
     def nodes(self) -> Stores:
@@ -303,7 +298,7 @@ class ObjectRepair:
     def replan_when_due(self, reported_count: int = 1) -> None:
         """Plan again after `reported_count` reports, unless the plan is large compared with what was reported since."""
         self._reported_count += reported_count
-        if self._reported_count * _DONE_SHARE >= len(self._plan.copies) + len(self._plan.drops):
+        if self._reported_count * _DONE_SHARE >= len(self.plan.copies) + len(self.plan.drops):
             self.replan()
 
     def replan(self) -> None:
@@ -320,10 +315,10 @@ class ObjectRepair:
             return
         copies: dict[NodeId, list[CopyOrder]] = {}
         drops: dict[NodeId, list[str]] = {}
-        for copy in self._plan.copies:
+        for copy in self.plan.copies:
             order = CopyOrder(hash=copy.object_hash, size_bytes=copy.size_bytes, sources=list(copy.sources))
             copies.setdefault(copy.target, []).append(order)
-        for drop in self._plan.drops:
+        for drop in self.plan.drops:
             drops.setdefault(drop.node_id, []).append(drop.object_hash)
         for node_id in charged:
             if (record := self._records.get(node_id)) is not None:
@@ -397,13 +392,13 @@ class ObjectRepair:
         generation = Generation(self._last_generation)
         if any(self._replication.count(need) for need in (Need.SHORT, Need.SURPLUS, Need.DELETING)):
             # Reading the ring brings it up to date, which is a waste if there is nothing to plan.
-            self._plan = plan(self._replication, self._nodes, self._roster.ring, self._budget, generation)
+            self.plan = plan(self._replication, self._nodes, self._roster.ring, self._budget, generation)
         else:
-            self._plan = RepairPlan(generation=generation)
+            self.plan = RepairPlan(generation=generation)
         self._copying, self._dropping = {}, {}
-        for copy in self._plan.copies:
+        for copy in self.plan.copies:
             self._copying.setdefault(copy.object_hash, []).append(copy.target)
-        for drop in self._plan.drops:
+        for drop in self.plan.drops:
             self._dropping.setdefault(drop.object_hash, []).append(drop.node_id)
 
     def _set_target(self, node_id: NodeId, record: _StoreRecord, copies: list[CopyOrder], drops: list[str]) -> None:
