@@ -243,7 +243,7 @@ async def test_scrubbing_begins_at_another_object_after_each_start() -> None:
     async def first_checked(started_s: int) -> ObjectHash:
         stock = FakeStock(*hashes)
         object_worker = RunningWorker(stock).object_worker
-        object_worker.clock = StartedAt(started_s)
+        object_worker._clock = StartedAt(started_s)
         work = asyncio.ensure_future(object_worker.scrub())
         await until(lambda: set(stock.checked) == set(hashes))
         work.cancel()

@@ -163,7 +163,7 @@ async def test_log_is_trimmed_after_snapshots(tmp_path: Path) -> None:
         await client.coordinator.snapshots.end()
         shown = await client.ok("GET", "/state")
         assert shown["snapshot"] > 20
-        assert 1 < shown["oldest"] <= min(client.coordinator.snapshots.folder.positions())
+        assert 1 < shown["oldest"] <= min(client.coordinator.snapshots._folder.positions())
         gone = await client("GET", "/events?from=0&follow=false")
         assert (gone.status_code, gone.json()["fields"]["oldest"]) == (410, shown["oldest"])
         assert (await client.ok("POST", "/state/rebuild", {}))["same"]

@@ -11,7 +11,6 @@ import asyncio
 import heapq
 import statistics
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import TypeVar
 
 from msgspec import structs
@@ -86,26 +85,27 @@ class FlowRunner:
         return await run_async(flow, self._http, self._clock, self._chance)
 
 
-@dataclass(eq=False, repr=False, kw_only=True)
 class HeartbeatSender:
     """The heartbeats of one incarnation of a node."""
 
-    node_id: str
-    incarnation: Incarnation
-    lend_bytes: int
-    holdings: Holdings
-    memory: Memory
-    reservation_worker: ReservationWorker
-    rtt_probe: RttProbe
-    coordinator: CoordinatorApi
-    runner: FlowRunner
-    clock: AsyncClock
-    object_worker: ObjectWorker | None = None
-    engines: Engines | None = None
-    wait_ms_max: int = WAIT_MS_MAX
-    read_load: Callable[[], Load | None] = lambda: None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        *,
+        node_id: str,
+        incarnation: Incarnation,
+        lend_bytes: int,
+        holdings: Holdings,
+        memory: Memory,
+        reservation_worker: ReservationWorker,
+        rtt_probe: RttProbe,
+        coordinator: CoordinatorApi,
+        runner: FlowRunner,
+        clock: AsyncClock,
+        object_worker: ObjectWorker | None = None,
+        engines: Engines | None = None,
+        wait_ms_max: int = WAIT_MS_MAX,
+        read_load: Callable[[], Load | None] = lambda: None,
+    ) -> None:
         self.draining_acknowledged = asyncio.Event()
         self.moved = asyncio.Event()
         self._draining = False
@@ -113,11 +113,25 @@ class HeartbeatSender:
         self._reported_changes = 0
         self._is_leaving = False
         self._is_paused = False
-        self._lending = Lending(lend_bytes_max=self.lend_bytes)
+        self._lending = Lending(lend_bytes_max=lend_bytes)
+        self._engines = engines
+        self._wait_ms_max = wait_ms_max
+        self._read_load = read_load
         self._load: Load | None = None
         self._load_at_s = float("-inf")
         self._unknown_fields = set[str]()
         self._caches: dict[int, CacheCounts] = {}
+        self._object_worker = object_worker
+        self._node_id = node_id
+        self._incarnation = incarnation
+        self._lend_bytes = lend_bytes
+        self._holdings = holdings
+        self._memory = memory
+        self._reservation_worker = reservation_worker
+        self._rtt_probe = rtt_probe
+        self._coordinator = coordinator
+        self._runner = runner
+        self._clock = clock
         self._endpoints_version: int | None = None
         self._directory = Directory()
         self._next_wait_ms = BEAT_WAIT_MS
@@ -127,22 +141,22 @@ class HeartbeatSender:
 
         Without `wait_ms`, the heartbeat waits for news for as long as the coordinator last asked for.
         """
-        if self.holdings.behind:
-            await wait_for_first(self.clock.sleep(_BUSY_S), self.reservation_worker.changed.wait())
-        self.reservation_worker.changed.clear()
-        self._caches = await self.memory.report_caches(self._offered_bytes)
-        task_report = self.object_worker.tasks.task_report() if self.object_worker is not None else None
-        eager = self.holdings.behind or (self.object_worker is not None and self.object_worker.tasks.is_eager)
+        if self._holdings.behind:
+            await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
+        self._reservation_worker.changed.clear()
+        self._caches = await self._memory.report_caches(self._offered_bytes)
+        task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None
+        eager = self._holdings.behind or (self._object_worker is not None and self._object_worker.tasks.is_eager)
         draining = self._draining
-        pool_report = self.engines.report(draining=draining) if self.engines is not None else None
-        left_behind = self.engines is not None and self.engines.is_behind
+        pool_report = self._engines.report(draining=draining) if self._engines is not None else None
+        left_behind = self._engines is not None and self._engines.is_behind
         offers = self._offer_changes != self._reported_changes
         offer_changes = self._offer_changes
         is_urgent = eager or left_behind or offers or (draining and not self.draining_acknowledged.is_set())
         longest_ms = self._next_wait_ms if wait_ms is None else wait_ms
-        body = self._body(0 if is_urgent else min(longest_ms, self.wait_ms_max), task_report, pool_report)
-        asked = asyncio.ensure_future(self.runner.ask(self.coordinator.beat(self.node_id, body)))
-        changed = asyncio.ensure_future(self.reservation_worker.changed.wait())
+        body = self._body(0 if is_urgent else min(longest_ms, self._wait_ms_max), task_report, pool_report)
+        asked = asyncio.ensure_future(self._runner.ask(self._coordinator.beat(self._node_id, body)))
+        changed = asyncio.ensure_future(self._reservation_worker.changed.wait())
         try:
             # A heartbeat that does not wait is answered at once. If a busy node cancelled those too, none would ever
             # finish.
@@ -165,12 +179,12 @@ class HeartbeatSender:
         self._reported_changes = offer_changes
         if draining:
             self.draining_acknowledged.set()
-        if self.object_worker is not None and task_report is not None:
-            self.object_worker.apply_reply(task_report, reply.store)
-        if self.engines is not None and pool_report is not None:
-            self.engines.apply_reply(pool_report, lacks_pools=reply.lacks_pools)
+        if self._object_worker is not None and task_report is not None:
+            self._object_worker.apply_reply(task_report, reply.store)
+        if self._engines is not None and pool_report is not None:
+            self._engines.apply_reply(pool_report, lacks_pools=reply.lacks_pools)
         if reply.drop_caches:
-            await self.memory.drop_caches(reply.drop_caches)
+            await self._memory.drop_caches(reply.drop_caches)
         await self._apply_reply(reply)
         if body.observations.lend_bytes == 0 and not reply.moving:
             self.moved.set()
@@ -179,16 +193,16 @@ class HeartbeatSender:
     def drain(self) -> None:
         """Report from now on that this node wants no new work. The reply sets `draining_acknowledged`."""
         self._draining = True
-        self.reservation_worker.changed.set()
+        self._reservation_worker.changed.set()
 
     def send_now(self) -> None:
         """Replace a waiting heartbeat by a new one."""
-        self.reservation_worker.changed.set()
+        self._reservation_worker.changed.set()
 
     def offer(self, lend_bytes: int, lending: Lending) -> None:
         """Report this amount from now on. If the node holds more, the coordinator moves the difference to others."""
-        is_news = lend_bytes != self.lend_bytes or lending.avoided != self._lending.avoided
-        self.lend_bytes, self._lending = lend_bytes, lending
+        is_news = lend_bytes != self._lend_bytes or lending.avoided != self._lending.avoided
+        self._lend_bytes, self._lending = lend_bytes, lending
         if is_news:
             self._report_offer()
 
@@ -210,26 +224,26 @@ class HeartbeatSender:
 
     @property
     def _offered_bytes(self) -> int:
-        return 0 if self._is_leaving or self._is_paused else self.lend_bytes
+        return 0 if self._is_leaving or self._is_paused else self._lend_bytes
 
     def _report_offer(self) -> None:
         self._offer_changes += 1
-        self.reservation_worker.changed.set()
+        self._reservation_worker.changed.set()
 
     async def _apply_reply(self, reply: BeatReply) -> None:
         wanted = [_wanted(extent) for extent in reply.extents]
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
-        if self.holdings.aim(Generation(reply.generation), wanted):
-            self.reservation_worker.wake()
+        if self._holdings.aim(Generation(reply.generation), wanted):
+            self._reservation_worker.wake()
         if reply.endpoints_version != self._endpoints_version:
-            listed = await self.runner.ask(self._directory.refresh(self.coordinator))
-            self.rtt_probe.learn(addresses(listed, without=self.node_id))
-            self.memory.learn(endpoint_records(listed.endpoints))
+            listed = await self._runner.ask(self._directory.refresh(self._coordinator))
+            self._rtt_probe.learn(addresses(listed, without=self._node_id))
+            self._memory.learn(endpoint_records(listed.endpoints))
             self._endpoints_version = reply.endpoints_version
 
     def _extents(self) -> list[ExtentReport]:
-        torn = {} if "torn" in self._unknown_fields else self.memory.torn_extents()
-        provisional = set() if "provisional" in self._unknown_fields else set(self.memory.provisional_extents())
+        torn = {} if "torn" in self._unknown_fields else self._memory.torn_extents()
+        provisional = set() if "provisional" in self._unknown_fields else set(self._memory.provisional_extents())
         return [
             ExtentReport(
                 region_id=region_id,
@@ -239,28 +253,28 @@ class HeartbeatSender:
                 torn=torn.get((region_id, index), 0),
                 provisional=(region_id, index) in provisional,
             )
-            for (region_id, index), held in self.holdings.states()
+            for (region_id, index), held in self._holdings.states()
         ]
 
     def _body(self, wait_ms: int, task_report: TaskReport | None, pool_report: PoolReport | None) -> BeatBody:
         return BeatBody(
-            incarnation=spell_incarnation(self.incarnation),
-            generation=self.holdings.generation,
+            incarnation=spell_incarnation(self._incarnation),
+            generation=self._holdings.generation,
             wait_ms=wait_ms,
             observations=Observations(
                 lend_bytes=self._offered_bytes,
                 draining=self._draining,
                 pools=None if pool_report is None else pool_report.pools,
                 seats=None if pool_report is None else pool_report.seats,
-                reserved_bytes=self.holdings.reserved_bytes,
+                reserved_bytes=self._holdings.reserved_bytes,
                 extents=self._extents(),
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
-                counters=dict(self.memory.counters()) | structs.asdict(self._lending),
+                counters=dict(self._memory.counters()) | structs.asdict(self._lending),
                 stats=self._stats(peers),
                 caches=None if "caches" in self._unknown_fields else self._caches,
-                store=self.object_worker.report(task_report)
-                if self.object_worker is not None and task_report is not None
+                store=self._object_worker.report(task_report)
+                if self._object_worker is not None and task_report is not None
                 else None,
             ),
         )
@@ -269,8 +283,8 @@ class HeartbeatSender:
         """The machine's load, read at most once a second. Its latency is the median over the measured peers."""
         if "stats" in self._unknown_fields:
             return None
-        if (now_s := self.clock.now_s()) - self._load_at_s >= LOAD_EVERY_S:
-            self._load, self._load_at_s = self.read_load(), now_s
+        if (now_s := self._clock.now_s()) - self._load_at_s >= LOAD_EVERY_S:
+            self._load, self._load_at_s = self._read_load(), now_s
         if (load := self._load) is None:
             return None
         far = {"latency_ms": round(statistics.median(peer.rtt_us for peer in peers) / 1_000, 3)} if peers else {}
@@ -288,7 +302,7 @@ class HeartbeatSender:
         In a small cluster these are all peers. For a peer that `RttProbe` does not measure, the connection's own
         measurement is reported.
         """
-        peers, used = self.rtt_probe.peers, {one.name: one for one in self.memory.transports()}
+        peers, used = self._rtt_probe.peers, {one.name: one for one in self._memory.transports()}
         reports = [self._report(peer, used.get(peer.node_id)) for peer in peers.reports()]
         for name, one in used.items():
             if one.distance is not None and not peers.is_measured(NodeId(name)):
@@ -302,14 +316,14 @@ class HeartbeatSender:
             return None
         return [
             UnreachablePeer(node_id=peer.node_id, address=join_address(peer.host, peer.port), error=error)
-            for peer, error in self.rtt_probe.peers.unreachable()
+            for peer, error in self._rtt_probe.peers.unreachable()
         ]
 
     def _report(self, peer: Measured, used: TransportReport | None) -> PeerReport:
         return PeerReport(
             node_id=peer.node_id,
             transport=peer.transport if used is None else used.transport,
-            tls=self.memory.speaks_tls,
+            tls=self._memory.speaks_tls,
             rtt_us=peer.rtt_us,
             tier=peer.tier,
             moved_bytes={} if used is None else dict(used.moved_bytes),

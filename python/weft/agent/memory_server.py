@@ -11,7 +11,6 @@ import contextlib
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 from weft.agent.objects.service import Stock
@@ -114,31 +113,35 @@ Listen = Callable[[bytes, int], Awaitable[Memory]]
 """Starts the memory server of a new incarnation: (cluster id, incarnation)."""
 
 
-@dataclass(eq=False, repr=False)
 class NativeMemory:
-    """The native memory server. Blocking calls run in threads.
+    """The native memory server. Blocking calls run in threads."""
 
-    `marker` shows programs of this machine that the server is here; it is closed with the server.
-    """
-
-    lender: Lender
-    stock: Stock | None = None
-    rdma: RdmaRecord | None = None
-    rdma_choice: str = OFF
-    marker: socket.socket | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        lender: Lender,
+        stock: Stock | None = None,
+        rdma: RdmaRecord | None = None,
+        *,
+        rdma_choice: str = OFF,
+        marker: socket.socket | None = None,
+    ) -> None:
+        """`marker` shows programs of this machine that the server is here; it is closed with the server."""
+        self._marker = marker
+        self._lender = lender
+        self.stock = stock
+        self.rdma = rdma
+        self._rdma_choice = rdma_choice
         self._looks = 0
 
     @property
     def port(self) -> int:
-        return self.lender.port
+        return self._lender.port
 
     async def reserve_extent(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
-        await asyncio.to_thread(self.lender.reserve_extent, region_id, index, size_bytes, generation)
+        await asyncio.to_thread(self._lender.reserve_extent, region_id, index, size_bytes, generation)
 
     async def reserve_copy(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
-        await asyncio.to_thread(self.lender.reserve_copy, region_id, index, size_bytes, generation)
+        await asyncio.to_thread(self._lender.reserve_copy, region_id, index, size_bytes, generation)
 
     async def fill_copy(
         self, region_id: str, index: int, size_bytes: int, generation: int, node_id: str, incarnation: int, torn: int
@@ -147,49 +150,49 @@ class NativeMemory:
         stopped = threading.Event()
         arguments = (region_id, index, size_bytes, generation, node_id, incarnation, stopped.is_set, torn)
         try:
-            await asyncio.to_thread(self.lender.copies.fill, *arguments)
+            await asyncio.to_thread(self._lender.copies.fill, *arguments)
         finally:
             stopped.set()
 
     def torn_extents(self) -> Mapping[tuple[str, int], int]:
-        return self.lender.torn_extents()
+        return self._lender.torn_extents()
 
     def provisional_extents(self) -> list[tuple[str, int]]:
-        return self.lender.provisional_extents()
+        return self._lender.provisional_extents()
 
     def spoiled_extents(self) -> list[tuple[str, int]]:
-        return self.lender.spoiled_extents()
+        return self._lender.spoiled_extents()
 
     async def raise_generation(self, region_id: str, generation: int) -> None:
-        await asyncio.to_thread(self.lender.raise_generation, region_id, generation)
+        await asyncio.to_thread(self._lender.raise_generation, region_id, generation)
 
     async def release_extent(self, region_id: str, index: int) -> None:
-        await asyncio.to_thread(self.lender.release_extent, region_id, index)
+        await asyncio.to_thread(self._lender.release_extent, region_id, index)
 
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
         # Giving gigabytes back takes a while. Most nodes hold no cache, and need no thread for this.
         if not self.cache_bytes():
-            return self.lender.report_caches(lendable_bytes)
-        return await asyncio.to_thread(self.lender.report_caches, lendable_bytes)
+            return self._lender.report_caches(lendable_bytes)
+        return await asyncio.to_thread(self._lender.report_caches, lendable_bytes)
 
     def cache_bytes(self) -> int:
-        return self.lender.server.cache_bytes()
+        return self._lender.server.cache_bytes()
 
     async def drop_caches(self, ids: Sequence[int]) -> None:
-        await asyncio.to_thread(self.lender.server.drop_caches, ids)
+        await asyncio.to_thread(self._lender.server.drop_caches, ids)
 
     def counters(self) -> Mapping[str, int]:
-        return self.lender.counters()
+        return self._lender.counters()
 
     def spill_report(self) -> tuple[int, str | None]:
-        spilled_bytes, error = self.lender.spill_report()
+        spilled_bytes, error = self._lender.spill_report()
         return spilled_bytes, error if self.rdma is None else "the RDMA device pins it"
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
-        self.lender.learn(records)
+        self._lender.learn(records)
 
     def transports(self) -> Sequence[TransportReport]:
-        return self.lender.transports()
+        return self._lender.transports()
 
     @property
     def speaks_tls(self) -> bool:
@@ -198,32 +201,32 @@ class NativeMemory:
 
     @property
     def looks_for_rdma(self) -> bool:
-        return self.rdma_choice != OFF
+        return self._rdma_choice != OFF
 
     async def find_rdma(self) -> tuple[RdmaRecord | None, str]:
         """Check the RDMA device: stop using a broken one, and start using a new one."""
         return await asyncio.to_thread(self._find_rdma)
 
     def _find_rdma(self) -> tuple[RdmaRecord | None, str]:
-        self.lender.maintain()
-        if (trouble := self.lender.rdma_trouble) is not None:
-            self.lender.drop_rdma()
+        self._lender.maintain()
+        if (trouble := self._lender.rdma_trouble) is not None:
+            self._lender.drop_rdma()
             self.rdma = None
             return None, f"RDMA has failed, so memory is lent over TCP only from now on: {trouble}"
         self._looks += 1
         if self.rdma is not None or self._looks % max(1, RDMA_CHECK_MS // TRANSPORT_CHECK_MS):
             return self.rdma, ""
         with contextlib.suppress(NotSupported):
-            if prepare_rdma(self.rdma_choice).device is not None:
-                self.rdma = self.lender.lend_rdma()
+            if prepare_rdma(self._rdma_choice).device is not None:
+                self.rdma = self._lender.lend_rdma()
         return self.rdma, "memory is lent over RDMA too from now on" if self.rdma is not None else ""
 
     async def measure(self, host: str, port: int) -> PeerDistance:
-        return await asyncio.to_thread(self.lender.measure, host, port)
+        return await asyncio.to_thread(self._lender.measure, host, port)
 
     async def close(self) -> None:
         if self.stock is not None:
             await self.stock.close()
-        if self.marker is not None:
-            self.marker.close()
-        await asyncio.to_thread(self.lender.close)
+        if self._marker is not None:
+            self._marker.close()
+        await asyncio.to_thread(self._lender.close)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -29,55 +28,65 @@ ReadMemory = Callable[[], Awaitable[MemoryReading | None]]
 """Reads the machine's memory; None if the kernel does not provide it."""
 
 
-@dataclass(eq=False, repr=False)
 class MemoryWatch:
     """The offer of one incarnation of a node."""
 
-    read: ReadMemory
-    lend_bytes: int
-    holdings: Holdings
-    memory: Memory
-    heartbeats: HeartbeatSender
-    power: PowerState | None
-    clock: AsyncClock
-    now_ms: Callable[[], int]
-    status_log: StatusLog
-
-    def __post_init__(self) -> None:
-        self._offer = MemoryOffer(self.lend_bytes)
-        self._since_ms = self.now_ms()
+    def __init__(
+        self,
+        read: ReadMemory,
+        *,
+        lend_bytes: int,
+        holdings: Holdings,
+        memory: Memory,
+        heartbeats: HeartbeatSender,
+        power: PowerState | None,
+        clock: AsyncClock,
+        now_ms: Callable[[], int],
+        status_log: StatusLog,
+    ) -> None:
+        self._read = read
+        self._offer = MemoryOffer(lend_bytes)
+        self._lend_bytes = lend_bytes
+        self._holdings = holdings
+        self._memory = memory
+        self._heartbeats = heartbeats
+        self._clock = clock
+        self._status_log = status_log
+        self._now_ms = now_ms
+        self._since_ms = now_ms()
         self._is_giving_back = False
-        self._announcements = 0 if self.power is None else self.power.announcements
+        self._power = power
+        self._announcements = 0 if power is None else power.announcements
 
     async def run(self) -> None:
         """Offer what the machine's programs leave, until cancelled."""
         while True:
-            await self.clock.sleep(_LOOK_S)
+            await self._clock.sleep(_LOOK_S)
             await self.look()
 
     async def look(self) -> None:
         """Read the machine once, and pass on what follows from it."""
-        if (reading := await self.read()) is None:
+        if (reading := await self._read()) is None:
             return
-        reading = structs.replace(reading, lent_bytes=reading.lent_bytes + self.memory.cache_bytes())
-        offer, held_bytes = self._offer, self.holdings.reserved_bytes
-        spilled_bytes, spill_error = self.memory.spill_report()
-        if self.power is not None and self.power.announcements != self._announcements:
-            self._announcements = self.power.announcements
-            offer.note_sleep(self.clock.now_s())
+        reading = structs.replace(reading, lent_bytes=reading.lent_bytes + self._memory.cache_bytes())
+        offer, held_bytes = self._offer, self._holdings.reserved_bytes
+        spilled_bytes, spill_error = self._memory.spill_report()
+        if self._power is not None and self._power.announcements != self._announcements:
+            self._announcements = self._power.announcements
+            offer.note_sleep(self._clock.now_s())
         before_bytes = offer.offered_bytes
-        if offer.update(reading, held_bytes, self.clock.now_s(), can_spill=spill_error is None) != before_bytes:
-            self._since_ms = self.now_ms()
+        if offer.update(reading, held_bytes, self._clock.now_s(), can_spill=spill_error is None) != before_bytes:
+            self._since_ms = self._now_ms()
             self._remark(held_bytes, has_risen=offer.offered_bytes > before_bytes, spill_error=spill_error)
         lending = Lending(
-            lend_bytes_max=self.lend_bytes,
+            lend_bytes_max=self._lend_bytes,
             lends_since_ms=self._since_ms,
             given_back_bytes=offer.given_back_bytes,
             spilled_bytes=spilled_bytes,
             on_battery=int(reading.battery is not None),
             avoided=int(offer.is_avoided),
         )
-        self.heartbeats.offer(offer.offered_bytes, lending)
+        self._heartbeats.offer(offer.offered_bytes, lending)
 
     def _remark(self, held_bytes: int, *, has_risen: bool, spill_error: str | None) -> None:
         """Say when the node begins to give memory back, and when that is over."""
@@ -85,13 +94,13 @@ class MemoryWatch:
         if not self._is_giving_back and not has_risen and offered_bytes < held_bytes:
             self._is_giving_back = True
             meanwhile = "to its disk until then" if spill_error is None else f"cannot go to its disk: {spill_error}"
-            self.status_log.remark(
+            self._status_log.remark(
                 f"this machine can lend less than the {format_size(held_bytes)} of regions here; "
                 f"the rest moves to machines with room, and {meanwhile}"
             )
         elif self._is_giving_back and has_risen and offered_bytes >= held_bytes:
             self._is_giving_back = False
-            self.status_log.remark(
+            self._status_log.remark(
                 f"this machine has memory to spare again, and lends up to {format_size(offered_bytes)}"
             )
 

@@ -8,7 +8,6 @@ process. A new one begins if the URL leads to another cluster, whose nodes would
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from msgspec import structs
@@ -59,36 +58,51 @@ class _AnotherClusterError(Exception):
     """The coordinator has another cluster than the one this incarnation belongs to."""
 
 
-@dataclass(eq=False, repr=False)
 class Agent:
-    """One process of `weft node`. Its clock, network, memory server and random source are arguments.
+    """One process of `weft node`. Its clock, network, memory server and random source are arguments."""
 
-    `find_host` returns the address at which others reach this machine now. Without it, that never changes.
-    `find_abandoned` lists what killed programs of this machine have left attached. Without `read_memory`, the node
-    always offers all that it may lend. `power` tells when the machine is about to sleep or shut down.
-    `now_ms` is the wall clock, for people.
-    """
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        token: str | None,
+        http: AsyncHttp,
+        listen: Listen,
+        clock: AsyncClock,
+        chance: Chance,
+        status_log: StatusLog,
+        read_token: Callable[[], str | None] | None = None,
+        watch_engines: Callable[..., Engines] = Engines,
+        read_load: Callable[[], Load | None] = lambda: None,
+        read_gpus: Callable[[], tuple[GpuReading, ...]] = tuple,
+        find_host: Callable[[], str] | None = None,
+        find_abandoned: Callable[[], Sequence[str]] | None = None,
+        read_memory: ReadMemory | None = None,
+        power: PowerState | None = None,
+        now_ms: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """`find_host` returns the address at which others reach this machine now. Without it, that never changes.
 
-    settings: NodeSettings
-    token: str | None
-    http: AsyncHttp
-    listen: Listen
-    clock: AsyncClock
-    chance: Chance
-    status_log: StatusLog
-    read_token: Callable[[], str | None] | None = None
-    watch_engines: Callable[..., Engines] = Engines
-    read_load: Callable[[], Load | None] = lambda: None
-    read_gpus: Callable[[], tuple[GpuReading, ...]] = tuple
-    find_host: Callable[[], str] | None = None
-    find_abandoned: Callable[[], Sequence[str]] | None = None
-    read_memory: ReadMemory | None = None
-    power: PowerState | None = None
-    now_ms: Callable[[], int] = lambda: 0
-
-    def __post_init__(self) -> None:
-        self._coordinator = CoordinatorApi(self.token, _REQUEST_S)
-        self._runner = FlowRunner(self.http, self.clock, self.chance)
+        `find_abandoned` lists what killed programs of this machine have left attached. Without `read_memory`, the node
+        always offers all that it may lend. `power` tells when the machine is about to sleep or shut down.
+        `now_ms` is the wall clock, for people.
+        """
+        self._power = power
+        self._now_ms = now_ms
+        self._read_memory = read_memory
+        self._find_host = find_host
+        self._find_abandoned = find_abandoned
+        self._read_gpus = read_gpus
+        self._read_load = read_load
+        self._watch_engines = watch_engines
+        self._read_token = read_token
+        self._settings = settings
+        self._coordinator = CoordinatorApi(token, _REQUEST_S)
+        self._runner = FlowRunner(http, clock, chance)
+        self._listen = listen
+        self._clock = clock
+        self._chance = chance
+        self._status_log = status_log
         self._pause_s = _PAUSE_FIRST_S
         self._announced = False
         self._joining = False
@@ -102,7 +116,7 @@ class Agent:
                 try:
                     await self._run_incarnation(stopped)
                 except _AnotherClusterError:
-                    self.status_log.remark(
+                    self._status_log.remark(
                         "the coordinator has another cluster now; joining that one with a new incarnation"
                     )
         finally:
@@ -110,7 +124,7 @@ class Agent:
 
     async def _run_incarnation(self, stopped: "asyncio.Future[Any]") -> None:
         """Run one incarnation, from listening to leaving."""
-        incarnation = Incarnation(self.chance.getrandbits(63) + 1)
+        incarnation = Incarnation(self._chance.getrandbits(63) + 1)
         entering = asyncio.ensure_future(self._join(incarnation))
         await asyncio.wait((entering, stopped), return_when=asyncio.FIRST_COMPLETED)
         if not entering.done():
@@ -120,16 +134,16 @@ class Agent:
                 await self._leave(Holdings())
             return
         cluster_id, memory = entering.result()
-        settings, holdings = self.settings, Holdings()
+        settings, holdings = self._settings, Holdings()
         reservation_worker = ReservationWorker(
-            holdings, memory, lend_bytes=settings.lend_bytes, clock=self.clock, status_log=self.status_log
+            holdings, memory, lend_bytes=settings.lend_bytes, clock=self._clock, status_log=self._status_log
         )
         engines = self._engines(reservation_worker)
         rtt_probe = RttProbe(
             memory,
             own_id=settings.name,
-            clock=self.clock,
-            status_log=self.status_log,
+            clock=self._clock,
+            status_log=self._status_log,
             on_news=reservation_worker.changed.set,
         )
         object_worker = self._object_worker(memory, reservation_worker, rtt_probe)
@@ -143,10 +157,10 @@ class Agent:
             rtt_probe=rtt_probe,
             coordinator=self._coordinator,
             runner=self._runner,
-            clock=self.clock,
+            clock=self._clock,
             object_worker=object_worker,
             engines=engines,
-            read_load=self.read_load,
+            read_load=self._read_load,
             wait_ms_max=WAIT_MS_MAX if settings.cloud is None else min(WAIT_MS_MAX, 1_000 * settings.cloud.heartbeat_s),
         )
         ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
@@ -178,27 +192,27 @@ class Agent:
         tasks: list[Coroutine[Any, Any, None]] = []
         if memory.looks_for_rdma:
             tasks.append(self._watch_rdma(memory))
-        if self.find_host is not None:
+        if self._find_host is not None:
             tasks.append(self._watch_address(memory, heartbeats))
-        if self.find_abandoned is not None:
-            tasks.append(watch_abandoned(self.find_abandoned, self._coordinator, self._runner, self.clock))
-        if self.read_memory is not None and (lend_bytes := self.settings.lend_bytes):
+        if self._find_abandoned is not None:
+            tasks.append(watch_abandoned(self._find_abandoned, self._coordinator, self._runner, self._clock))
+        if self._read_memory is not None and (lend_bytes := self._settings.lend_bytes):
             watch = MemoryWatch(
-                self.read_memory,
+                self._read_memory,
                 lend_bytes=lend_bytes,
                 holdings=holdings,
                 memory=memory,
                 heartbeats=heartbeats,
-                power=self.power,
-                clock=self.clock,
-                now_ms=self.now_ms,
-                status_log=self.status_log,
+                power=self._power,
+                clock=self._clock,
+                now_ms=self._now_ms,
+                status_log=self._status_log,
             )
             # The first heartbeat must not offer memory that programs use.
             await watch.look()
             tasks.append(watch.run())
-        if self.power is not None:
-            tasks.append(watch_sleep(self.power, holdings, heartbeats, self.clock, self.status_log))
+        if self._power is not None:
+            tasks.append(watch_sleep(self._power, holdings, heartbeats, self._clock, self._status_log))
         return tasks
 
     async def _drained(
@@ -210,18 +224,18 @@ class Agent:
         engine does not finish? Every wait has a deadline, and then the node leaves anyway.
         """
         await asyncio.wait((stopped,))
-        if holdings.reserved_bytes and (drain_ms := self.settings.drain_ms):
+        if holdings.reserved_bytes and (drain_ms := self._settings.drain_ms):
             if alone_bytes := holdings.alone_bytes:
-                self.status_log.remark(
+                self._status_log.remark(
                     f"offering {format_size(alone_bytes)} of regions to other nodes, for at most {drain_ms / 1_000:g} s"
                 )
             heartbeats.lend_nothing()
-            await wait_for_first(self.clock.sleep(drain_ms / 1_000), heartbeats.moved.wait())
+            await wait_for_first(self._clock.sleep(drain_ms / 1_000), heartbeats.moved.wait())
         if engines is None:
             return
         heartbeats.drain()
-        await wait_for_first(self.clock.sleep(_LEAVE_S), heartbeats.draining_acknowledged.wait())
-        await wait_for_first(self.clock.sleep(DRAIN_MS_MAX / 1_000), engines.until_idle())
+        await wait_for_first(self._clock.sleep(_LEAVE_S), heartbeats.draining_acknowledged.wait())
+        await wait_for_first(self._clock.sleep(DRAIN_MS_MAX / 1_000), engines.until_idle())
 
     async def _join(self, incarnation: Incarnation) -> tuple[str, Memory]:
         """Find or found the cluster, start the memory server for it, and register with the server's port."""
@@ -230,16 +244,16 @@ class Agent:
                 return await self._join_once(incarnation)
             except (ClusterNotFound, NodeNotFound):
                 # The cluster was destroyed, or this node removed from it, while the node was joining. Start again.
-                await self.clock.sleep(_PAUSE_FIRST_S)
+                await self._clock.sleep(_PAUSE_FIRST_S)
 
     async def _join_once(self, incarnation: Incarnation) -> tuple[str, Memory]:
-        cluster = await self._retry(lambda: find_or_found(self._coordinator, self.settings.cluster_name))
-        memory = await self.listen(bytes.fromhex(cluster.cluster_id), incarnation)
+        cluster = await self._retry(lambda: find_or_found(self._coordinator, self._settings.cluster_name))
+        memory = await self._listen(bytes.fromhex(cluster.cluster_id), incarnation)
         self._rdma = memory.rdma
         self._joining = True
         await self._update_address()
         try:
-            await self._retry(lambda: join(self._coordinator, self.settings, memory.port, incarnation, memory.rdma))
+            await self._retry(lambda: join(self._coordinator, self._settings, memory.port, incarnation, memory.rdma))
         except BaseException:
             await memory.close()
             raise
@@ -247,21 +261,21 @@ class Agent:
 
     def _engines(self, reservation_worker: ReservationWorker) -> Engines | None:
         """The watcher of this machine's engines in the cloud profile. In the home profile the coordinator does that."""
-        if self.settings.cloud is None:
+        if self._settings.cloud is None:
             return None
-        return self.watch_engines(
-            self.settings.cloud,
+        return self._watch_engines(
+            self._settings.cloud,
             changed=reservation_worker.changed.set,
-            clock=self.clock,
-            remark=self.status_log.remark,
-            read_gpus=self.read_gpus,
+            clock=self._clock,
+            remark=self._status_log.remark,
+            read_gpus=self._read_gpus,
         )
 
     def _object_worker(
         self, memory: Memory, reservation_worker: ReservationWorker, rtt_probe: RttProbe
     ) -> ObjectWorker | None:
         """The worker for this node's object store, or None."""
-        stock, settings = memory.stock, self.settings
+        stock, settings = memory.stock, self._settings
         if stock is None:
             return None
 
@@ -273,8 +287,8 @@ class Agent:
             stock,
             changed=reservation_worker.changed.set,
             address_of=address_of,
-            clock=self.clock,
-            status_log=self.status_log,
+            clock=self._clock,
+            status_log=self._status_log,
             scrub_bytes_per_s=settings.scrub_bytes_per_s,
             scrub_every_ms=settings.scrub_every_ms,
         )
@@ -285,13 +299,13 @@ class Agent:
             try:
                 reply = await heartbeats.beat(wait_ms) if wait_ms == 0 else await heartbeats.beat()
             except NodeNotFound:
-                self.status_log.remark(f"node {self.settings.name} was removed from the cluster; joining again")
+                self._status_log.remark(f"node {self._settings.name} was removed from the cluster; joining again")
                 await self._join_again(port)
             except ClusterNotFound:
-                if self.settings.cloud is not None and self.settings.cloud.registers:
+                if self._settings.cloud is not None and self._settings.cloud.registers:
                     # The node API has no clusters: registering is enough, as after a coordinator's restart.
-                    self.status_log.remark(
-                        f"the coordinator knows no node; registering node {self.settings.name} again"
+                    self._status_log.remark(
+                        f"the coordinator knows no node; registering node {self._settings.name} again"
                     )
                     await self._join_again(port)
                 else:
@@ -310,22 +324,22 @@ class Agent:
     async def _watch_rdma(self, memory: Memory) -> None:
         """Watch this machine's RDMA device, and register each change, so that peers begin or stop to use it."""
         while True:
-            await self.clock.sleep(TRANSPORT_CHECK_MS / 1_000)
+            await self._clock.sleep(TRANSPORT_CHECK_MS / 1_000)
             record, happened = await memory.find_rdma()
             if record == self._rdma:
                 continue
             self._rdma = record
-            self.status_log.remark(happened)
+            self._status_log.remark(happened)
             await self._publish(memory.port)
 
     async def _watch_address(self, memory: Memory, heartbeats: HeartbeatSender) -> None:
         """Watch this machine's address, and register each change, so that peers and programs follow it."""
         while True:
-            await self.clock.sleep(ADDRESS_CHECK_MS / 1_000)
-            before = self.settings.host
+            await self._clock.sleep(ADDRESS_CHECK_MS / 1_000)
+            before = self._settings.host
             if not await self._update_address():
                 continue
-            self.status_log.remark(f"this machine is reached at {self.settings.host} now, and no longer at {before}")
+            self._status_log.remark(f"this machine is reached at {self._settings.host} now, and no longer at {before}")
             await self._publish(memory.port)
             # The connection of the waiting heartbeat still has the old address, so no answer may arrive.
             heartbeats.send_now()
@@ -334,42 +348,42 @@ class Agent:
         """Register the current endpoint. A node that was removed meanwhile does so when it joins again."""
         with contextlib.suppress(ClusterNotFound, NodeNotFound):
             await self._retry(
-                lambda: self._coordinator.publish_endpoint(self.settings.name, self.settings.host, port, self._rdma)
+                lambda: self._coordinator.publish_endpoint(self._settings.name, self._settings.host, port, self._rdma)
             )
 
     async def _update_address(self) -> bool:
         """Look for the address to announce, and return whether it is another one. Without a network it stays."""
-        if self.find_host is None:
+        if self._find_host is None:
             return False
         try:
-            found = await asyncio.to_thread(self.find_host)
+            found = await asyncio.to_thread(self._find_host)
         except Misconfigured:
             return False
-        is_new = found != self.settings.host
-        self.settings = structs.replace(self.settings, host=found)
+        is_new = found != self._settings.host
+        self._settings = structs.replace(self._settings, host=found)
         return is_new
 
     async def _join_again(self, port: int) -> None:
         """Join again with this incarnation. If the node is removed again meanwhile, the next heartbeat shows it."""
         with contextlib.suppress(ClusterNotFound, NodeNotFound):
-            await self._retry(lambda: join(self._coordinator, self.settings, port, rdma=self._rdma))
+            await self._retry(lambda: join(self._coordinator, self._settings, port, rdma=self._rdma))
 
     async def _wait_for_cluster(self, port: int) -> None:
         """Wait until the destroyed cluster is founded again. This node must not found it by itself."""
-        self.status_log.begin(
+        self._status_log.begin(
             "the cluster was destroyed, and what this node held is lost; waiting for the cluster to be founded again "
             "(a new `weft node` on any machine founds it, or a restart of this one)"
         )
         while True:
-            await self.clock.sleep(_PAUSE_LONGEST_S / 5)
+            await self._clock.sleep(_PAUSE_LONGEST_S / 5)
             try:
-                await self._runner.ask(join(self._coordinator, self.settings, port, rdma=self._rdma))
+                await self._runner.ask(join(self._coordinator, self._settings, port, rdma=self._rdma))
             except (ClusterNotFound, NodeNotFound):
                 continue
             except WeftError as error:
                 await self._pause_after(error)
                 continue
-            self.status_log.end("the cluster was founded again, and this node has joined it")
+            self._status_log.end("the cluster was founded again, and this node has joined it")
             return
 
     async def _retry(self, flow: Callable[[], Flow[T]]) -> T:
@@ -388,38 +402,38 @@ class Agent:
 
         If the token of a node that has joined is refused, the token may have been replaced: read it again and retry.
         """
-        if isinstance(error, Unauthorized) and self._announced and self.read_token is not None:
-            self._coordinator.use_token(self.read_token())
+        if isinstance(error, Unauthorized) and self._announced and self._read_token is not None:
+            self._coordinator.use_token(self._read_token())
         elif not error.temporary:
             raise error
-        self.status_log.begin(f"{error}; trying again until it answers")
+        self._status_log.begin(f"{error}; trying again until it answers")
         pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_LONGEST_S)
         # Of a random length, so that not all nodes come back at once.
-        await self.clock.sleep(pause_s * (0.5 + 0.5 * self.chance.random()))
+        await self._clock.sleep(pause_s * (0.5 + 0.5 * self._chance.random()))
 
     def _recovered(self) -> None:
         self._pause_s = _PAUSE_FIRST_S
-        self.status_log.end("the coordinator answers again")
+        self._status_log.end("the coordinator answers again")
 
     def _announce(self, port: int) -> None:
         if not self._announced:
             self._announced = True
-            where = join_address(self.settings.host, port)
-            self.status_log.announce(
-                f"weft node {self.settings.name} lending {format_size(self.settings.lend_bytes)} at {where}"
+            where = join_address(self._settings.host, port)
+            self._status_log.announce(
+                f"weft node {self._settings.name} lending {format_size(self._settings.lend_bytes)} at {where}"
             )
 
     async def _leave(self, holdings: Holdings) -> None:
         lost = holdings.regions_held()
         if lost:
             named = ", ".join(f"{name} ({count})" for name, count in sorted(lost.items()))
-            self.status_log.remark(f"node {self.settings.name} leaves; regions that lose extents: {named}")
+            self._status_log.remark(f"node {self._settings.name} leaves; regions that lose extents: {named}")
         try:
-            await self._runner.ask(leave(self._coordinator, self.settings, _LEAVE_S))
+            await self._runner.ask(leave(self._coordinator, self._settings, _LEAVE_S))
         except (NodeNotFound, ClusterNotFound):
             pass
         except WeftError as error:
-            self.status_log.remark(f"could not tell the coordinator that this node leaves: {error}")
+            self._status_log.remark(f"could not tell the coordinator that this node leaves: {error}")
 
     async def _run_until(self, stopped: "asyncio.Future[Any]", tasks: list[Coroutine[Any, Any, None]]) -> None:
         """Run tasks until one fails or the node should stop, then cancel them all."""

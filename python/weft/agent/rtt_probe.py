@@ -3,7 +3,6 @@
 import asyncio
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from weft.agent.memory_server import Memory
@@ -18,21 +17,24 @@ from weft.runtime.waiting import wait_for_first
 _SYSTEM_ERROR: Final = re.compile(r"cannot be reached: (.+?)(?: \(os error|;|$)")
 
 
-@dataclass(eq=False, repr=False)
 class RttProbe:
-    """Measures the peers of one incarnation of a node when they are due.
+    """Measures the peers of one incarnation of a node when they are due."""
 
-    `on_news` is called when a peer is reached for the first time, and when it is not reached any more.
-    """
-
-    memory: Memory
-    own_id: str
-    clock: AsyncClock
-    status_log: StatusLog
-    on_news: Callable[[], None] = lambda: None
-
-    def __post_init__(self) -> None:
-        self.peers = Peers(self.own_id)
+    def __init__(
+        self,
+        memory: Memory,
+        *,
+        own_id: str,
+        clock: AsyncClock,
+        status_log: StatusLog,
+        on_news: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`on_news` is called when a peer is reached for the first time, and when it is not reached any more."""
+        self._on_news = on_news
+        self.peers = Peers(own_id)
+        self._memory = memory
+        self._clock = clock
+        self._status_log = status_log
         self._learned = asyncio.Event()
 
     def learn(self, addresses: Sequence[tuple[str, str, int]]) -> None:
@@ -47,29 +49,29 @@ class RttProbe:
     async def run(self) -> None:
         """Measure peers until cancelled."""
         while True:
-            peer = self.peers.next_due(self.clock.now_s())
+            peer = self.peers.next_due(self._clock.now_s())
             if peer is None:
                 await self._until_due()
                 continue
             try:
-                distance = await self.memory.measure(peer.host, peer.port)
+                distance = await self._memory.measure(peer.host, peer.port)
             except WeftError as error:
                 # Not logged: the coordinator learns it, and tells the people who look at the cluster.
                 is_news = not self.peers.is_unreachable(peer.node_id)
-                self.peers.missed(peer, self.clock.now_s(), _reason(error))
+                self.peers.missed(peer, self._clock.now_s(), _reason(error))
                 if is_news:
-                    self.on_news()
+                    self._on_news()
                 continue
             is_first = not self.peers.is_reached(peer.node_id)
-            warning = self.peers.measured(peer, distance.rtt_us, distance.tier, self.clock.now_s())
+            warning = self.peers.measured(peer, distance.rtt_us, distance.tier, self._clock.now_s())
             if is_first:
-                self.on_news()
+                self._on_news()
             if warning is not None:
-                self.status_log.remark(warning)
+                self._status_log.remark(warning)
 
     async def _until_due(self) -> None:
         self._learned.clear()
-        await wait_for_first(self.clock.sleep(self.peers.wait_s(self.clock.now_s())), self._learned.wait())
+        await wait_for_first(self._clock.sleep(self.peers.wait_s(self._clock.now_s())), self._learned.wait())
 
 
 def _reason(error: WeftError) -> str:

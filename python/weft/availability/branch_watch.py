@@ -8,7 +8,6 @@ person can say which branch counts.
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from weft.availability.layer import Cursor, Layer
@@ -26,18 +25,20 @@ BRANCH_CHECK_MS: Final = 600_000
 """How often a running coordinator looks for other branches of its log in a layer. Each time reads the new blobs."""
 
 
-@dataclass(eq=False, repr=False)
 class BranchWatch:
     """The branches that layers hold beside the journal's; `found` lists them."""
 
-    _layers: Mapping[Role, Layer]
-    _journal: Journal
-    _publisher: PublicKey
-    _notes: Notes
-    _state: AvailabilityState
-    _log: Log
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        layers: Mapping[Role, Layer],
+        journal: Journal,
+        publisher: PublicKey,
+        notes: Notes,
+        state: AvailabilityState,
+        log: Log,
+    ) -> None:
+        self._layers, self._journal, self._publisher = layers, journal, publisher
+        self._notes, self._state, self._log = notes, state, log
         self._cursors: dict[Role, Cursor] = {}
         self.found: Sequence[Branch] = ()
 

@@ -13,7 +13,7 @@ never has a gap; it is shown as stuck, and retried with growing pauses.
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from typing import Final
 
 from weft.availability.cursors import Cursors
 from weft.availability.layer import commit_to, puts_at_once, read_blob
@@ -28,20 +28,22 @@ from weft.model.ids import Position
 from weft.telemetry import Log
 
 
-@dataclass(eq=False, repr=False)
 class Follower:
     """Keeps one layer up to date with the journal."""
 
-    _layer: WatchedLayer
-    _shipping: Shipping
-    _cursors: Cursors
-    _state: AvailabilityState
-    _policy: ReconcilePolicy
-    _check_soon: Callable[[Role], None]
-    _log: Log
-
-    def __post_init__(self) -> None:
-        self._is_primary = self._layer.role is Role.PRIMARY
+    def __init__(
+        self,
+        layer: WatchedLayer,
+        shipping: Shipping,
+        cursors: Cursors,
+        state: AvailabilityState,
+        policy: ReconcilePolicy,
+        check_soon: Callable[[Role], None],
+        log: Log,
+    ) -> None:
+        self._layer, self._shipping, self._cursors, self._state = layer, shipping, cursors, state
+        self._policy, self._check_soon, self._log = policy, check_soon, log
+        self._is_primary: Final = layer.role is Role.PRIMARY
         self._is_requested = False
         self.failure_count = 0
         """Failed attempts to put the batch after the cursor."""

@@ -8,7 +8,6 @@ and never dropped. Only the counts are held in memory, so a long outage needs no
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import InitVar, dataclass
 from typing import Final, NamedTuple
 
 import msgspec
@@ -60,20 +59,22 @@ class Report(msgspec.Struct, kw_only=True):
     errors: list[str] = []
 
 
-@dataclass(eq=False, repr=False)
 class PostedBlobs:
     """Stores and reads single blobs, and copies those that only a fallback has to the primary."""
 
-    _layers: Mapping[Role, WatchedLayer]
-    _notes: Notes
-    _state: AvailabilityState
-    _monitor: Monitor
-    _policy: ReconcilePolicy
-    _clock: Clock
-    _log: Log
-    metrics: InitVar[Metrics]
-
-    def __post_init__(self, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        layers: Mapping[Role, WatchedLayer],
+        notes: Notes,
+        state: AvailabilityState,
+        monitor: Monitor,
+        policy: ReconcilePolicy,
+        clock: Clock,
+        log: Log,
+        metrics: Metrics,
+    ) -> None:
+        self._layers, self._notes, self._state, self._monitor = layers, notes, state, monitor
+        self._policy, self._clock, self._log = policy, clock, log
         self._copying = asyncio.Lock()
         self._copied = metrics.counter("weft_reconciled_blobs_total", "Pending blobs tried, by outcome.", ("outcome",))
 

@@ -8,7 +8,6 @@ configured so.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -38,19 +37,21 @@ class _Stored(msgspec.Struct, frozen=True, kw_only=True):
     layer: str = ""
 
 
-@dataclass(eq=False, repr=False)
 class LayerSnapshots:
-    """Stores snapshots in layers, and says when a newer one is needed.
+    """Stores snapshots in layers, and says when a newer one is needed."""
 
-    `post` stores a blob in the layer that takes writes; from a fallback it is copied to the primary later.
-    """
-
-    _primary: Layer
-    _post: Callable[[bytes], Awaitable[object]]
-    _notes: Notes
-    _journal: Journal
-    _wrap: Callable[[SealedBatch], list[bytes]]
-    _clock: Clock
+    def __init__(
+        self,
+        primary: Layer,
+        post: Callable[[bytes], Awaitable[object]],
+        notes: Notes,
+        journal: Journal,
+        wrap: Callable[[SealedBatch], list[bytes]],
+        clock: Clock,
+    ) -> None:
+        """`post` stores a blob in the layer that takes writes; from a fallback it is copied to the primary later."""
+        self._primary, self._post, self._notes = primary, post, notes
+        self._journal, self._wrap, self._clock = journal, wrap, clock
 
     async def put(self, position: Position, envelopes: Sequence[bytes]) -> None:
         for start in range(0, len(envelopes), _AT_ONCE):

@@ -12,7 +12,6 @@ import hashlib
 import threading
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from weft.agent.objects.staging import Slot, Staging
@@ -72,7 +71,6 @@ class Waiting(NamedTuple, Generic[ReplyTo]):
     since_ms: int
 
 
-@dataclass(eq=False, repr=False)
 class Transfers(Generic[ReplyTo]):
     """The transfers of one node. `reply_to` identifies the request for the caller, which needs it for late answers.
 
@@ -80,13 +78,20 @@ class Transfers(Generic[ReplyTo]):
     peer wanted to read.
     """
 
-    store: Store
-    staging: Staging
-    now_ms: Callable[[], int]
-    stored: Callable[[ObjectHash], None]
-    found_corrupt: Callable[[ObjectHash], None]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        store: Store,
+        staging: Staging,
+        *,
+        now_ms: Callable[[], int],
+        stored: Callable[[ObjectHash], None],
+        found_corrupt: Callable[[ObjectHash], None],
+    ) -> None:
+        self._store = store
+        self._staging = staging
+        self._now_ms = now_ms
+        self._stored = stored
+        self._found_corrupt = found_corrupt
         self._lock = threading.Lock()
         self._transfers: dict[int, _Transfer] = {}
         self._queue: deque[Waiting[ReplyTo]] = deque()
@@ -114,11 +119,11 @@ class Transfers(Generic[ReplyTo]):
     def next_waiting(self) -> Waiting[ReplyTo] | None:
         """Remove the next request from the queue if a slot is free. The caller passes it to `handle` again."""
         with self._lock:
-            return self._queue.popleft() if self._queue and self.staging.has_room else None
+            return self._queue.popleft() if self._queue and self._staging.has_room else None
 
     def expire(self) -> list[Waiting[ReplyTo]]:
         """End the transfers of silent peers, and return the requests that have waited for too long."""
-        now_ms = self.now_ms()
+        now_ms = self._now_ms()
         for transfer_id, transfer in list(self._transfers.items()):
             # A transfer that is being handled is not silent, even if the disk takes long.
             if now_ms - transfer.heard_at_ms > STAGING_IDLE_MS and transfer.lock.acquire(blocking=False):
@@ -138,12 +143,12 @@ class Transfers(Generic[ReplyTo]):
             self._end(transfer_id)
 
     def _begin(self, sender: str, request: Offer | Fetch, reply_to: ReplyTo) -> Answer | None:
-        held_bytes = self.store.size_of(request.object_hash)
+        held_bytes = self._store.size_of(request.object_hash)
         if isinstance(request, Offer):
             size_bytes = request.size_bytes
             if held_bytes is not None:
                 # Reported again, in case the first report was lost.
-                self.stored(request.object_hash)
+                self._stored(request.object_hash)
                 return Held()
         elif held_bytes is None:
             raise ObjectNotFound(f"no copy of {request.object_hash} is kept here", hash=request.object_hash)
@@ -151,25 +156,25 @@ class Transfers(Generic[ReplyTo]):
             size_bytes = held_bytes
         self._end_earlier(sender, request.errand)
         with self._lock:
-            if not self.staging.has_room:
+            if not self._staging.has_room:
                 if len(self._queue) >= STAGING_WAITING_MAX:
                     raise Busy(_FULL)
-                self._queue.append(Waiting(sender, request, reply_to, self.now_ms()))
+                self._queue.append(Waiting(sender, request, reply_to, self._now_ms()))
                 return None
-            slot = self.staging.take()
+            slot = self._staging.take()
         draft: IncomingObject | None = None
         try:
             if isinstance(request, Offer):
-                draft = self.store.begin(request.object_hash, size_bytes)
+                draft = self._store.begin(request.object_hash, size_bytes)
             advert = slot.open(write=draft is not None)
         except BaseException:
             if draft is not None:
                 draft.discard()
             with self._lock:
-                self.staging.give_back(slot)
+                self._staging.give_back(slot)
             raise
         transfer = _Transfer(sender, request, size_bytes, slot, draft)
-        transfer.heard_at_ms = self.now_ms()
+        transfer.heard_at_ms = self._now_ms()
         with self._lock:
             self._begun += 1
             transfer_id = self._begun
@@ -191,7 +196,7 @@ class Transfers(Generic[ReplyTo]):
         with transfer.lock:
             if request.transfer_id not in self._transfers:
                 raise UnknownHandle("this transfer has ended; begin it again")
-            transfer.heard_at_ms = self.now_ms()
+            transfer.heard_at_ms = self._now_ms()
             try:
                 answer = self._step(transfer, request)
             except BaseException:
@@ -199,7 +204,7 @@ class Transfers(Generic[ReplyTo]):
                 raise
             if isinstance(request, Commit | Finish):
                 self._end(request.transfer_id)
-            transfer.heard_at_ms = self.now_ms()
+            transfer.heard_at_ms = self._now_ms()
             return answer
 
     def _step(self, transfer: _Transfer, request: Chunk | Commit | Stage | Keep | Finish) -> Answer:
@@ -216,7 +221,7 @@ class Transfers(Generic[ReplyTo]):
             self._receive_chunk(transfer, draft, request)
         else:
             draft.commit()
-            self.stored(transfer.object_hash)
+            self._stored(transfer.object_hash)
         return Succeeded()
 
     def _stage(self, transfer: _Transfer, index: int) -> Answer:
@@ -224,9 +229,9 @@ class Transfers(Generic[ReplyTo]):
             raise BadFrame(f"an object of {transfer.size_bytes} bytes has no chunk {index}")
         chunk = memoryview(bytearray(chunk_size(transfer.size_bytes, index)))
         try:
-            digest = self.store.read_chunk(transfer.object_hash, index, chunk)
+            digest = self._store.read_chunk(transfer.object_hash, index, chunk)
         except ObjectCorrupt:
-            self.found_corrupt(transfer.object_hash)
+            self._found_corrupt(transfer.object_hash)
             raise
         transfer.slot.load(chunk)
         return Staged(size_bytes=len(chunk), digest=digest)
@@ -259,6 +264,6 @@ class Transfers(Generic[ReplyTo]):
             transfer = self._transfers.pop(transfer_id, None)
             if transfer is None:
                 return
-            self.staging.give_back(transfer.slot)
+            self._staging.give_back(transfer.slot)
         if transfer.draft is not None:
             transfer.draft.discard()

@@ -20,7 +20,6 @@ import asyncio
 import hashlib
 from bisect import bisect_left
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any, Final
 
 from weft.agent.objects.plan import ReplicaFinding, ReplicationTasks, TaskReport, WantedCopy
@@ -46,23 +45,31 @@ _SCRUB_PAUSE_S: Final = 2.0
 Address = tuple[str, int]
 
 
-@dataclass(eq=False, repr=False)
 class ObjectWorker:
     """The work on the objects of one incarnation of a node. `changed` is called when there is something to report."""
 
-    stock: Stock
-    changed: Callable[[], None]
-    address_of: Callable[[NodeId], Address | None]
-    clock: AsyncClock
-    status_log: StatusLog
-    scrub_bytes_per_s: int
-    scrub_every_ms: int
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        stock: Stock,
+        *,
+        changed: Callable[[], None],
+        address_of: Callable[[NodeId], Address | None],
+        clock: AsyncClock,
+        status_log: StatusLog,
+        scrub_bytes_per_s: int,
+        scrub_every_ms: int,
+    ) -> None:
         self.tasks = ReplicationTasks()
+        self.stock = stock
+        self._changed = changed
+        self._address_of = address_of
+        self._clock = clock
+        self._status_log = status_log
+        self._scrub_bytes_per_s = scrub_bytes_per_s
+        self._scrub_every_ms = scrub_every_ms
         self._due = asyncio.Event()
         self._checking = False
-        self.stock.listen(self._find)
+        stock.listen(self._find)
 
     def report(self, task_report: TaskReport) -> StoreReport:
         """The heartbeat's report about objects."""
@@ -85,7 +92,7 @@ class ObjectWorker:
             return
         if target.inventory != self.tasks.inventory:
             self.tasks.take_inventory(target.inventory, self.stock.hashes())
-            self.changed()
+            self._changed()
         copies = [
             WantedCopy(
                 object_hash=ObjectHash(copy.hash),
@@ -106,7 +113,7 @@ class ObjectWorker:
                 self._due.clear()
                 # Both calls get the same time. Otherwise a task that becomes due in between would be neither begun nor
                 # waited for.
-                now_s = self.clock.now_s()
+                now_s = self._clock.now_s()
                 self._begin(running, now_s)
                 await self._until_due(running, now_s)
                 ended = {task for task in running if task.done()}
@@ -125,7 +132,7 @@ class ObjectWorker:
         A round begins at another object after each start. Otherwise a node that restarts often would never verify the
         last ones. The time of the start chooses the object, so that a simulation is repeatable.
         """
-        first = hashlib.sha256(str(self.clock.now_s()).encode()).hexdigest()
+        first = hashlib.sha256(str(self._clock.now_s()).encode()).hexdigest()
         while True:
             hashes = sorted(self.stock.hashes())
             start = bisect_left(hashes, first)
@@ -134,13 +141,13 @@ class ObjectWorker:
                     continue
                 finding = await self._verify(object_hash, self._pace)
                 if finding is None:
-                    await self.clock.sleep(_SCRUB_PAUSE_S)
+                    await self._clock.sleep(_SCRUB_PAUSE_S)
                 elif finding.state != "held":
                     self._find(finding)
-            await self.clock.sleep(self.scrub_every_ms / 1_000)
+            await self._clock.sleep(self._scrub_every_ms / 1_000)
 
     async def _pace(self, size_bytes: int) -> None:
-        await self.clock.sleep(size_bytes / self.scrub_bytes_per_s)
+        await self._clock.sleep(size_bytes / self._scrub_bytes_per_s)
 
     def _begin(self, running: set["asyncio.Task[None]"], now_s: float) -> None:
         """Begin as many tasks as may run at once: all deletions, one verification and a few copies."""
@@ -161,7 +168,7 @@ class ObjectWorker:
         again_s = self.tasks.next_again_s(now_s)
         waits: set[asyncio.Future[Any]] = {asyncio.ensure_future(self._due.wait())}
         if again_s is not None:
-            waits.add(asyncio.ensure_future(self.clock.sleep(max(0.0, again_s - self.clock.now_s()))))
+            waits.add(asyncio.ensure_future(self._clock.sleep(max(0.0, again_s - self._clock.now_s()))))
         try:
             await asyncio.wait({*waits, *running}, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -172,10 +179,10 @@ class ObjectWorker:
         try:
             await self.stock.drop(object_hash)
         except WeftError as error:
-            self.status_log.remark(f"object {object_hash} could not be deleted yet: {error}")
+            self._status_log.remark(f"object {object_hash} could not be deleted yet: {error}")
             # The deletion is under way until the pause is over. Then it is begun again if the plan still has it.
-            await self.clock.sleep(COPY_AGAIN_MS / 1_000)
-            self.tasks.put_off(object_hash, self.clock.now_s())
+            await self._clock.sleep(COPY_AGAIN_MS / 1_000)
+            self.tasks.put_off(object_hash, self._clock.now_s())
             return
         self._end(ReplicaFinding(object_hash=object_hash, state="dropped"))
 
@@ -183,7 +190,7 @@ class ObjectWorker:
         finding = await self._verify(object_hash)
         self._checking = False
         if finding is None:
-            self.tasks.put_off(object_hash, self.clock.now_s() + COPY_AGAIN_MS / 1_000)
+            self.tasks.put_off(object_hash, self._clock.now_s() + COPY_AGAIN_MS / 1_000)
         else:
             self._end(finding)
 
@@ -191,12 +198,12 @@ class ObjectWorker:
         """Copy an object from the first source that works."""
         if self.stock.is_arriving(copy.object_hash):
             # A client is storing the object here too. Other nodes have reported it already, which led to this task.
-            self.tasks.put_off(copy.object_hash, self.clock.now_s() + COPY_AGAIN_MS / 1_000)
+            self.tasks.put_off(copy.object_hash, self._clock.now_s() + COPY_AGAIN_MS / 1_000)
             return
         reasons: list[str] = []
         doubted: list[NodeId] = []
         for source in copy.sources:
-            address = self.address_of(source)
+            address = self._address_of(source)
             if address is None:
                 reasons.append(f"{source}: its address is not known")
                 continue
@@ -219,9 +226,9 @@ class ObjectWorker:
                 return
         error_text = "; ".join(reasons)[:ERROR_LENGTH_MAX] or "the plan names no source"
         failed = ReplicaFinding(object_hash=copy.object_hash, state="failed", error=error_text, doubted=tuple(doubted))
-        self.tasks.fail(failed, self.clock.now_s() + COPY_AGAIN_MS / 1_000)
-        self.status_log.remark(f"object {copy.object_hash} could not be copied here yet: {error_text}")
-        self.changed()
+        self.tasks.fail(failed, self._clock.now_s() + COPY_AGAIN_MS / 1_000)
+        self._status_log.remark(f"object {copy.object_hash} could not be copied here yet: {error_text}")
+        self._changed()
 
     async def _verify(self, object_hash: ObjectHash, pace: Pace = no_pace) -> ReplicaFinding | None:
         """Verify a copy; None if it cannot be read now."""
@@ -230,7 +237,7 @@ class ObjectWorker:
         except (ObjectCorrupt, ObjectNotFound) as error:
             return ReplicaFinding.of_loss(object_hash, error)
         except WeftError as error:
-            self.status_log.remark(f"object {object_hash} could not be verified: {error}")
+            self._status_log.remark(f"object {object_hash} could not be verified: {error}")
             return None
         return ReplicaFinding(object_hash=object_hash, state="held")
 
@@ -245,5 +252,5 @@ class ObjectWorker:
     def _take_note(self, finding: ReplicaFinding) -> None:
         """Log every lost copy, since it may be the first sign of a failing disk, and send a heartbeat."""
         if finding.state in ("corrupt", "missing"):
-            self.status_log.remark(f"the copy of object {finding.object_hash} is {finding.state}: {finding.error}")
-        self.changed()
+            self._status_log.remark(f"the copy of object {finding.object_hash} is {finding.state}: {finding.error}")
+        self._changed()

@@ -7,7 +7,6 @@ mapped on this machine; here that is only logged.
 
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Final
 
 from weft.dataplane import RdmaRecord
@@ -25,19 +24,22 @@ _NOT_MAPPED: Final = {"ipc": "its memory cannot be mapped on this machine"}
 _NO_BOUNCE: Final = {"tcpx": "pages do not need a bounce buffer"}
 
 
-@dataclass(eq=False, repr=False)
 class LenderTransports:
-    """The transport to each lender of one mapping. For one thread at a time.
+    """The transport to each lender of one mapping. For one thread at a time."""
 
-    `only` restricts the choice to one transport.
-    """
-
-    region: str
-    holder: str
-    only: str | None
-    log: Callable[[str], None] = _log.info
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        region: str,
+        holder: str,
+        *,
+        only: str | None,
+        log: Callable[[str], None] = _log.info,
+    ) -> None:
+        """`only` restricts the choice to one transport."""
+        self._region = region
+        self._holder = holder
+        self._only = only
+        self._log = log
         self._logged: dict[str, str] = {}
         self.is_mapped: Callable[[str], bool] = lambda _: False
         """Whether a lender's memory is mapped here."""
@@ -50,15 +52,15 @@ class LenderTransports:
         """Log the transport of each of these lenders if it has changed, with the reasons against better ones."""
         for name in sorted(of & records.keys()):
             unusable = _NO_BOUNCE if self.is_mapped(name) else {**_NO_BOUNCE, **_NOT_MAPPED}
-            sentence = f"region {self.region}: {self._choose(records[name], unusable)}"
+            sentence = f"region {self._region}: {self._choose(records[name], unusable)}"
             if self._logged.get(name) != sentence:
                 self._logged[name] = sentence
-                self.log(sentence)
+                self._log(sentence)
 
     def _rdma(self, theirs: RegisteredEndpoint) -> RdmaRecord | None:
         by_rdma = self._choose(theirs, {**_NO_BOUNCE, **_NOT_MAPPED}).transport == "rdma"
         return theirs.rdma if by_rdma else None
 
     def _choose(self, theirs: RegisteredEndpoint, unusable: Mapping[str, str]) -> Choice:
-        ours, tls = client_record(self.holder, self.only), tls_names() is not None
-        return choose(ours, theirs, _SAME_KERNEL, only=self.only, failed=unusable, tls=tls)
+        ours, tls = client_record(self._holder, self._only), tls_names() is not None
+        return choose(ours, theirs, _SAME_KERNEL, only=self._only, failed=unusable, tls=tls)

@@ -14,7 +14,6 @@ import asyncio
 import struct
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from weft.config.committee import safe_threshold
@@ -75,25 +74,32 @@ class Commitment(NamedTuple):
     nonces: Nonces
 
 
-@dataclass(eq=False, repr=False)
 class CommitteeMember:
-    """Answers the messages of other coordinators, and of this one.
+    """Answers the messages of other coordinators, and of this one."""
 
-    `threshold_min` is the smallest threshold that this coordinator accepts, and 0 for the safe one.
-    """
-
-    post: Post
-    vault: Vault
-    clock: Clock
-    random: Random
-    judge: Judge
-    peer_keys: PeerKeys
-    address: str
-    threshold_min: int
-
-    def __post_init__(self) -> None:
-        self._ballots = Ballots(self.vault)
-        self._keys = KeySessions(self.post, self.vault, self._ballots, self.random)
+    def __init__(
+        self,
+        post: Post,
+        vault: Vault,
+        clock: Clock,
+        random: Random,
+        judge: Judge,
+        peer_keys: PeerKeys,
+        *,
+        address: str,
+        threshold_min: int,
+    ) -> None:
+        """`threshold_min` is the smallest threshold that this coordinator accepts, and 0 for the safe one."""
+        self._post = post
+        self._vault = vault
+        self._clock = clock
+        self._judge = judge
+        self._peer_keys = peer_keys
+        self._address = address
+        self._threshold_min = threshold_min
+        self._ballots = Ballots(vault)
+        self._random = random
+        self._keys = KeySessions(post, vault, self._ballots, random)
         self._replies: OrderedDict[tuple[bytes, bytes], asyncio.Future[bytes]] = OrderedDict()
         self._shares: dict[bytes, LoadedShare] = {}
         self._stand_ins: dict[tuple[bytes, bytes], int] = {}
@@ -103,8 +109,8 @@ class CommitteeMember:
 
     async def answer(self, data: bytes) -> bytes:
         """Answer a request; a repeated one gets the same answer. Raises `BadMessage` if it is not authentic."""
-        envelope = self.post.open(data, is_reply=False)
-        age_ms = abs(self.clock.now_ms() - envelope.at_ms)
+        envelope = self._post.open(data, is_reply=False)
+        age_ms = abs(self._clock.now_ms() - envelope.at_ms)
         if age_ms > MESSAGE_AGE_MS_MAX:
             raise BadMessage(
                 f"the message is {age_ms / 1_000:.0f} s old or the clocks differ; compare the time on both machines",
@@ -124,14 +130,14 @@ class CommitteeMember:
             self._replies.pop(key, None)
             future.cancel()
             raise
-        sealed = self.post.close(reply, envelope.sender, envelope.id, self.clock.now_ms(), is_reply=True)
+        sealed = self._post.close(reply, envelope.sender, envelope.id, self._clock.now_ms(), is_reply=True)
         future.set_result(sealed)
         return sealed
 
     def load_share(self, committee_digest: bytes) -> LoadedShare:
         """This coordinator's share of a committee's key. Raises `CommitteeNotFound`."""
         if (loaded := self._shares.get(committee_digest)) is None:
-            stored = load_share(self.vault, committee_digest)
+            stored = load_share(self._vault, committee_digest)
             if len(self._shares) >= COMMITTEES_KEPT_MAX:
                 self._shares.clear()
             loaded = self._shares[committee_digest] = LoadedShare(stored, KeyShare.decode(stored.share))
@@ -161,18 +167,18 @@ class CommitteeMember:
             case VoteAndSign():
                 return await self._vote_and_sign(sender, request)
             case _:
-                return Described(address=self.address)
+                return Described(address=self._address)
 
     async def _join(self, sender: bytes, request: BeginKey) -> KeyBegun:
         """Take part in making a key, if the committee is one that this coordinator is configured for."""
-        threshold_min = self.threshold_min or safe_threshold(len(request.members))
+        threshold_min = self._threshold_min or safe_threshold(len(request.members))
         if request.threshold < threshold_min:
             raise VoteRefused(
                 f"a threshold of {request.threshold} is less than {threshold_min}, which this coordinator accepts; set "
                 "WEFT_RECEIPT_THRESHOLD to the same value on all",
                 check="threshold",
             )
-        await self.peer_keys.check([member.public_key for member in request.members])
+        await self._peer_keys.check([member.public_key for member in request.members])
         return self._keys.begin(sender, request)
 
     def _check_successor(self, sender: bytes, statement: Statement) -> None:
@@ -213,9 +219,9 @@ class CommitteeMember:
         _check_proposal(share, statement, claims)
         if statement.is_handover:
             self._check_successor(sender, statement)
-        elif abs(self.clock.now_ms() - statement.at_ms) > MESSAGE_AGE_MS_MAX:
+        elif abs(self._clock.now_ms() - statement.at_ms) > MESSAGE_AGE_MS_MAX:
             raise VoteRefused("the time of the signature is not the current time", check="time")
-        reason = await self.judge(statement, claims)
+        reason = await self._judge(statement, claims)
         if reason is None and sender != share.founder and not await self._may_stand_in(sender, share):
             reason = "only the founder of the committee may propose receipts for a log that this coordinator has not"
         if reason:
@@ -230,11 +236,11 @@ class CommitteeMember:
 
     async def _may_stand_in(self, sender: bytes, share: StoredShare) -> bool:
         """Whether the sender proposes in place of the founder. A positive answer holds for a minute."""
-        key, now_ms = (share.founder, sender), self.clock.monotonic_ms()
+        key, now_ms = (share.founder, sender), self._clock.monotonic_ms()
         if now_ms - self._stand_ins.get(key, -_STAND_IN_MS) < _STAND_IN_MS:
             return True
         self._stand_ins.pop(key, None)
-        if await self.peer_keys.may_stand_in(share.committee, share.founder, sender):
+        if await self._peer_keys.may_stand_in(share.committee, share.founder, sender):
             if len(self._stand_ins) >= COMMITTEES_KEPT_MAX:
                 self._stand_ins.clear()
             self._stand_ins[key] = now_ms
@@ -263,7 +269,7 @@ class CommitteeMember:
         if found.statement.committee_digest != stored.committee.digest:
             raise VoteRefused("the commitment was made for another committee", check="committee")
         share = key.sign(found.nonces, request.commitments, found.statement.message(signers))
-        attempt = self.random.draw(ID_BYTES)
+        attempt = self._random.draw(ID_BYTES)
         commitment = self._commit(sender, attempt, found.loaded, None)
         return Signed(attempt=request.attempt, share=share, next_attempt=attempt, next_commitment=commitment)
 

@@ -11,7 +11,6 @@ sign in one step. After a pause all members are asked again, so that a faulty on
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from weft.coordinator.committee.faulty_members import FaultyMembers
@@ -74,21 +73,27 @@ class Prepared(NamedTuple):
     at_ms: int
 
 
-@dataclass(eq=False, repr=False)
 class Proposer:
     """Proposes statements to committees. This coordinator need not be a member itself."""
 
-    _member: CommitteeMember
-    _peers: CommitteePeers
-    _post: Post
-    _clock: Clock
-    _random: Random
-    _log: Log
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        member: CommitteeMember,
+        peers: CommitteePeers,
+        post: Post,
+        clock: Clock,
+        random: Random,
+        log: Log,
+    ) -> None:
+        self._member = member
+        self._peers = peers
+        self._post = post
+        self._clock = clock
+        self._random = random
+        self._log = log
         self._prepared: dict[bytes, dict[int, Prepared]] = {}
         """The commitments for the next statement, by committee and member."""
-        self.faulty = FaultyMembers(self._clock, self._log)
+        self.faulty = FaultyMembers(clock, log)
 
     async def sign(self, committee: Committee, statement: Statement, claims: Sequence[Claim]) -> Outcome:
         """Have the committee sign. Raises `CommitteeFailed` with the state that the vote ended in."""

@@ -1,7 +1,6 @@
 """The HTTP handlers for the cluster as a whole: found, show and destroy it."""
 
 import asyncio
-from dataclasses import dataclass
 from typing import Final
 
 from weft.api.cluster import (
@@ -29,15 +28,17 @@ _AT_ONCE: Final = 512
 """Members described before other requests get their turn: about a millisecond's work."""
 
 
-@dataclass(eq=False, repr=False)
 class ClusterHandlers:
     """Handles requests for the cluster."""
 
-    _writer: Writer
-    _beats: Heartbeats
-    _totals: Totals
-    _distances: Distances
-    _reachability: Reachability
+    def __init__(
+        self, writer: Writer, beats: Heartbeats, totals: Totals, distances: Distances, reachability: Reachability
+    ) -> None:
+        self._writer = writer
+        self._beats = beats
+        self._totals = totals
+        self._distances = distances
+        self._reachability = reachability
 
     async def found_cluster(self, call: Call) -> ClusterCreated:
         """POST /cluster."""

@@ -9,7 +9,6 @@ What if a viewer reads slowly? Nothing is queued for it: it misses some seconds,
 
 import asyncio
 from collections.abc import AsyncGenerator
-from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
@@ -63,28 +62,39 @@ class _Nodes(msgspec.Struct, frozen=True, kw_only=True):
     held_bytes: int = 0
 
 
-@dataclass(eq=False, repr=False)
 class OverviewHandlers:
     """Makes the overview while it is watched."""
 
-    _writer: Writer
-    _journal: Journal
-    _beats: Heartbeats
-    _reachability: Reachability
-    _faults: Faults
-    _repair: ObjectRepair
-    _layers: AvailabilityHandlers
-    _receipts: ReceiptHandlers
-    _caches: CacheHandlers
-    _observations: NodeObservations
-    _clock: Clock
-    _metrics: Metrics
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        journal: Journal,
+        beats: Heartbeats,
+        reachability: Reachability,
+        faults: Faults,
+        repair: ObjectRepair,
+        layers: AvailabilityHandlers,
+        receipts: ReceiptHandlers,
+        caches: CacheHandlers,
+        observations: NodeObservations,
+        clock: Clock,
+        metrics: Metrics,
+    ) -> None:
+        self._writer = writer
+        self._journal = journal
+        self._beats = beats
+        self._reachability = reachability
+        self._faults = faults
+        self._repair = repair
+        self._layers = layers
+        self._receipts = receipts
+        self._caches = caches
+        self._observations = observations
         self.history = Recorder(self._read_rates)
         self._draining = False
-        self._regions = RegionRows(self._faults)
+        self._regions = RegionRows(faults)
         self._newest: NewestEvents | None = None
+        self._clock = clock
         self._encode = msgspec.json.Encoder().encode
         self._nodes = _Nodes(key=_NO_KEY)
         self._lists: dict[str, bytes] = {}
@@ -96,7 +106,7 @@ class OverviewHandlers:
         self._viewers = 0
         self._ticking: asyncio.Task[None] | None = None
         self._ticked: asyncio.Future[None] | None = None
-        self._metrics.gauge("weft_overview_viewers", "Streams of the overview that are open.", lambda: self._viewers)
+        metrics.gauge("weft_overview_viewers", "Streams of the overview that are open.", lambda: self._viewers)
 
     async def show_ui(self, _: Call) -> Content:
         """GET /ui."""

@@ -4,7 +4,6 @@ Weft runs no inference itself. It chooses the node for a job and counts the slot
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 import msgspec
 
@@ -83,42 +82,52 @@ def _config_info(config: SchedulerConfig) -> SchedulerConfigInfo:
     return copy_fields(config.weights, SchedulerConfigInfo, version=config.version)
 
 
-@dataclass(eq=False, repr=False)
 class JobHandlers:
     """Handles requests for jobs. In the `home` profile, jobs may go to a pool that has not registered."""
 
-    writer: Writer
-    roster: Roster
-    observations: NodeObservations
-    jobs: Jobs
-    random: Random
-    metrics: Metrics
-    home: bool
-    strategy: Strategy
-    queue: AdmissionQueue
-    now_s: Callable[[], float]
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        roster: Roster,
+        observations: NodeObservations,
+        jobs: Jobs,
+        random: Random,
+        metrics: Metrics,
+        *,
+        home: bool,
+        strategy: Strategy,
+        queue: AdmissionQueue,
+        now_s: Callable[[], float],
+    ) -> None:
+        self._writer = writer
+        self._roster = roster
+        self._observations = observations
+        self._jobs = jobs
+        self._random = random
+        self._home = home
+        self._strategy = strategy
+        self._queue = queue
+        self._now_s = now_s
         self._last: PoolKey | None = None
-        self._decisions = self.metrics.counter(
+        self._decisions = metrics.counter(
             "weft_placement_decisions_total", "Jobs placed or refused.", ("strategy", "outcome")
         )
-        self._latency = self.metrics.histogram(
+        self._latency = metrics.histogram(
             "weft_placement_latency_seconds", "How long choosing the node for a job took.", PLACEMENT_BOUNDS_S
         )
-        self.metrics.gauge("weft_placements", "Jobs that have a place.", lambda: len(self.jobs))
-        self.metrics.gauge("weft_placements_waiting", "Jobs that wait for a slot.", lambda: len(self.queue))
+        metrics.gauge("weft_placements", "Jobs that have a place.", lambda: len(jobs))
+        metrics.gauge("weft_placements_waiting", "Jobs that wait for a slot.", lambda: len(queue))
 
     async def place_job(self, call: Call) -> JobPlaced:
         """POST /v2/placements."""
         body: JobBody = call.body
-        strategy = Strategy(body.strategy) if body.strategy is not None else self.strategy
+        strategy = Strategy(body.strategy) if body.strategy is not None else self._strategy
         # A caller that lost the answer repeats the request under the same id, and must not get a second slot for the
         # job. It may wait less long then.
         wanted = log_digest(canonical_bytes(msgspec.structs.replace(body, wait_ms=0))).hex()
         request = f"{call.request_id}~{wanted}" if call.request_id_given else None
-        if request is not None and (given := self.jobs.find_repeat(request)) is not None:
-            return self._show(self.jobs.find(given, self.roster.aside()))
+        if request is not None and (given := self._jobs.find_repeat(request)) is not None:
+            return self._show(self._jobs.find(given, self._roster.aside()))
         try:
             job = await self._place_or_wait(body, strategy, request)
         except WeftError as error:
@@ -129,17 +138,17 @@ class JobHandlers:
 
     async def show_job(self, call: Call) -> JobPlaced:
         """GET /v2/placements/{placement_id}."""
-        return self._show(self.jobs.find(parse_placement_id(call.path["placement_id"]), self.roster.aside()))
+        return self._show(self._jobs.find(parse_placement_id(call.path["placement_id"]), self._roster.aside()))
 
     async def end_job(self, call: Call) -> None:
         """DELETE /v2/placements/{placement_id}."""
-        node_id = self.jobs.end(parse_placement_id(call.path["placement_id"]))
+        node_id = self._jobs.end(parse_placement_id(call.path["placement_id"]))
         if node_id is not None:
-            self.queue.offer(node_id)
+            self._queue.offer(node_id)
 
     async def show_availability(self, _: Call) -> Availability:
         """GET /v2/catalog/availability."""
-        found = find_models(self.observations.pools, self.roster.aside())
+        found = find_models(self._observations.pools, self._roster.aside())
         replicated = sum(1 for places in found if len(places.nodes) > 1)
         return Availability(
             models=[
@@ -157,20 +166,20 @@ class JobHandlers:
         )
 
     async def _place_or_wait(self, body: JobBody, strategy: Strategy, request: str | None) -> Job:
-        begun_s = self.now_s()
+        begun_s = self._now_s()
         try:
-            return self._place(body, strategy, request, self.observations.pools)
+            return self._place(body, strategy, request, self._observations.pools)
         except PoolUnavailable as unavailable:
             if not body.wait_ms:
                 raise
             refusal = unavailable
         finally:
-            self._latency.add(self.now_s() - begun_s)
+            self._latency.add(self._now_s() - begun_s)
 
         def place_on(node_id: NodeId) -> Job:
-            return self._place(body, strategy, request, {node_id: self.observations.pools_of(node_id)})
+            return self._place(body, strategy, request, {node_id: self._observations.pools_of(node_id)})
 
-        return await self.queue.wait(request or object(), place_on, Priority(body.priority), body.wait_ms, refusal)
+        return await self._queue.wait(request or object(), place_on, Priority(body.priority), body.wait_ms, refusal)
 
     def _place(self, body: JobBody, strategy: Strategy, request: str | None, pools: Pools) -> Job:
         """Reserve a slot for a job, and remember its request.
@@ -179,13 +188,13 @@ class JobHandlers:
         """
         job = self._reserve(body, strategy, pools)
         if request is not None:
-            self.jobs.note_request(request, job)
+            self._jobs.note_request(request, job)
         return job
 
     def _reserve(self, body: JobBody, strategy: Strategy, pools: Pools) -> Job:
-        if self.home and not pools and body.placement is None:
-            return self.jobs.keep_fixed(self._mint(), DEFAULT_POOL_ID, DEFAULT_REPLICA_ID)
-        preferred, avoided = self.jobs.session_preference(body.session) if body.session is not None else (None, None)
+        if self._home and not pools and body.placement is None:
+            return self._jobs.keep_fixed(self._mint(), DEFAULT_POOL_ID, DEFAULT_REPLICA_ID)
+        preferred, avoided = self._jobs.session_preference(body.session) if body.session is not None else (None, None)
         needs = JobNeeds(
             model=body.model,
             vram_bytes=body.vram_bytes or 0,
@@ -194,15 +203,15 @@ class JobHandlers:
             preferred=preferred,
             avoided=avoided,
         )
-        candidates = find_candidates(pools, self.roster.aside(), self.jobs.promised, needs)
-        chance = int.from_bytes(self.random.draw(_RANDOM_BYTES), "big") if strategy is Strategy.RANDOM else 0
+        candidates = find_candidates(pools, self._roster.aside(), self._jobs.promised, needs)
+        chance = int.from_bytes(self._random.draw(_RANDOM_BYTES), "big") if strategy is Strategy.RANDOM else 0
         chosen = choose_candidate(candidates, needs, strategy, self._last, chance)
         self._last = chosen.key
-        return self.jobs.promise(self._mint(), chosen, needs, body.session)
+        return self._jobs.promise(self._mint(), chosen, needs, body.session)
 
     def _mint(self) -> PlacementId:
         """A new id, checked against the table: an equal random draw is unlikely, but would overwrite a job."""
-        while (made := mint_placement_id(int.from_bytes(self.random.draw(_RANDOM_BYTES), "big"))) in self.jobs:
+        while (made := mint_placement_id(int.from_bytes(self._random.draw(_RANDOM_BYTES), "big"))) in self._jobs:
             pass
         return made
 
@@ -210,5 +219,5 @@ class JobHandlers:
         return copy_fields(job, JobPlaced, node_address=None if job.node_id is None else self._address(job.node_id))
 
     def _address(self, node_id: NodeId) -> str | None:
-        node = self.writer.state.nodes.get(node_id)
+        node = self._writer.state.nodes.get(node_id)
         return node.engines.address if node is not None and node.engines is not None else None

@@ -7,7 +7,6 @@ Readers apply the node timeout themselves. The sweep only records in the log wha
 nodes less often than the rest. Running it again changes nothing.
 """
 
-from dataclasses import dataclass
 from typing import Final
 
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -35,18 +34,24 @@ ORCHESTRATORD_STALE_CHECK_INTERVAL_SECS."""
 _UNSETTLED_STATES = frozenset({RegionState.PLANNED, RegionState.DELETING})
 
 
-@dataclass(eq=False, repr=False)
 class Sweep:
     """Finds and submits the commands that are due."""
 
-    _writer: Writer
-    _beats: Heartbeats
-    _lapsed: LapsedAttachments
-    _repair: ObjectRepair
-    _extents: Extents
-    _log: Log
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        beats: Heartbeats,
+        lapsed: LapsedAttachments,
+        repair: ObjectRepair,
+        extents: Extents,
+        log: Log,
+    ) -> None:
+        self._writer = writer
+        self._beats = beats
+        self._lapsed = lapsed
+        self._repair = repair
+        self._extents = extents
+        self._log = log
         self._doubted: frozenset[NodeId] = frozenset()
         self._unsettled: dict[RegionId, None] = {}
         """The regions that wait for their lenders, for a timeout, or for an attachment."""

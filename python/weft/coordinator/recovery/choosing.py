@@ -13,7 +13,6 @@ What if the command is killed? The log is either the old one or the chosen one, 
 import contextlib
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -55,18 +54,20 @@ class OwnBranch(msgspec.Struct, frozen=True, kw_only=True):
         return f"{spell_branch(self.branch_id, self.first, self.last, self.at_ms)} in the journal"
 
 
-@dataclass(eq=False, repr=False)
 class LogBranches:
     """The branches of a log, in its journal and in layers, while no coordinator runs."""
 
-    _settings: CoordinatorSettings
-    _snapshots: SnapshotFolder
-    _layers: Sequence[Layer]
-    _key: SigningKey
-    _cluster_id: ClusterId
-
-    def __post_init__(self) -> None:
-        self._folder = self._settings.data_dir / ASIDE
+    def __init__(
+        self,
+        settings: CoordinatorSettings,
+        snapshots: SnapshotFolder,
+        layers: Sequence[Layer],
+        key: SigningKey,
+        cluster_id: ClusterId,
+    ) -> None:
+        self._settings, self._snapshots, self._layers, self._key = settings, snapshots, layers, key
+        self._cluster_id = cluster_id
+        self._folder = settings.data_dir / ASIDE
 
     async def find(self, looked: Looked) -> tuple[OwnBranch | None, list[Branch]]:
         """The branch in the journal, and the branches that differ from it. Raises `LayerFailed`.

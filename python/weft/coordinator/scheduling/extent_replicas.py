@@ -7,7 +7,6 @@ the list.
 import contextlib
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -48,29 +47,33 @@ class _Drop(NamedTuple):
     pause_ms: int
 
 
-@dataclass(eq=False, repr=False)
 class Extents:
     """The regions whose replicas have to be made, moved or given up."""
 
-    _writer: Writer
-    _beats: Heartbeats
-    _reachability: Reachability
-    _faults: Faults
-    _moves: Moves
-    _clock: Clock
-    _metrics: Metrics
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        writer: Writer,
+        beats: Heartbeats,
+        reachability: Reachability,
+        faults: Faults,
+        moves: Moves,
+        clock: Clock,
+        metrics: Metrics,
+    ) -> None:
+        self._writer = writer
+        self._clock = clock
         self._drops: dict[tuple[RegionId, int], _Drop] = {}
         self._copied: dict[RegionId, Counter[int]] = {}
+        self._moves = moves
+        self._beats = beats
+        self._reachability = reachability
+        self._faults = faults
         # Dictionaries without values instead of sets, because a simulation must be repeatable and a set has no order.
         self._restless: dict[RegionId, None] = {}
         self._failing: dict[RegionId, None] = {}
         # Since when the copies of a region have taken no step.
         self._copying: dict[RegionId, int] = {}
-        self._metrics.gauge(
-            "weft_regions_moving", "Regions whose extents are copied or moved.", lambda: len(self._restless)
-        )
+        metrics.gauge("weft_regions_moving", "Regions whose extents are copied or moved.", lambda: len(self._restless))
 
     def initialize(self, state: State) -> None:
         """Start with the regions of the replayed state."""

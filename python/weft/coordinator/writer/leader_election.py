@@ -25,7 +25,6 @@ An idle writer stays the writer, because it renews its pulse, which does not mak
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -60,38 +59,44 @@ class Pulse(msgspec.Struct, frozen=True, kw_only=True):
 _decoder: Final = msgspec.msgpack.Decoder(Pulse)
 
 
-@dataclass(eq=False, repr=False)
 class LeaderElection:
-    """Makes this coordinator the writer if there is no other, and a follower otherwise.
+    """Makes this coordinator the writer if there is no other, and a follower otherwise."""
 
-    `on_begun` is called after this coordinator has begun a term, `on_followed` periodically while it follows.
-    """
-
-    writer: Writer
-    journal: SharedJournal
-    clock: Clock
-    log: Log
-    metrics: Metrics
-    name: str
-    address: str
-    on_begun: Callable[[], None]
-    on_followed: Callable[[], None]
-    lease_ms: int
-
-    def __post_init__(self) -> None:
-        self._pulse_ms = min(TERM_PULSE_MS, self.lease_ms // _PULSES_PER_LEASE)
+    def __init__(
+        self,
+        writer: Writer,
+        journal: SharedJournal,
+        clock: Clock,
+        log: Log,
+        metrics: Metrics,
+        *,
+        name: str,
+        address: str,
+        on_begun: Callable[[], None],
+        on_followed: Callable[[], None],
+        lease_ms: int,
+    ) -> None:
+        """`on_begun` is called after this coordinator has begun a term, `on_followed` periodically while it follows."""
+        self._writer = writer
+        self._journal = journal
+        self._clock = clock
+        self._log = log
+        self._name, self._address = name, address
+        self._on_begun, self._on_followed = on_begun, on_followed
+        self._lease_ms = lease_ms
+        self._pulse_ms = min(TERM_PULSE_MS, lease_ms // _PULSES_PER_LEASE)
         self._count = 0
         self._pulsed_ms = 0
         self._seen: bytes | None = None
         self._seen_ms: int | None = None
-        self._begun = self.metrics.counter("weft_terms_begun_total", "Terms that this coordinator has begun.")
-        self.metrics.gauge("weft_term", "The last term in the log, as far as it was followed.", self._last_term)
-        self.metrics.gauge("weft_reigns", "Whether this coordinator writes.", lambda: float(self.writer.is_leader))
+        self._begun = metrics.counter("weft_terms_begun_total", "Terms that this coordinator has begun.")
+        metrics.gauge("weft_term", "The last term in the log, as far as it was followed.", self._last_term)
+        metrics.gauge("weft_reigns", "Whether this coordinator writes.", lambda: float(writer.is_leader))
 
     @property
     def sees_writer(self) -> bool:
         """Whether the log or the writer's pulse has changed within the last lease."""
-        return self._is_fresh(self.clock.monotonic_ms())
+        return self._is_fresh(self._clock.monotonic_ms())
 
     async def start(self) -> None:
         """Replay the log, and begin a term if there was never a writer or the last one has stopped in order.
@@ -101,39 +106,39 @@ class LeaderElection:
         """
         unread: JournalFailed | None = None
         try:
-            until = await read_filling(self.journal)
+            until = await read_filling(self._journal)
         except JournalFailed as error:
             # The log can be followed anyway; `_begin` reads the note again.
             unread = error
-            self.log.warning("the note beside the log could not be read", code=error.code, reason=error.message)
+            self._log.warning("the note beside the log could not be read", code=error.code, reason=error.message)
         else:
-            await check_filled(self.journal, until)
-        await self.writer.follow()
-        ledger = self.writer.state.ledger
+            await check_filled(self._journal, until)
+        await self._writer.follow()
+        ledger = self._writer.state.ledger
         if ledger is None and unread is not None:
             raise unread
-        sign = await self.journal.last_pulse()
+        sign = await self._journal.last_pulse()
         self._see(sign)
         if ledger is None or ledger.term == 0 or self._has_ended(sign):
             await self._begin(is_whole=unread is None)
-        if not self.writer.is_leader:
-            self.log.info("following", writer=self._last_address())
+        if not self._writer.is_leader:
+            self._log.info("following", writer=self._last_address())
 
     async def run(self) -> None:
         """Write or follow until cancelled. Raises if the log can no longer be followed."""
         while True:
-            if self.writer.is_leader:
+            if self._writer.is_leader:
                 await self._lead()
             else:
                 await self._follow()
 
     async def leave(self) -> None:
         """Mark the term as ended, after the last command was answered. Only logs if the journal does not answer."""
-        if self.writer.is_leader:
+        if self._writer.is_leader:
             try:
-                await self.journal.pulse(self._sign(ended=True))
+                await self._journal.pulse(self._sign(ended=True))
             except JournalFailed as error:
-                self.log.warning(
+                self._log.warning(
                     "the term could not be marked as ended; followers wait for its lease to end",
                     code=error.code,
                     reason=error.message,
@@ -141,35 +146,35 @@ class LeaderElection:
 
     async def _lead(self) -> None:
         """Renew the pulse once. First checks the current one, which may be a newer writer's."""
-        began_ms = self.clock.monotonic_ms()
+        began_ms = self._clock.monotonic_ms()
         try:
-            current = _parse(await self.journal.last_pulse())
-            is_newest = current is None or current.term <= self.writer.term
+            current = _parse(await self._journal.last_pulse())
+            is_newest = current is None or current.term <= self._writer.term
             if not is_newest:
-                self.writer.doubt()
-            await self.journal.pulse(self._sign())
+                self._writer.doubt()
+            await self._journal.pulse(self._sign())
             if is_newest:
                 self._pulsed_ms = began_ms
         except JournalFailed as error:
-            self.log.warning("the pulse could not be renewed", code=error.code, reason=error.message)
+            self._log.warning("the pulse could not be renewed", code=error.code, reason=error.message)
         await asyncio.sleep(self._pulse_ms / 1_000)
-        if not self.writer.is_leader:
+        if not self._writer.is_leader:
             self._seen_ms = None
-            self.log.info("following", writer=self._last_address())
+            self._log.info("following", writer=self._last_address())
 
     async def _follow(self) -> None:
         """Check the log and the pulse once, and begin a term if neither has changed for a lease."""
-        self.on_followed()
+        self._on_followed()
         try:
-            await self.journal.wait(self.writer.state.marks.position, self._pulse_ms)
+            await self._journal.wait(self._writer.state.marks.position, self._pulse_ms)
             # Read the clock before the journal: a pause of this process in between must not count as the writer's
             # silence.
-            now_ms = self.clock.monotonic_ms()
-            merged = await self.writer.follow()
-            sign = await self.journal.last_pulse()
+            now_ms = self._clock.monotonic_ms()
+            merged = await self._writer.follow()
+            sign = await self._journal.last_pulse()
             if merged or sign != self._seen or self._seen_ms is None:
                 self._see(sign)
-            elif now_ms - self._seen_ms < self.lease_ms and not self._has_ended(sign):
+            elif now_ms - self._seen_ms < self._lease_ms and not self._has_ended(sign):
                 return
             if (self._has_ended(sign) and not merged) or not self._is_fresh(now_ms):
                 await self._begin()
@@ -177,7 +182,7 @@ class LeaderElection:
             raise
         except JournalFailed as error:
             if self._seen_ms is not None:
-                self.log.warning("the log cannot be followed now", code=error.code, reason=error.message)
+                self._log.warning("the log cannot be followed now", code=error.code, reason=error.message)
             # While the journal cannot be read, a missing pulse proves nothing.
             self._seen_ms = None
             await asyncio.sleep(self._pulse_ms / 1_000)
@@ -186,63 +191,63 @@ class LeaderElection:
         """Begin a term. `is_whole` means that the log was just checked to be complete."""
         if not is_whole and not await self._is_whole():
             return
-        self._pulsed_ms = self.clock.monotonic_ms()
+        self._pulsed_ms = self._clock.monotonic_ms()
         if not await self._begin_term():
             self._seen_ms = None
             return
-        self.writer.hold_back("")
+        self._writer.hold_back("")
         self._begun.add()
-        self.log.info("term begun", term=self.writer.term, writer=self.name, address=self.address)
-        self.on_begun()
+        self._log.info("term begun", term=self._writer.term, writer=self._name, address=self._address)
+        self._on_begun()
 
     async def _begin_term(self) -> bool:
         """Append the term's first batch. If the journal does not take it, a later call tries again."""
         try:
-            return await self.writer.begin_term(self.name, self.address, self._lease_holds)
+            return await self._writer.begin_term(self._name, self._address, self._lease_holds)
         except (JournalDamaged, JournalTrimmed):
             raise
         except JournalFailed as error:
-            self.writer.hold_back(f"the journal takes no new term: {error.message}")
+            self._writer.hold_back(f"the journal takes no new term: {error.message}")
             return False
 
     async def _is_whole(self) -> bool:
         """Whether the log is known to be complete, and not half filled by a rebuild. Only then may a term begin."""
         try:
-            await check_filled(self.journal, await read_filling(self.journal))
+            await check_filled(self._journal, await read_filling(self._journal))
         except (JournalDamaged, JournalTrimmed):
             raise
         except JournalFailed as error:
-            if self.writer.hold_back(f"it cannot rule out that half of the log is missing: {error.message}"):
-                self.log.warning("no term is begun", code=error.code, reason=error.message)
+            if self._writer.hold_back(f"it cannot rule out that half of the log is missing: {error.message}"):
+                self._log.warning("no term is begun", code=error.code, reason=error.message)
             return False
         return True
 
     def _see(self, sign: bytes) -> None:
-        self.writer.hold_back("")
-        self._seen, self._seen_ms = sign, self.clock.monotonic_ms()
+        self._writer.hold_back("")
+        self._seen, self._seen_ms = sign, self._clock.monotonic_ms()
 
     def _is_fresh(self, now_ms: int) -> bool:
-        return self._seen_ms is not None and now_ms - self._seen_ms < self.lease_ms
+        return self._seen_ms is not None and now_ms - self._seen_ms < self._lease_ms
 
     def _has_ended(self, sign: bytes) -> bool:
         """Whether the pulse says that the writer of the last term has stopped. Pulses of earlier terms do not count."""
-        pulse, ledger = _parse(sign), self.writer.state.ledger
+        pulse, ledger = _parse(sign), self._writer.state.ledger
         return pulse is not None and pulse.ended and ledger is not None and pulse.term == ledger.term
 
     def _lease_holds(self) -> bool:
         """Whether followers must still treat this writer as alive: their lease, minus one pulse interval."""
-        return self.clock.monotonic_ms() - self._pulsed_ms < self.lease_ms - self._pulse_ms
+        return self._clock.monotonic_ms() - self._pulsed_ms < self._lease_ms - self._pulse_ms
 
     def _sign(self, *, ended: bool = False) -> bytes:
         self._count += 1
-        return canonical_bytes(Pulse(term=self.writer.term, writer=self.name, count=self._count, ended=ended))
+        return canonical_bytes(Pulse(term=self._writer.term, writer=self._name, count=self._count, ended=ended))
 
     def _last_term(self) -> float:
-        ledger = self.writer.state.ledger
+        ledger = self._writer.state.ledger
         return float(ledger.term) if ledger is not None else 0.0
 
     def _last_address(self) -> str:
-        ledger = self.writer.state.ledger
+        ledger = self._writer.state.ledger
         return ledger.address if ledger is not None else ""
 
 

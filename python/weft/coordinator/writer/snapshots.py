@@ -12,7 +12,6 @@ are missing and how to rebuild them.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
 
 from weft.coordinator.writer.writer import Writer
@@ -43,63 +42,72 @@ class SnapshotStore(Protocol):
         """Whether the layers need a newer snapshot, so that the log can always be restored from them."""
 
 
-@dataclass(eq=False, repr=False)
 class Snapshots:
-    """The snapshots of one coordinator. Without a folder there are none, and the whole log is replayed.
+    """The snapshots of one coordinator. Without a folder there are none, and the whole log is replayed."""
 
-    `trims` says whether to trim the journal. A shared one is not trimmed, since others may have older snapshots.
+    def __init__(
+        self,
+        writer: Writer,
+        journal: Journal,
+        folder: SnapshotFolder | None,
+        log: Log,
+        metrics: Metrics,
+        *,
+        trims: bool,
+        every_events: int,
+        kept_batches: int,
+        shipped: Callable[[], Position] | None,
+        store: SnapshotStore | None,
+    ) -> None:
+        """`trims` says whether to trim the journal. A shared one is not trimmed, since others may have older snapshots.
 
-    Batches after the position `shipped` stay in the journal, which is the queue for shipping them to a layer.
-    `store` is where snapshots are kept outside this disk, for a rebuild after a layer has pruned older batches.
-    """
-
-    writer: Writer
-    journal: Journal
-    folder: SnapshotFolder | None
-    log: Log
-    metrics: Metrics
-    trims: bool
-    every_events: int
-    kept_batches: int
-    shipped: Callable[[], Position] | None
-    store: SnapshotStore | None
-
-    def __post_init__(self) -> None:
+        Batches after the position `shipped` stay in the journal, which is the queue for shipping them to a layer.
+        `store` is where snapshots are kept outside this disk, for a rebuild after a layer has pruned older batches.
+        """
+        self._store = store
         self.published = Position(0)
         """The position of the last snapshot that this process stored in the layers."""
+        self._shipped = shipped
+        self._writer = writer
+        self._journal = journal
+        self._folder = folder
+        self._log = log
+        self._trims = trims
+        self._every_events = every_events
+        self._kept_batches = kept_batches
         self._taken_sequence = 0
         self._taking: asyncio.Task[None] | None = None
-        self._taken = self.metrics.counter("weft_snapshots_total", "Snapshots taken.")
-        self.metrics.gauge("weft_snapshot_position", "The position of the newest snapshot.", lambda: float(self.newest))
+        self._taken = metrics.counter("weft_snapshots_total", "Snapshots taken.")
+        metrics.gauge("weft_snapshot_position", "The position of the newest snapshot.", lambda: float(self.newest))
 
     async def begin(self) -> None:
         """Load the newest undamaged snapshot that the log continues from. Raises `JournalDamaged`."""
-        if self.folder is None:
+        if self._folder is None:
             return
-        self.folder.open()
-        oldest, tail = await self.journal.oldest(), await self.journal.tail()
-        if (newest := next(iter(self.folder.positions()), 0)) > tail:
+        self._folder.open()
+        oldest, tail = await self._journal.oldest(), await self._journal.tail()
+        if (newest := next(iter(self._folder.positions()), 0)) > tail:
             raise JournalDamaged(
-                f"the journal ends at position {tail}, and {self.folder.directory} has a snapshot of {newest}: the "
+                f"the journal ends at position {tail}, and {self._folder.directory} has a snapshot of {newest}: the "
                 "journal is an older copy, or was lost. Restore it, or run: weft ledger rebuild --from LAYER",
                 position=tail + 1,
             )
         reason = ""
-        for position in self.folder.positions():
+        for position in self._folder.positions():
             if position < oldest - 1:
                 break
             try:
                 state, answered = await asyncio.to_thread(self._load, position)
             except SnapshotDamaged as error:
-                self.log.error("a damaged snapshot was ignored", position=position, reason=error.message)
+                self._log.error("a damaged snapshot was ignored", position=position, reason=error.message)
                 reason = f" ({error.message})"
                 continue
             if not await self._continues(state, tail):
-                self.log.error("a snapshot from another log was ignored", position=position)
+                self._log.error("a snapshot from another log was ignored", position=position)
                 continue
-            self.writer.adopt(state, answered)
+            self._writer.adopt(state, answered)
             self._taken_sequence = state.marks.sequence
-            self.log.info("snapshot loaded", position=position, tail=tail)
+            self._log.info("snapshot loaded", position=position, tail=tail)
             return
         if oldest > 1:
             raise JournalDamaged(
@@ -110,52 +118,52 @@ class Snapshots:
 
     def on_merged(self, draft: Draft, _: list[Event]) -> None:
         """Take a snapshot if there were enough events since the last one."""
-        if self.folder is None or self._taking is not None:
+        if self._folder is None or self._taking is not None:
             return
-        if draft.marks.sequence - self._taken_sequence >= self.every_events:
-            self._taking = asyncio.ensure_future(self._take(self.folder))
+        if draft.marks.sequence - self._taken_sequence >= self._every_events:
+            self._taking = asyncio.ensure_future(self._take(self._folder))
 
     async def take(self) -> Position:
         """Take a snapshot now. Raises `NoSnapshots`, `SnapshotFailed`."""
-        if self.folder is None:
+        if self._folder is None:
             raise NoSnapshots("this coordinator keeps no snapshots: its journal is in memory")
         if self._taking is not None:
             await asyncio.shield(self._taking)
-        position = await self._write(self.folder)
-        await self._publish(self.folder)
+        position = await self._write(self._folder)
+        await self._publish(self._folder)
         return position
 
     def publish(self) -> None:
         """Start a task that stores the newest snapshot in a layer, which is needed after a new layer was configured."""
-        if self.folder is not None and self.newest > 0 and self._taking is None:
-            self._taking = asyncio.ensure_future(self._publish_only(self.folder))
+        if self._folder is not None and self.newest > 0 and self._taking is None:
+            self._taking = asyncio.ensure_future(self._publish_only(self._folder))
 
     async def keep_in_layers(self) -> None:
         """Take a snapshot whenever the layers need a newer one, until cancelled."""
         while True:
             await self.end()
             try:
-                store = self.store if self.folder is not None and self.writer.is_leader else None
+                store = self._store if self._folder is not None and self._writer.is_leader else None
                 if store is not None and await store.is_due():
                     await self.take()
             except Failed as error:
-                self.log.warning("a snapshot for the layers could not be taken", code=error.code, reason=error.message)
+                self._log.warning("a snapshot for the layers could not be taken", code=error.code, reason=error.message)
             await asyncio.sleep(SNAPSHOT_CHECK_MS / 1_000)
 
     @property
     def newest(self) -> Position:
         """The position of the newest snapshot, 0 when there is none."""
-        return next(iter(self.folder.positions()), Position(0)) if self.folder is not None else Position(0)
+        return next(iter(self._folder.positions()), Position(0)) if self._folder is not None else Position(0)
 
     async def oldest_good(self) -> Snapshot | None:
         """The oldest undamaged snapshot, or None if the journal was never trimmed and none is needed."""
-        if self.folder is None or await self.journal.oldest() <= 1:
+        if self._folder is None or await self._journal.oldest() <= 1:
             return None
-        for position in reversed(self.folder.positions()):
+        for position in reversed(self._folder.positions()):
             try:
-                return await asyncio.to_thread(self.folder.read, position)
+                return await asyncio.to_thread(self._folder.read, position)
             except SnapshotDamaged as error:
-                self.log.error("a damaged snapshot was ignored", position=position, reason=error.message)
+                self._log.error("a damaged snapshot was ignored", position=position, reason=error.message)
         return None
 
     async def end(self) -> None:
@@ -169,7 +177,7 @@ class Snapshots:
             await self._trim(folder)
             await self._publish(folder)
         except (SnapshotFailed, JournalFailed) as error:
-            self.log.error("a snapshot could not be taken", code=error.code, reason=error.message)
+            self._log.error("a snapshot could not be taken", code=error.code, reason=error.message)
         finally:
             self._taking = None
 
@@ -177,16 +185,16 @@ class Snapshots:
         try:
             await self._publish(folder)
         except SnapshotDamaged as error:
-            self.log.error("a snapshot could not be published", code=error.code, reason=error.message)
+            self._log.error("a snapshot could not be published", code=error.code, reason=error.message)
         finally:
             self._taking = None
 
     async def _write(self, folder: SnapshotFolder) -> Position:
-        held, answered = capture(self.writer.state), self.writer.answered()
+        held, answered = capture(self._writer.state), self._writer.answered()
         self._taken_sequence = held.marks.sequence
         await asyncio.to_thread(lambda: folder.write(describe(held, answered)))
         self._taken.add()
-        self.log.info("snapshot taken", position=held.marks.position)
+        self._log.info("snapshot taken", position=held.marks.position)
         return held.marks.position
 
     async def _publish(self, folder: SnapshotFolder) -> None:
@@ -194,38 +202,38 @@ class Snapshots:
 
         If no layer takes it, nothing is lost: the layers have the log, and the next snapshot is stored too.
         """
-        if self.store is None or not self.writer.is_leader:
+        if self._store is None or not self._writer.is_leader:
             return
         position = self.newest
         try:
-            await self.store.put(position, await asyncio.to_thread(folder.envelopes, position))
+            await self._store.put(position, await asyncio.to_thread(folder.envelopes, position))
             self.published = position
         except Failed as error:
-            self.log.warning("no layer took the snapshot", position=position, reason=error.message)
+            self._log.warning("no layer took the snapshot", position=position, reason=error.message)
 
     async def _trim(self, folder: SnapshotFolder) -> None:
         """Trim the journal, except what the oldest snapshot, readers and shipping may still need."""
-        if not self.trims:
+        if not self._trims:
             return
-        before = min([*folder.positions(), self.writer.state.marks.position - self.kept_batches])
-        if self.shipped is not None:
-            before = min(before, self.shipped() + 1)
-        if before > await self.journal.oldest() > 0:
-            await self.journal.trim(Position(before))
-            self.log.info("journal trimmed", oldest=before)
+        before = min([*folder.positions(), self._writer.state.marks.position - self._kept_batches])
+        if self._shipped is not None:
+            before = min(before, self._shipped() + 1)
+        if before > await self._journal.oldest() > 0:
+            await self._journal.trim(Position(before))
+            self._log.info("journal trimmed", oldest=before)
 
     async def _continues(self, state: State, tail: Position) -> bool:
         """Whether the log continues from a state: the next batch refers to it, or the last batch is the state's own."""
         marks = state.marks
         if marks.position < tail:
-            (following,) = await self.journal.read(marks.position, 1)
+            (following,) = await self._journal.read(marks.position, 1)
             return following.batch.parent == marks.log_digest
-        if await self.journal.oldest() in (0, marks.position + 1):
+        if await self._journal.oldest() in (0, marks.position + 1):
             return True
-        (last,) = await self.journal.read(Position(marks.position - 1), 1)
+        (last,) = await self._journal.read(Position(marks.position - 1), 1)
         return last.digest == marks.log_digest
 
     def _load(self, position: Position) -> tuple[State, tuple[Answered, ...]]:
-        assert self.folder is not None
-        snapshot = self.folder.read(position)
+        assert self._folder is not None
+        snapshot = self._folder.read(position)
         return restore(snapshot), snapshot.answered

@@ -12,7 +12,6 @@ again at the same configured price: only the operator raises it.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from weft.availability.archive import Archive, Place
@@ -46,21 +45,25 @@ class Submission:
         self.was_sent = False
 
 
-@dataclass(eq=False, repr=False)
 class Submitter:
-    """Sends blobs in the order in which they arrived.
+    """Sends blobs in the order in which they arrived."""
 
-    `gas_price` is in utia per unit of gas; None lets the node choose.
-    """
-
-    _node: CelestiaNode
-    _chain: Chain
-    _archive: Archive
-    _new_deadline: Callable[[], Deadline]
-    _poll_ms: int
-    _gas_price: float | None = None
-
-    def __post_init__(self) -> None:
+    def __init__(
+        self,
+        node: CelestiaNode,
+        chain: Chain,
+        archive: Archive,
+        new_deadline: Callable[[], Deadline],
+        poll_ms: int,
+        gas_price: float | None = None,
+    ) -> None:
+        """`gas_price` is in utia per unit of gas; None lets the node choose."""
+        self._node = node
+        self._chain = chain
+        self._archive = archive
+        self._new_deadline = new_deadline
+        self._poll_ms = poll_ms
+        self._gas_price = gas_price
         self._waiting: deque[Submission] = deque()
         self._under_way: dict[bytes, Submission] = {}
         self._working: asyncio.Task[None] | None = None
