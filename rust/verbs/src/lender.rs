@@ -71,7 +71,7 @@ impl Lender {
     ) -> Result<Self, VerbsError> {
         let table = Arc::new(Table::new(rail, lease)?);
         let completions = CompletionQueue::new(rail.device(), 1)?;
-        let bounds = Bounds { work: 1, receives: 1, inline_bytes: 0, answers: true };
+        let bounds = Bounds { work: 1, inline_bytes: 0, answers: true };
         let published = QueuePair::new(rail.domain(), &completions, bounds, rail.sequence()?)?;
         let port = rail.device().port();
         let record =

@@ -73,7 +73,7 @@ impl Path {
         let ring = MemoryRegion::register(rail.domain(), span, Access::Local, Arc::new(memory))?;
         let work = u32::try_from(PIECES_MAX).expect("small").min(rail.device().port().work_max.max(1));
         let completions = CompletionQueue::new(rail.device(), work)?;
-        let bounds = Bounds { work, receives: 1, inline_bytes: INLINE_BYTES, answers: false };
+        let bounds = Bounds { work, inline_bytes: INLINE_BYTES, answers: false };
         let queue_pair = QueuePair::new(rail.domain(), &completions, bounds, rail.sequence()?)?;
         Ok(Self {
             queue_pair,

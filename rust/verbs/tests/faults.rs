@@ -571,9 +571,9 @@ fn queue_pair_states_are_enforced() {
     let span = page.span();
     let memory = MemoryRegion::register(rail.domain(), span, Access::Local, Arc::new(page)).unwrap();
     let completions = CompletionQueue::new(rail.device(), 4).unwrap();
-    let bounds = Bounds { work: 4, receives: 1, inline_bytes: 0, answers: true };
+    let bounds = Bounds { work: 4, inline_bytes: 0, answers: true };
     let mut queue_pair = QueuePair::new(rail.domain(), &completions, bounds, 0xab_cdef).unwrap();
-    let work = Work { id: 1, verb: Verb::Send, memory: &memory, offset: 0, length: 8 };
+    let work = Work { id: 1, verb: Verb::Read { address: 0, key: 0 }, memory: &memory, offset: 0, length: 8 };
     assert!(matches!(queue_pair.post(&work), Err(VerbsError::State(_))), "work before it is connected");
     let side = rail.side(queue_pair.number(), queue_pair.sequence());
     let nowhere = weft_verbs::ffi::Remote { gid: [9; 16], ..side };

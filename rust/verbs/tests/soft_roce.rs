@@ -14,9 +14,8 @@ use weft_verbs::{Rail, RailOptions};
 type Step = fn(&real::World);
 
 const STEPS: &[(&str, Step)] = &[
-    ("two queue pairs send, read and write", real::raw::two_queue_pairs_send_read_and_write),
+    ("two queue pairs read and write", real::raw::two_queue_pairs_read_and_write),
     ("a key that was never given is refused", real::raw::a_wrong_key_is_refused),
-    ("a send without a receive fails", real::raw::unmatched_send_fails),
     ("a window of a pager is not pinned", real::raw::a_watched_window_is_refused),
     ("reads and writes of every size arrive whole", real::lanes::every_size_arrives_whole),
     ("a peer's pages come over it", real::lanes::a_peer_uses_it),

@@ -51,8 +51,7 @@ pub struct ibv_context_ops {
     pub req_notify_cq: Option<unsafe extern "C" fn(*mut ibv_cq, c_int) -> c_int>,
     pub between: [*mut c_void; 12],
     pub post_send: Option<unsafe extern "C" fn(*mut ibv_qp, *mut ibv_send_wr, *mut *mut ibv_send_wr) -> c_int>,
-    pub post_recv: Option<unsafe extern "C" fn(*mut ibv_qp, *mut ibv_recv_wr, *mut *mut ibv_recv_wr) -> c_int>,
-    pub after: [*mut c_void; 5],
+    pub after: [*mut c_void; 6],
 }
 
 /// `struct ibv_comp_channel`.
@@ -241,7 +240,7 @@ pub struct ibv_sge {
     pub lkey: u32,
 }
 
-/// `struct ibv_send_wr`, with its unions as Weft uses them: RDMA reads and writes, and ordinary sends.
+/// `struct ibv_send_wr`, with its unions as Weft uses them: RDMA reads and writes.
 #[repr(C)]
 pub struct ibv_send_wr {
     pub wr_id: u64,
@@ -254,15 +253,6 @@ pub struct ibv_send_wr {
     pub remote_addr: u64,
     pub rkey: u32,
     pub unused: [u64; 9],
-}
-
-/// `struct ibv_recv_wr`.
-#[repr(C)]
-pub struct ibv_recv_wr {
-    pub wr_id: u64,
-    pub next: *mut ibv_recv_wr,
-    pub sg_list: *mut ibv_sge,
-    pub num_sge: c_int,
 }
 
 /// `struct ibv_wc`.
@@ -334,7 +324,6 @@ pub const IBV_ACCESS_REMOTE_WRITE: u32 = 1 << 1;
 pub const IBV_ACCESS_REMOTE_READ: u32 = 1 << 2;
 
 pub const IBV_WR_RDMA_WRITE: u32 = 0;
-pub const IBV_WR_SEND: u32 = 2;
 pub const IBV_WR_RDMA_READ: u32 = 4;
 
 pub const IBV_SEND_FENCE: u32 = 1 << 0;
@@ -374,7 +363,6 @@ pub const LAYOUT: &[(&str, &str, usize)] = &[
     ("ibv_context", "ops.poll_cq", std::mem::offset_of!(ibv_context, ops.poll_cq)),
     ("ibv_context", "ops.req_notify_cq", std::mem::offset_of!(ibv_context, ops.req_notify_cq)),
     ("ibv_context", "ops.post_send", std::mem::offset_of!(ibv_context, ops.post_send)),
-    ("ibv_context", "ops.post_recv", std::mem::offset_of!(ibv_context, ops.post_recv)),
     ("ibv_context", "async_fd", std::mem::offset_of!(ibv_context, async_fd)),
     ("ibv_cq", "context", std::mem::offset_of!(ibv_cq, context)),
     ("ibv_comp_channel", "fd", std::mem::offset_of!(ibv_comp_channel, fd)),
@@ -429,8 +417,6 @@ pub const LAYOUT: &[(&str, &str, usize)] = &[
     ("ibv_send_wr", "wr.rdma.remote_addr", std::mem::offset_of!(ibv_send_wr, remote_addr)),
     ("ibv_send_wr", "wr.rdma.rkey", std::mem::offset_of!(ibv_send_wr, rkey)),
     ("ibv_send_wr", "", size_of::<ibv_send_wr>()),
-    ("ibv_recv_wr", "num_sge", std::mem::offset_of!(ibv_recv_wr, num_sge)),
-    ("ibv_recv_wr", "", size_of::<ibv_recv_wr>()),
     ("ibv_wc", "status", std::mem::offset_of!(ibv_wc, status)),
     ("ibv_wc", "byte_len", std::mem::offset_of!(ibv_wc, byte_len)),
     ("ibv_wc", "qp_num", std::mem::offset_of!(ibv_wc, qp_num)),
@@ -443,10 +429,10 @@ pub const LAYOUT: &[(&str, &str, usize)] = &[
 const _: () = {
     use std::mem::offset_of;
     assert!(offset_of!(ibv_context, ops.poll_cq) == 96 && offset_of!(ibv_context, ops.req_notify_cq) == 104);
-    assert!(offset_of!(ibv_context, ops.post_send) == 208 && offset_of!(ibv_context, ops.post_recv) == 216);
+    assert!(offset_of!(ibv_context, ops.post_send) == 208 && offset_of!(ibv_context, cmd_fd) == 264);
     assert!(offset_of!(ibv_qp, qp_num) == 52);
     assert!(size_of::<ibv_mr>() == 48 && offset_of!(ibv_mr, lkey) == 36 && offset_of!(ibv_mr, rkey) == 40);
-    assert!(size_of::<ibv_sge>() == 16 && size_of::<ibv_recv_wr>() == 32);
+    assert!(size_of::<ibv_sge>() == 16);
     assert!(size_of::<ibv_send_wr>() == 128 && offset_of!(ibv_send_wr, remote_addr) == 40);
     assert!(offset_of!(ibv_send_wr, opcode) == 28 && offset_of!(ibv_send_wr, rkey) == 48);
     assert!(size_of::<ibv_wc>() == 48 && offset_of!(ibv_wc, byte_len) == 20 && offset_of!(ibv_wc, qp_num) == 28);

@@ -1,6 +1,5 @@
 //! An RDMA device, its first active port, and protection domains.
 
-use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use super::c_structures::*;
@@ -85,7 +84,8 @@ impl Device {
             match find_port(library, context, &name) {
                 Ok(port) => {
                     let opened = Self { library: Arc::clone(library), context, name, port };
-                    opened.make_events_nonblocking()?;
+                    // SAFETY: the library keeps the descriptor open for as long as the context is.
+                    make_nonblocking(unsafe { (*context).async_fd })?;
                     return Ok(Arc::new(opened));
                 }
                 Err(why) => {
@@ -127,17 +127,6 @@ impl Device {
             IBV_EVENT_QP_FATAL | IBV_EVENT_QP_REQ_ERR | IBV_EVENT_QP_ACCESS_ERR => DeviceEvent::QueuePair,
             other => DeviceEvent::Other(other),
         })
-    }
-
-    /// Readable when the device has an event.
-    pub fn events(&self) -> BorrowedFd<'_> {
-        // SAFETY: the library keeps the descriptor open for as long as the context is.
-        unsafe { BorrowedFd::borrow_raw((*self.context).async_fd) }
-    }
-
-    fn make_events_nonblocking(&self) -> Result<(), VerbsError> {
-        // SAFETY: as in `events`.
-        make_nonblocking(unsafe { (*self.context).async_fd })
     }
 }
 

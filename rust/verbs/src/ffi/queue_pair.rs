@@ -52,8 +52,6 @@ pub enum QueuePairState {
 pub struct Bounds {
     /// Most work requests posted and not completed.
     pub work: u32,
-    /// Most receives posted and not completed.
-    pub receives: u32,
     /// Most bytes inside a work request; the provider may allow more.
     pub inline_bytes: u32,
     /// Whether it answers the peer's reads and writes, or only sends requests.
@@ -98,8 +96,6 @@ pub enum Verb {
         /// Start only when every earlier read is done; the network alone does not guarantee that order.
         after_reads: bool,
     },
-    /// Sends bytes into a receive that the peer posted.
-    Send,
 }
 
 /// A work request on part of this side's registered memory.
@@ -148,7 +144,8 @@ impl QueuePair {
             srq: std::ptr::null_mut(),
             cap: ibv_qp_cap {
                 max_send_wr: bounds.work,
-                max_recv_wr: bounds.receives,
+                // Weft only reads and writes, and posts no receive.
+                max_recv_wr: 1,
                 max_send_sge: 1,
                 max_recv_sge: 1,
                 max_inline_data: bounds.inline_bytes,
@@ -208,13 +205,7 @@ impl QueuePair {
         self.state
     }
 
-    /// Most bytes that fit inside a work request.
-    pub fn inline_bytes(&self) -> usize {
-        self.inline_bytes
-    }
-
-    /// Connects it to `remote`; it can then send requests and answer them. Receives that the peer will use at once must
-    /// be posted before.
+    /// Connects it to `remote`; it can then send requests and answer them.
     ///
     /// # Errors
     /// `State` unless it is in `Init`; the kernel's error for an address that it cannot reach.
@@ -282,7 +273,6 @@ impl QueuePair {
             Verb::Write { address, key, after_reads } => {
                 (IBV_WR_RDMA_WRITE, if after_reads { IBV_SEND_FENCE } else { 0 }, address, key)
             }
-            Verb::Send => (IBV_WR_SEND, 0, 0, 0),
         };
         flags |= IBV_SEND_SIGNALED;
         if opcode != IBV_WR_RDMA_READ && work.length <= self.inline_bytes {
@@ -309,31 +299,6 @@ impl QueuePair {
             post(self.qp, &raw mut request, &raw mut refused)
         };
         if rc == 0 { Ok(()) } else { Err(VerbsError::returned("posting work", rc)) }
-    }
-
-    /// Posts a receive for one `Send` of the peer.
-    ///
-    /// # Errors
-    /// As [`QueuePair::post`]; any state from init to ready to send is allowed.
-    pub fn post_receive(
-        &mut self,
-        id: u64,
-        memory: &MemoryRegion,
-        offset: usize,
-        length: usize,
-    ) -> Result<(), VerbsError> {
-        if matches!(self.state, QueuePairState::Reset | QueuePairState::Failed) {
-            return Err(VerbsError::State(format!("a receive was posted to a queue pair that is {:?}", self.state)));
-        }
-        let mut element = part(memory, offset, length)?;
-        let mut request = ibv_recv_wr { wr_id: id, next: std::ptr::null_mut(), sg_list: &raw mut element, num_sge: 1 };
-        let mut refused = std::ptr::null_mut();
-        // SAFETY: as in `post`.
-        let rc = unsafe {
-            let post = (*(*self.qp).context).ops.post_recv.expect("providers fill in post_recv");
-            post(self.qp, &raw mut request, &raw mut refused)
-        };
-        if rc == 0 { Ok(()) } else { Err(VerbsError::returned("posting a receive", rc)) }
     }
 
     /// Ends it: from now on it sends and receives nothing, and outstanding work is flushed. Calling it twice does

@@ -1,13 +1,12 @@
 //! The library's calls that create, change and destroy objects; each checks that its caller keeps the contract.
 
-use std::collections::VecDeque;
 use std::ffi::{c_char, c_int, c_void};
 
 use weft_verbs::ffi::c_structures::*;
 
 use super::between;
 use super::wire::*;
-use super::work::{post_recv, post_send};
+use super::work::post_send;
 
 /// The exact attribute mask of a transition, for a reliable connection.
 pub(super) fn mask_of(from: u32, to: u32) -> Option<c_int> {
@@ -72,8 +71,7 @@ pub(super) unsafe extern "C" fn open_device(device: *mut ibv_device) -> *mut ibv
         req_notify_cq: Some(req_notify_cq),
         between: [std::ptr::null_mut(); 12],
         post_send: Some(post_send),
-        post_recv: Some(post_recv),
-        after: [std::ptr::null_mut(); 5],
+        after: [std::ptr::null_mut(); 6],
     };
     let async_fd = wire.devices[index].pipe[0];
     let context = ibv_context { device, ops, cmd_fd: -1, async_fd, num_comp_vectors: 1 };
@@ -299,7 +297,6 @@ pub(super) unsafe extern "C" fn create_qp(pd: *mut ibv_pd, attributes: *mut ibv_
         cq: wanted.send_cq as usize,
         state: IBV_QPS_RESET,
         attributes: ibv_qp_attr::default(),
-        receives: VecDeque::new(),
     };
     wire.queue_pairs.insert(qp_num, made);
     qp

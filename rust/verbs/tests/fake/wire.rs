@@ -32,7 +32,6 @@ pub(super) struct FakeQp {
     pub(super) cq: usize,
     pub(super) state: u32,
     pub(super) attributes: ibv_qp_attr,
-    pub(super) receives: VecDeque<(u64, ibv_sge)>,
 }
 
 pub(super) struct FakeMr {

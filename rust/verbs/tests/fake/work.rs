@@ -9,13 +9,6 @@ use super::between::{self, Asked};
 use super::wire::*;
 use super::{Fault, wire};
 
-pub(super) unsafe extern "C" fn post_recv(qp: *mut ibv_qp, wr: *mut ibv_recv_wr, _: *mut *mut ibv_recv_wr) -> c_int {
-    let mut wire = wire();
-    let queue_pair = wire.queue_pairs.get_mut(unsafe { &(*qp).qp_num }).expect("a live queue pair");
-    queue_pair.receives.push_back(unsafe { ((*wr).wr_id, *(*wr).sg_list) });
-    0
-}
-
 pub(super) unsafe extern "C" fn post_send(qp: *mut ibv_qp, wr: *mut ibv_send_wr, _: *mut *mut ibv_send_wr) -> c_int {
     let (number, work) = unsafe { ((*qp).qp_num, &*wr) };
     let mut wire = wire();
@@ -86,10 +79,6 @@ pub(super) fn carry_out<'a>(
         wire.violated(device, "work on memory outside its registration");
         return (wire, IBV_WC_LOC_PROT_ERR);
     }
-    if work.opcode == IBV_WR_SEND {
-        let status = send(&mut wire, number, &element);
-        return (wire, status);
-    }
     let asked = Asked {
         opcode: work.opcode,
         from: number,
@@ -154,22 +143,4 @@ pub(super) fn permitted(wire: &mut Wire, asked: &Asked) -> Result<(), u32> {
         return Err(IBV_WC_REM_ACCESS_ERR);
     }
     Ok(())
-}
-
-/// Delivers a message to a receive of the other end; only within this process.
-pub(super) fn send(wire: &mut Wire, number: u32, element: &ibv_sge) -> u32 {
-    let near = wire.queue_pairs[&number].attributes;
-    let Some(far) = wire.queue_pairs.get_mut(&near.dest_qp_num) else { return IBV_WC_RETRY_EXC_ERR };
-    let answers = matches!(far.state, IBV_QPS_RTR | IBV_QPS_RTS);
-    if !answers || far.attributes.dest_qp_num != number || far.attributes.rq_psn != near.sq_psn {
-        return IBV_WC_RETRY_EXC_ERR;
-    }
-    let Some((id, into)) = far.receives.pop_front() else { return IBV_WC_RNR_RETRY_EXC_ERR };
-    // SAFETY: both are registered, by the contracts of the calls that posted them.
-    unsafe {
-        std::ptr::copy(element.addr as *const u8, into.addr as *mut u8, element.length.min(into.length) as usize);
-    }
-    let (far_queue, qp_num) = (far.cq, near.dest_qp_num);
-    wire.complete(far_queue, ibv_wc { wr_id: id, qp_num, byte_len: element.length, ..ibv_wc::default() });
-    IBV_WC_SUCCESS
 }

@@ -24,7 +24,7 @@ fn end(world: &World, access: Access) -> End {
     let span = mapping.span();
     let memory = MemoryRegion::register(world.rail.domain(), span, access, Arc::new(mapping)).unwrap();
     let completions = CompletionQueue::new(world.rail.device(), 32).unwrap();
-    let bounds = Bounds { work: 16, receives: 4, inline_bytes: 64, answers: true };
+    let bounds = Bounds { work: 16, inline_bytes: 64, answers: true };
     let sequence = world.rail.sequence().unwrap();
     let queue_pair = QueuePair::new(world.rail.domain(), &completions, bounds, sequence).unwrap();
     End { queue_pair, completions, memory }
@@ -60,8 +60,8 @@ fn run(end: &mut End, id: u64, verb: Verb, length: usize) -> Status {
     status
 }
 
-pub fn two_queue_pairs_send_read_and_write(world: &World) {
-    let (mut near, mut far) = pair(world, Access::RemoteReadWrite);
+pub fn two_queue_pairs_read_and_write(world: &World) {
+    let (mut near, far) = pair(world, Access::RemoteReadWrite);
     let (address, key) = (far.memory.address(), far.memory.remote_key());
     for (id, length) in [(1, 8), (2, 4096), (3, BYTES)] {
         let bytes = pattern(length, id);
@@ -75,13 +75,6 @@ pub fn two_queue_pairs_send_read_and_write(world: &World) {
         near.memory.span().copy_to(&mut there);
         assert_eq!(there, bytes);
     }
-    far.queue_pair.post_receive(90, &far.memory, 0, 4096).unwrap();
-    near.memory.span().copy_from(b"a word");
-    assert_eq!(run(&mut near, 91, Verb::Send, 6), Status::Done);
-    assert_eq!(wait(&far), (90, Status::Done));
-    let mut there = [0; 6];
-    far.memory.span().copy_to(&mut there);
-    assert_eq!(&there, b"a word");
 }
 
 pub fn a_wrong_key_is_refused(world: &World) {
@@ -102,11 +95,6 @@ pub fn a_wrong_key_is_refused(world: &World) {
     assert_eq!(run(&mut near, 1, Verb::Read { address, key }, 8), Status::Done);
     drop(far.memory);
     assert_eq!(run(&mut near, 2, Verb::Read { address, key }, 8), Status::RemoteAccess, "a key outlived its memory");
-}
-
-pub fn unmatched_send_fails(world: &World) {
-    let (mut near, _far) = pair(world, Access::RemoteRead);
-    assert_eq!(run(&mut near, 3, Verb::Send, 8), Status::ReceiverNotReady);
 }
 
 pub fn a_watched_window_is_refused(world: &World) {
