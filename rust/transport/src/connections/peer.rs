@@ -2,28 +2,21 @@
 //!
 //! A [`Peer`] connects on first use and opens each grant once per connection. When the connection breaks, it reconnects
 //! and opens them again, so a handle given out here stays valid. Reads and writes are one-sided and can be repeated
-//! without harm, so they are retried within the deadline. Messages are not, because the sender cannot know whether they
-//! arrived.
+//! without harm, so they are retried within the deadline.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use weft_sys::clock;
 use weft_sys::memory::Span;
-use weft_wire::{Code, Header, Kind, Range, open_request};
+use weft_wire::{Code, Kind, Range, open_request};
 
-use crate::connections::batch::{Batch, complete, cut};
+use crate::connections::batch::{Batch, complete};
 use crate::connections::lane::ask_all;
 use crate::connections::retry::Retry;
 use crate::connections::tcp_connect::{ConnectOptions, TcpLane};
-use crate::{Identity, Lane, PeerIdentity, Reply, Request, TransportError, Upgrade, ask};
-
-/// Pings on a new connection; the fastest gives the round-trip time.
-const PINGS: usize = 5;
-/// The topic of a message that needs only an answer.
-const TOPIC_PING: u64 = 0;
+use crate::{Identity, Lane, PeerIdentity, Reply, Request, TransportError, Upgrade};
 
 /// The address of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,8 +51,6 @@ pub struct Peer {
     options: ConnectOptions,
     lane: Option<Box<dyn Lane>>,
     openings: Vec<Opening>,
-    rtt: Option<Duration>,
-    closed: bool,
     /// Identifies this peer's writes at the lender, over all its connections.
     writer: u64,
     /// Counts the connections: a request outstanding on one is not outstanding on the next.
@@ -79,8 +70,6 @@ impl Peer {
             options,
             lane: None,
             openings: Vec::new(),
-            rtt: None,
-            closed: false,
             writer: u64::from_le_bytes(writer),
             epoch: 0,
             upgrade: None,
@@ -100,18 +89,6 @@ impl Peer {
         }
     }
 
-    /// Connects now, and measures the round trip.
-    ///
-    /// # Errors
-    /// As [`TcpLane::connect`].
-    pub fn connect(&mut self, deadline: Instant) -> Result<(), TransportError> {
-        self.ensure_lane(deadline)?;
-        if self.rtt.is_none() {
-            self.ping(deadline)?;
-        }
-        Ok(())
-    }
-
     /// The other side's identity; `None` before the first connection.
     pub fn identity(&self) -> Option<&PeerIdentity> {
         self.lane.as_deref().map(Lane::peer)
@@ -120,11 +97,6 @@ impl Peer {
     /// The node's id, as given with its address.
     pub fn node(&self) -> &str {
         &self.address.node
-    }
-
-    /// Best round trip measured on the current connection.
-    pub fn rtt(&self) -> Option<Duration> {
-        self.rtt
     }
 
     /// Sets the address, and drops the current connection if it changed.
@@ -165,7 +137,7 @@ impl Peer {
         opened
     }
 
-    /// Reads `ranges` of an opened extent into `into`, which must hold exactly as many bytes.
+    /// Reads `ranges` of an opened extent into `into`, which must hold exactly as many bytes. They must fit one frame.
     ///
     /// # Errors
     /// The lender's refusal, or the connection's error if retries failed until the deadline.
@@ -201,49 +173,17 @@ impl Peer {
         spans: &[Span],
         deadline: Instant,
     ) -> Result<(), TransportError> {
-        let batches = cut(ranges, spans)?;
+        let batch = Batch::of(ranges, spans)?;
         self.retry(deadline, |peer, deadline| {
             let handle = peer.handle(opened, deadline)?;
             let lane = peer.lane.as_deref_mut().expect("a handle comes with a lane");
-            let moved = move_batches(lane, kind, handle, &batches, deadline);
-            if moved.is_err() && batches.len() > 1 {
-                // The next one may be unanswered, and its answer would be taken for that of a later request.
-                peer.drop_lane();
-            }
-            moved
+            lane.post(batch.request(kind, handle), deadline)?;
+            complete(lane, kind, &batch, deadline)
         })
     }
 
-    /// Sends a message; returns when the peer has accepted it. Never repeated: after a broken connection the sender
-    /// cannot know whether it arrived.
-    ///
-    /// # Errors
-    /// `Refused` with `Busy` if the peer's inbox is full, or the connection's error.
-    pub fn message(&mut self, topic: u64, payload: Span, deadline: Instant) -> Result<(), TransportError> {
-        self.ensure_lane(deadline)?;
-        let sent = self.message_now(topic, payload, deadline);
-        self.keep_or_drop_lane(sent)
-    }
-
-    /// Sends a message and returns its answer of at most `answer_bytes_max` bytes. Never repeated, like any message.
-    ///
-    /// # Errors
-    /// The receiver's refusal, `Busy` if its inbox is full, or the connection's error.
-    pub fn request(
-        &mut self,
-        topic: u64,
-        payload: Span,
-        answer_bytes_max: usize,
-        deadline: Instant,
-    ) -> Result<Vec<u8>, TransportError> {
-        self.ensure_lane(deadline)?;
-        let lane = self.lane.as_deref_mut().expect("ensured above");
-        let answered = ask(lane, topic, payload, answer_bytes_max, deadline);
-        self.keep_or_drop_lane(answered)
-    }
-
-    /// As [`Peer::request`], for requests that may arrive twice: they are repeated over a new connection if need be. All of
-    /// them are sent before the first is answered, so there must be few.
+    /// Sends messages that may arrive twice, and returns their answers. They are repeated over a new connection if need be.
+    /// All of them are sent before the first is answered, so there must be few.
     pub(crate) fn request_again(
         &mut self,
         topic: u64,
@@ -262,47 +202,6 @@ impl Peer {
         })
     }
 
-    /// Measures a few round trips, and returns and records the fastest.
-    ///
-    /// # Errors
-    /// The connection's error.
-    pub fn ping(&mut self, deadline: Instant) -> Result<Duration, TransportError> {
-        self.ensure_lane(deadline)?;
-        let mut best = Duration::MAX;
-        for _ in 0..PINGS {
-            let started = clock::now();
-            let answered = self.message_now(TOPIC_PING, Span::of_const(&[]), deadline);
-            self.keep_or_drop_lane(answered)?;
-            best = best.min(clock::since(started));
-        }
-        self.rtt = Some(best);
-        Ok(best)
-    }
-
-    /// Closes the connection for good.
-    pub fn close(&mut self) {
-        self.closed = true;
-        self.drop_lane();
-    }
-
-    fn message_now(&mut self, topic: u64, payload: Span, deadline: Instant) -> Result<(), TransportError> {
-        let lane = self.lane.as_deref_mut().expect("the caller made sure of a lane");
-        let mut header = Header::new(Kind::Message, 0);
-        header.tag = topic;
-        header.length = payload.len() as u64;
-        lane.post(Request { header, ranges: &[], payload: &[payload] }, deadline)?;
-        lane.begin(&[], deadline).map(|_| ())
-    }
-
-    fn keep_or_drop_lane<T>(&mut self, result: Result<T, TransportError>) -> Result<T, TransportError> {
-        if let Err(error) = &result
-            && error.breaks_lane()
-        {
-            self.drop_lane();
-        }
-        result
-    }
-
     /// Runs `attempt` until it succeeds, fails permanently, or the deadline passes.
     fn retry<T>(
         &mut self,
@@ -312,11 +211,13 @@ impl Peer {
         let mut retry = Retry::until(deadline);
         let mut presented = false;
         loop {
-            let result = attempt(self, deadline);
-            let error = match self.keep_or_drop_lane(result) {
+            let error = match attempt(self, deadline) {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
+            if error.breaks_lane() {
+                self.drop_lane();
+            }
             let expired = matches!(&error, TransportError::Refused { code: Code::GrantExpired, .. });
             if expired && !presented {
                 // The grant may have been renewed: present it before failing.
@@ -330,10 +231,11 @@ impl Peer {
         }
     }
 
-    pub(crate) fn ensure_lane(&mut self, deadline: Instant) -> Result<&mut dyn Lane, TransportError> {
-        if self.closed {
-            return Err(TransportError::Closed { peer: self.address.node.clone() });
-        }
+    /// The lane; connects if there is none.
+    ///
+    /// # Errors
+    /// As [`TcpLane::connect`].
+    pub fn ensure_lane(&mut self, deadline: Instant) -> Result<&mut dyn Lane, TransportError> {
         if self.lane.is_none() {
             let mut options = self.options.clone();
             options.timeout = options.timeout.min(deadline.saturating_duration_since(clock::now()));
@@ -406,29 +308,6 @@ impl Peer {
         if let Some(mut lane) = self.lane.take() {
             lane.close();
         }
-        self.rtt = None;
         self.forget_handles();
     }
-}
-
-/// Moves batches, two at a time: the peer works on the next while this side receives the previous.
-fn move_batches(
-    lane: &mut dyn Lane,
-    kind: Kind,
-    handle: u64,
-    batches: &[Batch],
-    deadline: Instant,
-) -> Result<(), TransportError> {
-    let mut posted: VecDeque<&Batch> = VecDeque::with_capacity(2);
-    for batch in batches {
-        if posted.len() == 2 {
-            complete(lane, kind, posted.pop_front().expect("two are posted"), deadline)?;
-        }
-        lane.post(batch.request(kind, handle), deadline)?;
-        posted.push_back(batch);
-    }
-    while let Some(batch) = posted.pop_front() {
-        complete(lane, kind, batch, deadline)?;
-    }
-    Ok(())
 }

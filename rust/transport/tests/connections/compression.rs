@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use crate::world::*;
 use weft_sys::memory::Span;
-use weft_transport::{Compression, Identity, TransportError};
+use weft_transport::{Compression, Identity};
 use weft_wire::{
     ClientHello, ClientProof, Flags, HEADER_BYTES, Header, Hello, Kind, Range, ServerHello, hello_key, open_request,
 };
@@ -89,6 +89,5 @@ fn compression_without_agreement_ends_the_connection() {
     assert!(String::from_utf8_lossy(&detail).contains("compression was not agreed on"));
     assert_eq!(client.0.read(&mut [0]).expect("it closes in order"), 0);
     // Others are served on.
-    let answered: Result<_, TransportError> = peer(server.address()).ping(soon());
-    answered.expect("the server lives");
+    peer(server.address()).ensure_lane(soon()).expect("the server lives");
 }

@@ -14,7 +14,7 @@ const PAGE: Range = Range { offset: 0, length: 4096 };
 #[test]
 fn refused_connection_fails_at_once() {
     let started = Instant::now();
-    assert_eq!(code(peer(nowhere()).connect(soon())), "unreachable");
+    assert_eq!(code(peer(nowhere()).ensure_lane(soon()).map(drop)), "unreachable");
     assert!(started.elapsed() < Duration::from_secs(2));
 }
 
@@ -23,7 +23,7 @@ fn silent_peer_times_out() {
     let without_listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let started = Instant::now();
     let deadline = started + Duration::from_millis(300);
-    assert_eq!(code(peer(without_listener.local_addr().unwrap()).connect(deadline)), "timed_out");
+    assert_eq!(code(peer(without_listener.local_addr().unwrap()).ensure_lane(deadline).map(drop)), "timed_out");
     assert!(started.elapsed() < Duration::from_secs(1));
 }
 
@@ -37,7 +37,7 @@ fn other_protocol_is_detected() {
         let _ = stream.write_all(&[b'x'; 256]);
         let _ = stream.read(&mut [0; 256]);
     });
-    assert_eq!(code(peer(address).connect(soon())), "bad_frame");
+    assert_eq!(code(peer(address).ensure_lane(soon()).map(drop)), "bad_frame");
     other.join().unwrap();
 }
 
@@ -200,6 +200,6 @@ fn racing_servers_get_different_ports() {
     ports.dedup();
     assert_eq!(ports.len(), 4);
     for server in &servers {
-        peer(server.address()).connect(soon()).unwrap();
+        peer(server.address()).ensure_lane(soon()).map(drop).unwrap();
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::world::*;
 use weft_sys::memory::Span;
-use weft_transport::{Identity, Opened, Peer, Server};
+use weft_transport::{Identity, Opened, Peer, Request, Server, ask};
 use weft_wire::{Code, Grant, HEADER_BYTES, Header, Kind, Mode, Range, Rights, grant_key};
 
 fn refused(server: &Server, code: Code) -> u64 {
@@ -54,7 +54,7 @@ fn refusal_in(bytes: &[u8]) -> Code {
 fn peer_of_another_cluster_is_refused() {
     let server = lender();
     let stranger = Identity::new(*b"another  cluster", SECRET, "stranger", 1);
-    assert_eq!(code(peer_as(stranger, server.address()).connect(soon())), "wrong_cluster");
+    assert_eq!(code(peer_as(stranger, server.address()).ensure_lane(soon()).map(drop)), "wrong_cluster");
     assert_eq!(refused(&server, Code::WrongCluster), 1);
     still_serves(&server);
 }
@@ -63,7 +63,7 @@ fn peer_of_another_cluster_is_refused() {
 fn client_detects_wrong_secret_first() {
     let server = lender();
     let stranger = Identity::new(CLUSTER, b"guessed", "stranger", 1);
-    assert_eq!(code(peer_as(stranger, server.address()).connect(soon())), "wrong_secret");
+    assert_eq!(code(peer_as(stranger, server.address()).ensure_lane(soon()).map(drop)), "wrong_secret");
     until(|| refused(&server, Code::WrongSecret) == 1);
     still_serves(&server);
 }
@@ -183,11 +183,17 @@ fn silent_client_is_disconnected() {
 fn full_inbox_refuses_messages() {
     let server = lender();
     let mut peer = peer(server.address());
+    let lane = peer.ensure_lane(soon()).unwrap();
     let payload = vec![7; 8 << 20];
+    let header = Header { tag: 3, length: 8 << 20, ..Header::new(Kind::Message, 0) };
+    let mut send = || {
+        lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, soon())?;
+        lane.begin(&[], soon())
+    };
     for _ in 0..8 {
-        peer.message(3, Span::of_const(&payload), soon()).unwrap();
+        send().unwrap();
     }
-    assert_eq!(code(peer.message(3, Span::of_const(&payload), soon())), "busy");
+    assert_eq!(code(send()), "busy");
     for _ in 0..8 {
         let message = server.receive_message(Duration::ZERO).expect("eight were taken in");
         assert_eq!((message.sender.as_str(), message.topic, message.payload.len()), ("borrower", 3, 8 << 20));
@@ -201,8 +207,8 @@ fn message_taker_answers_the_request() {
     std::thread::scope(|scope| {
         let asked = scope.spawn(|| {
             let mut peer = peer(server.address());
-            let first = peer.request(7, Span::of_const(b"what is it?"), 100, soon());
-            let second = peer.request(8, Span::of_const(b"and this?"), 100, soon());
+            let first = ask(peer.ensure_lane(soon()).unwrap(), 7, Span::of_const(b"what is it?"), 100, soon());
+            let second = ask(peer.ensure_lane(soon()).unwrap(), 8, Span::of_const(b"and this?"), 100, soon());
             (first.unwrap(), second.unwrap_err().code())
         });
         let message = server.receive_message(Duration::from_secs(5)).expect("it was sent");
@@ -221,7 +227,7 @@ fn waiting_client_may_disconnect() {
     let server = lender();
     let mut peer = peer(server.address());
     let deadline = Instant::now() + Duration::from_millis(100);
-    assert_eq!(code(peer.request(7, Span::of_const(b"?"), 100, deadline)), "timed_out");
+    assert_eq!(code(ask(peer.ensure_lane(soon()).unwrap(), 7, Span::of_const(b"?"), 100, deadline)), "timed_out");
     until(|| server.counters().list().contains(&("connections_closed".to_owned(), 1)));
     let late = server.receive_message(Duration::ZERO).expect("it was taken in");
     server.answer(late.ticket.unwrap(), Ok(b"too late".to_vec()));
