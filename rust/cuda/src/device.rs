@@ -56,17 +56,11 @@ unsafe impl Send for Kernel {}
 // SAFETY: as above.
 unsafe impl Sync for Kernel {}
 
-/// What a node reports of a GPU.
+/// What a GPU is, and what it can do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceInfo {
-    /// Its number in this process.
-    pub ordinal: c_int,
     /// The product's name.
     pub name: String,
-    /// Free memory in bytes.
-    pub free_bytes: usize,
-    /// Memory in bytes.
-    pub total_bytes: usize,
     /// The architecture for which kernels are compiled, as in `sm_90`.
     pub capability: (c_int, c_int),
     /// Whether the driver offers its memory to network cards (GPUDirect over dma-buf).
@@ -177,22 +171,21 @@ impl Device {
 
     fn info(&self) -> Result<DeviceInfo, CudaError> {
         self.within(|driver| {
-            let (mut name, mut free_bytes, mut total_bytes) = ([0 as c_char; 128], 0usize, 0usize);
+            let mut name = [0 as c_char; 128];
             let attribute = |number| {
                 let mut value = 0;
                 // SAFETY: the result is live for the call. An attribute that the driver does not know leaves it at 0.
                 unsafe { (driver.device_attribute)(&raw mut value, number, self.ordinal) };
                 value
             };
-            // SAFETY: all results are live for the calls, and the name ends within its 128 bytes.
+            // SAFETY: the result is live for the call, and the name ends within its 128 bytes.
             let name = unsafe {
                 driver.check((driver.device_name)(name.as_mut_ptr(), 128, self.ordinal), "reading a GPU's name")?;
-                driver.check((driver.memory_info)(&raw mut free_bytes, &raw mut total_bytes), "reading free memory")?;
                 CStr::from_ptr(name.as_ptr()).to_string_lossy().into_owned()
             };
             let capability = (attribute(CAPABILITY[0]), attribute(CAPABILITY[1]));
             let has_dma_buf = attribute(DMA_BUF) == 1;
-            Ok(DeviceInfo { ordinal: self.ordinal, name, free_bytes, total_bytes, capability, has_dma_buf })
+            Ok(DeviceInfo { name, capability, has_dma_buf })
         })
     }
 }
@@ -245,20 +238,12 @@ pub fn device_count() -> Result<c_int, CudaError> {
     Ok(count.clamp(0, c_int::try_from(DEVICES_MAX).expect("a small number")))
 }
 
-/// One GPU, with its free memory. Opens it.
+/// Opens one GPU, and describes it.
 ///
 /// # Errors
 /// There is no such GPU, or it does not answer.
 pub fn device(ordinal: c_int) -> Result<DeviceInfo, CudaError> {
     Device::get(ordinal)?.info()
-}
-
-/// The GPUs of this machine, with their free memory. Opens all of them.
-///
-/// # Errors
-/// There is no driver, or a GPU does not answer.
-pub fn devices() -> Result<Vec<DeviceInfo>, CudaError> {
-    (0..device_count()?).map(device).collect()
 }
 
 /// The handle of a stream that another library can make wait for its work, before [`crate::Work::On`] that stream.

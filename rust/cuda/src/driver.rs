@@ -73,7 +73,6 @@ table! {
     retain_context = "cuDevicePrimaryCtxRetain" (*mut Handle, c_int);
     push_context = "cuCtxPushCurrent_v2" (Handle);
     pop_context = "cuCtxPopCurrent_v2" (*mut Handle);
-    memory_info = "cuMemGetInfo_v2" (*mut usize, *mut usize);
     allocate_host = "cuMemHostAlloc" (*mut *mut c_void, usize, c_uint);
     pointer_attribute = "cuPointerGetAttribute" (*mut c_void, c_int, u64);
     copy_in = "cuMemcpyHtoDAsync_v2" (u64, *const c_void, usize, Handle);

@@ -67,11 +67,6 @@ impl RegionFile {
         Ok(Self { pages, queue, writer: writer.transpose()? })
     }
 
-    /// Size in bytes.
-    pub fn size(&self) -> u64 {
-        self.pages.bytes()
-    }
-
     /// Passes the bytes from `offset` on to `give`: `size` of them, fewer at the end. Calls it exactly once.
     ///
     /// # Errors

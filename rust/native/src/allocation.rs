@@ -21,12 +21,6 @@ impl Allocation {
         self.size_bytes
     }
 
-    /// Whether neighbours may map it; false if the kernel cannot seal it.
-    #[getter]
-    fn mappable(&self) -> bool {
-        self.mapping.lent().is_some()
-    }
-
     /// # Safety
     /// Called by Python with a view to fill in, as in the buffer protocol.
     unsafe fn __getbuffer__(slf: Bound<'_, Self>, view: *mut ffi::Py_buffer, flags: c_int) -> PyResult<()> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use weft_cuda::{CudaError, DeviceInfo, GpuMemory, Work};
+use weft_cuda::{CudaError, GpuMemory, Work};
 
 use crate::errors;
 
@@ -47,35 +47,21 @@ impl GpuBuffer {
     }
 }
 
-/// Each GPU of this machine as a dictionary. Fails without a driver.
-#[pyfunction]
-pub fn gpus(py: Python<'_>) -> PyResult<Vec<Bound<'_, PyDict>>> {
-    let found = py.detach(weft_cuda::devices).map_err(|error| refused(&error))?;
-    found.into_iter().map(|gpu| described(py, gpu)).collect()
-}
-
-/// One GPU as such a dictionary. The others are not opened.
+/// One GPU of this machine as a dictionary. The others are not opened. Fails without a driver.
 #[pyfunction]
 pub fn gpu(py: Python<'_>, device: i32) -> PyResult<Bound<'_, PyDict>> {
-    let found = py.detach(|| weft_cuda::device(device)).map_err(|error| refused(&error))?;
-    described(py, found)
+    let gpu = py.detach(|| weft_cuda::device(device)).map_err(|error| refused(&error))?;
+    let row = PyDict::new(py);
+    row.set_item("name", gpu.name)?;
+    row.set_item("architecture", format!("sm_{}{}", gpu.capability.0, gpu.capability.1))?;
+    row.set_item("gpudirect", gpu.has_dma_buf)?;
+    Ok(row)
 }
 
 /// How many GPUs this process may use. Fails without a driver.
 #[pyfunction]
 pub fn gpu_count(py: Python<'_>) -> PyResult<i32> {
     py.detach(weft_cuda::device_count).map_err(|error| refused(&error))
-}
-
-fn described(py: Python<'_>, gpu: DeviceInfo) -> PyResult<Bound<'_, PyDict>> {
-    let row = PyDict::new(py);
-    row.set_item("device", gpu.ordinal)?;
-    row.set_item("name", gpu.name)?;
-    row.set_item("free_bytes", gpu.free_bytes)?;
-    row.set_item("total_bytes", gpu.total_bytes)?;
-    row.set_item("architecture", format!("sm_{}{}", gpu.capability.0, gpu.capability.1))?;
-    row.set_item("gpudirect", gpu.has_dma_buf)?;
-    Ok(row)
 }
 
 /// The handle of a stream on which another library can order its work before a transfer.

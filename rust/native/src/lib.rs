@@ -55,7 +55,7 @@ mod _native {
         cache::CacheClient,
         endpoint::Endpoint,
         fail_at_exit,
-        gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, gpus, set_gpu_kernel},
+        gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},
         guests::{Guest, qemu_library},
         mounting::{Mount, RegionFile},
         numpy_allocator::ArrayAllocator,

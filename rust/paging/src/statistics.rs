@@ -35,11 +35,6 @@ impl Histogram {
     pub fn record(&self, value_us: u64) {
         self.buckets[bucket_of(value_us)].fetch_add(1, Ordering::Relaxed);
     }
-
-    /// The number of values.
-    pub fn count(&self) -> u64 {
-        self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).sum()
-    }
 }
 
 fn bucket_of(value_us: u64) -> usize {

@@ -61,16 +61,6 @@ impl View {
         Ok(view)
     }
 
-    /// Its length in bytes.
-    pub fn len(&self) -> usize {
-        self.len
-    }
-
-    /// A view is never empty; this exists for the lint that requires it beside `len`.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Copies from `offset` on, as many bytes as `target` has. Returns `false` and copies nothing if that exceeds the
     /// view. The owner may write at the same time, and the copy may then mix old and new bytes.
     pub fn copy_to(&self, offset: usize, target: Span) -> bool {

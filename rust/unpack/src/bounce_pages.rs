@@ -88,11 +88,6 @@ impl Pool {
         self.received - self.taken
     }
 
-    /// The number of slots in use.
-    pub fn held(&self) -> usize {
-        self.slots.held()
-    }
-
     /// Where the next `bytes` of the stream go, as at most `pieces_max` pieces; adjacent ones are merged.
     pub fn vacant(&self, bytes: u64, pieces_max: usize, into: &mut Vec<Piece>) {
         self.pieces(self.received, bytes.min(self.room()), pieces_max, into);
@@ -262,10 +257,5 @@ impl<T> Slots<T> {
     /// The data of the newest slot.
     pub fn youngest(&mut self) -> Option<&mut T> {
         self.held.back_mut()
-    }
-
-    /// The number of slots in use.
-    pub fn held(&self) -> usize {
-        self.held.len()
     }
 }

@@ -250,21 +250,6 @@ impl Block {
         self.longest
     }
 
-    /// The request it answers.
-    pub fn request(&self) -> u64 {
-        self.request
-    }
-
-    /// Its bounce buffer, by the owner's number.
-    pub fn bounce_id(&self) -> u32 {
-        self.bounce_id
-    }
-
-    /// Its slot: the low 32 bits of the slot's number.
-    pub fn slot(&self) -> u32 {
-        self.slot
-    }
-
     /// Whether the memory has the sizes for which the block was checked.
     ///
     /// # Errors

@@ -169,11 +169,6 @@ impl IpcServer {
         &self.name
     }
 
-    /// The number of connected neighbours.
-    pub fn neighbours(&self) -> usize {
-        self.shared.lock().len()
-    }
-
     /// Withdraws buffers from neighbours. Call it before their memory is freed.
     pub fn withdrawing(&self) -> Arc<dyn Withdraw> {
         Arc::clone(&self.shared) as _

@@ -204,11 +204,6 @@ impl Link {
         Ok(())
     }
 
-    /// Like [`Link::switch_to`], but returns only whether a lane connected.
-    pub fn try_fast_transport(&self, fast_transport: Arc<dyn FastTransport>, deadline: Instant) -> bool {
-        self.switch_to(fast_transport, deadline).is_ok()
-    }
-
     /// Returns to TCP, once a connection shows that the same incarnation of the peer answers. Transfers in progress
     /// complete over the old transport.
     ///
@@ -229,7 +224,7 @@ impl Link {
     pub fn retry(&self, deadline: Instant) -> bool {
         let fast_transport = self.fast_transport.lock_unpoisoned().clone();
         let Some(fast_transport) = fast_transport else { return true };
-        self.transport() == fast_transport.transport() || self.try_fast_transport(fast_transport, deadline)
+        self.transport() == fast_transport.transport() || self.switch_to(fast_transport, deadline).is_ok()
     }
 
     /// Gives a newly connected lane to the next caller.
