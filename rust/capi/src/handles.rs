@@ -16,7 +16,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::socket::Options;
 use weft_transport::{ConnectOptions, ServerConfig};
-use weft_wire::Item;
+use weft_wire::{Grant, Item};
 
 use crate::shared_memory::SharedMemory;
 use crate::variables::Settings;
@@ -147,7 +147,7 @@ impl Engine {
             address.checked_sub(base).ok_or_else(|| Failure::argument("the range begins before its memory"))?;
         let advert = self.endpoint.advertise(mr, offset, size, true, ADVERT_LASTS)?;
         // The engine reports when the right expires only in the grant.
-        let ends = advert.grant.get(32..40).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
+        let ends = Grant::claimed_end(&advert.grant).unwrap_or(0);
         Item::of(&advert, address, ends).ok_or_else(|| Failure::argument("an item names less than four gigabytes"))
     }
 

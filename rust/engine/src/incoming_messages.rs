@@ -159,8 +159,7 @@ impl MessageSink for Router {
         if let Some((_, answer)) = self.answerer.get().filter(|(topic, _)| *topic == message.topic) {
             return answer(&message.payload);
         }
-        let (control, writer, sequence) = ControlMessage::decode(message.topic, &message.payload)
-            .map_err(|cause| Refusal::new(Code::BadFrame, cause.to_string()))?;
+        let (control, writer, sequence) = ControlMessage::decode(message.topic, &message.payload)?;
         let peer = (message.sender, message.incarnation);
         if let ControlMessage::Greet(greeting) = control {
             return Ok(self.greeted(peer, greeting));

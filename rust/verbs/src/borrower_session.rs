@@ -14,7 +14,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_transport::{Lane, PART_BYTES, PathError, TransportError, ask};
-use weft_wire::{Code, Header, Kind, Range, Refusal};
+use weft_wire::{Code, Header, Kind, Range, Refusal, WireError};
 
 use crate::VerbsError;
 use crate::connection_messages::{self, ANSWER_BYTES_MAX, Connected, Key, KeyRequest};
@@ -137,7 +137,7 @@ impl Session {
             &connection_messages::encode_connect(&path.side()),
             deadline,
         )?;
-        let connected = Connected::decode(&answer.map_err(refused)?)?;
+        let connected = Connected::decode(&answer.map_err(refused)?).map_err(VerbsError::InvalidMessage)?;
         if let Some(expected) = expected
             && (expected.gid, expected.lid) != (connected.side.gid, connected.side.lid)
         {
@@ -156,7 +156,7 @@ impl Session {
         path.bytes(&piece).copy_to(&mut beacon);
         path.take();
         if beacon != BEACON {
-            return Err(PathError::Path(VerbsError::InvalidMessage("another beacon was read than there is")));
+            return Err(VerbsError::InvalidMessage(WireError::Payload("another beacon was read than there is")).into());
         }
         let lease = Duration::from_millis(connected.lease_ms);
         Ok(Self { path, id: connected.session, lease, renewed_at: clock::now(), is_renewing: false })
@@ -184,7 +184,8 @@ impl Session {
     /// # Errors
     /// The session is over.
     pub fn renewed(&mut self, answer: Answer, keys: &mut Keys) -> Result<(), VerbsError> {
-        let (lease_ms, version) = connection_messages::decode_pair(&answer.map_err(refused)?)?;
+        let (lease_ms, version) =
+            connection_messages::decode_pair(&answer.map_err(refused)?).map_err(VerbsError::InvalidMessage)?;
         (self.lease, self.renewed_at, self.is_renewing) = (Duration::from_millis(lease_ms), clock::now(), false);
         keys.learn_version(version);
         Ok(())

@@ -14,7 +14,8 @@
 
 use std::ops::RangeInclusive;
 
-use crate::VerbsError;
+use weft_wire::{Reader, WireError};
+
 use crate::ffi::Remote;
 
 /// Exchanges queue pairs.
@@ -84,32 +85,7 @@ pub struct KeyRequest<'a> {
     pub opening: &'a [u8],
 }
 
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], VerbsError> {
-        let (head, rest) =
-            self.0.split_at_checked(count).ok_or(VerbsError::InvalidMessage("a message is too short"))?;
-        self.0 = rest;
-        Ok(head)
-    }
-
-    fn number<const N: usize>(&mut self) -> Result<[u8; N], VerbsError> {
-        Ok(self.take(N)?.try_into().expect("as many as were asked for"))
-    }
-
-    fn u64(&mut self) -> Result<u64, VerbsError> {
-        Ok(u64::from_le_bytes(self.number()?))
-    }
-
-    fn u32(&mut self) -> Result<u32, VerbsError> {
-        Ok(u32::from_le_bytes(self.number()?))
-    }
-
-    fn end(self) -> Result<(), VerbsError> {
-        if self.0.is_empty() { Ok(()) } else { Err(VerbsError::InvalidMessage("bytes are left over after a message")) }
-    }
-}
+const TOO_SHORT: &str = "a message is too short";
 
 fn put_side(side: &Remote, into: &mut Vec<u8>) {
     into.extend_from_slice(MAGIC);
@@ -121,17 +97,17 @@ fn put_side(side: &Remote, into: &mut Vec<u8>) {
     into.extend_from_slice(&side.gid);
 }
 
-fn take_side(reader: &mut Reader<'_>) -> Result<Remote, VerbsError> {
+fn take_side(reader: &mut Reader<'_>) -> Result<Remote, WireError> {
     if reader.take(4)? != MAGIC {
-        return Err(VerbsError::InvalidMessage("the address of a queue pair begins with WRD1"));
+        return Err(WireError::Payload("the address of a queue pair begins with WRD1"));
     }
     let (queue_pair, sequence) = (reader.u32()?, reader.u32()?);
-    let lid = u16::from_le_bytes(reader.number()?);
-    let [mtu, reads_in_max, reads_out_max, zero @ ..] = reader.number::<6>()?;
-    let gid = reader.number()?;
+    let lid = reader.u16()?;
+    let [mtu, reads_in_max, reads_out_max, zero @ ..] = reader.array::<6>()?;
+    let gid = reader.array()?;
     let numbers = queue_pair >> 24 == 0 && sequence >> 24 == 0 && (1..=5).contains(&mtu);
     if !numbers || zero != [0; 3] || reads_in_max == 0 || reads_out_max == 0 || (lid == 0 && gid == [0; 16]) {
-        return Err(VerbsError::InvalidMessage("the numbers of a queue pair are out of range"));
+        return Err(WireError::Payload("the numbers of a queue pair are out of range"));
     }
     Ok(Remote { queue_pair, sequence, lid, gid, mtu: mtu.into(), reads_in_max, reads_out_max })
 }
@@ -146,12 +122,11 @@ pub fn encode_connect(side: &Remote) -> Vec<u8> {
 /// Decodes a connect.
 ///
 /// # Errors
-/// `InvalidMessage`, as for all of these functions.
-pub fn decode_connect(bytes: &[u8]) -> Result<Remote, VerbsError> {
-    let mut reader = Reader(bytes);
+/// It is malformed, as for all of these functions.
+pub fn decode_connect(bytes: &[u8]) -> Result<Remote, WireError> {
+    let mut reader = Reader::new(bytes, TOO_SHORT);
     let side = take_side(&mut reader)?;
-    reader.end()?;
-    Ok(side)
+    reader.end(side)
 }
 
 impl Connected {
@@ -168,14 +143,13 @@ impl Connected {
     /// Decodes the answer to a connect.
     ///
     /// # Errors
-    /// `InvalidMessage`.
-    pub fn decode(bytes: &[u8]) -> Result<Self, VerbsError> {
-        let mut reader = Reader(bytes);
+    /// It is malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::new(bytes, TOO_SHORT);
         let side = take_side(&mut reader)?;
         let (session, lease_ms, beacon_address) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let beacon_key = u32::try_from(reader.u64()?).map_err(|_| VerbsError::InvalidMessage("a key has 32 bits"))?;
-        reader.end()?;
-        Ok(Self { side, session, lease_ms, beacon_address, beacon_key })
+        let beacon_key = u32::try_from(reader.u64()?).map_err(|_| WireError::Payload("a key has 32 bits"))?;
+        reader.end(Self { side, session, lease_ms, beacon_address, beacon_key })
     }
 }
 
@@ -198,12 +172,12 @@ impl<'a> KeyRequest<'a> {
     /// Decodes a request. The opening is checked later, like any grant.
     ///
     /// # Errors
-    /// `InvalidMessage`.
-    pub fn decode(topic: u64, bytes: &'a [u8]) -> Result<Self, VerbsError> {
-        let mut reader = Reader(bytes);
+    /// It is malformed.
+    pub fn decode(topic: u64, bytes: &'a [u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::new(bytes, TOO_SHORT);
         let (session, index, incarnation) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let part = (topic == TOPIC_PART_KEY).then(|| reader.u64()).transpose()?;
-        Ok(Self { session, index, incarnation, part, opening: reader.0 })
+        Ok(Self { session, index, incarnation, part, opening: reader.rest })
     }
 }
 
@@ -226,17 +200,16 @@ impl Key {
     /// Decodes the answer to a key request.
     ///
     /// # Errors
-    /// `InvalidMessage`.
-    pub fn decode(bytes: &[u8]) -> Result<Self, VerbsError> {
-        let mut reader = Reader(bytes);
+    /// It is malformed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::new(bytes, TOO_SHORT);
         let (address, length, key, writable) = (reader.u64()?, reader.u64()?, reader.u32()?, reader.u32()?);
         let (valid_ms, version) = (reader.u64()?, reader.u64()?);
-        let first = if reader.0.is_empty() { 0 } else { reader.u64()? };
-        reader.end()?;
+        let first = if reader.rest.is_empty() { 0 } else { reader.u64()? };
         if writable > 1 || address.checked_add(length).is_none() {
-            return Err(VerbsError::InvalidMessage("a key's range wraps around, or its right is unknown"));
+            return Err(WireError::Payload("a key's range wraps around, or its right is unknown"));
         }
-        Ok(Self { address, first, length, key, writable: writable == 1, valid_ms, version })
+        reader.end(Self { address, first, length, key, writable: writable == 1, valid_ms, version })
     }
 }
 
@@ -248,23 +221,21 @@ pub fn encode_pair(first: u64, second: u64) -> Vec<u8> {
 /// Decodes two numbers.
 ///
 /// # Errors
-/// `InvalidMessage`.
-pub fn decode_pair(bytes: &[u8]) -> Result<(u64, u64), VerbsError> {
-    let mut reader = Reader(bytes);
+/// It is malformed.
+pub fn decode_pair(bytes: &[u8]) -> Result<(u64, u64), WireError> {
+    let mut reader = Reader::new(bytes, TOO_SHORT);
     let pair = (reader.u64()?, reader.u64()?);
-    reader.end()?;
-    Ok(pair)
+    reader.end(pair)
 }
 
 /// Decodes a message that holds only a session.
 ///
 /// # Errors
-/// `InvalidMessage`.
-pub fn decode_session(bytes: &[u8]) -> Result<u64, VerbsError> {
-    let mut reader = Reader(bytes);
+/// It is malformed.
+pub fn decode_session(bytes: &[u8]) -> Result<u64, WireError> {
+    let mut reader = Reader::new(bytes, TOO_SHORT);
     let session = reader.u64()?;
-    reader.end()?;
-    Ok(session)
+    reader.end(session)
 }
 
 #[cfg(test)]

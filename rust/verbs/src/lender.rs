@@ -165,24 +165,23 @@ impl Responder {
     }
 
     fn answer(&self, message: &Message) -> Result<Vec<u8>, Refusal> {
-        let malformed = |error: VerbsError| Refusal::new(Code::BadFrame, error.to_string());
         let (sender, now) = (message.sender.as_str(), clock::now());
         match message.topic {
             connection_messages::TOPIC_CONNECT => {
-                let side = connection_messages::decode_connect(&message.payload).map_err(malformed)?;
+                let side = connection_messages::decode_connect(&message.payload)?;
                 Ok(self.table.connect(sender, &side, now)?.encode())
             }
             connection_messages::TOPIC_KEY | connection_messages::TOPIC_PART_KEY => {
-                let request = KeyRequest::decode(message.topic, &message.payload).map_err(malformed)?;
+                let request = KeyRequest::decode(message.topic, &message.payload)?;
                 self.key(sender, &request)
             }
             connection_messages::TOPIC_RENEW => {
-                let session = connection_messages::decode_session(&message.payload).map_err(malformed)?;
+                let session = connection_messages::decode_session(&message.payload)?;
                 let (lease_ms, version) = self.table.renew(session, sender, now)?;
                 Ok(connection_messages::encode_pair(lease_ms, version))
             }
             connection_messages::TOPIC_CUT => {
-                self.table.cut(connection_messages::decode_session(&message.payload).map_err(malformed)?, sender);
+                self.table.cut(connection_messages::decode_session(&message.payload)?, sender);
                 Ok(Vec::new())
             }
             other => Err(Refusal::new(Code::NotSupported, format!("topic {other:#x} has no meaning here"))),

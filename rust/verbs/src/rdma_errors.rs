@@ -3,6 +3,8 @@
 use std::fmt;
 use std::io;
 
+use weft_wire::WireError;
+
 use crate::ffi::c_structures as ibv;
 
 /// How a work request ended, according to the device.
@@ -89,7 +91,7 @@ pub enum VerbsError {
     /// A queue pair was used in the wrong state, or beyond a limit.
     State(String),
     /// A message from the peer is invalid.
-    InvalidMessage(&'static str),
+    InvalidMessage(WireError),
     /// The deadline passed first.
     TimedOut(&'static str),
 }

@@ -10,7 +10,8 @@
 
 use std::sync::Arc;
 
-use crate::{Grant, Mode, NAME_BYTES_MAX, Rights, WireError};
+use crate::handshake::name;
+use crate::{Grant, Mode, NAME_BYTES_MAX, Reader, Rights, WireError};
 
 const MAGIC: [u8; 4] = *b"WAD1";
 const FIXED_BYTES: usize = 36;
@@ -108,26 +109,28 @@ impl Advert {
     /// # Errors
     /// The format is wrong. Only the owner can tell whether the grant inside is valid.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let (fixed, rest) =
-            bytes.split_at_checked(FIXED_BYTES).ok_or(WireError::Payload("an advert has at least 36 bytes"))?;
-        if fixed[..4] != MAGIC {
+        let mut reader = Reader::new(bytes, "an advert has at least 36 bytes");
+        let (magic, flags) = (reader.array()?, reader.u32()?);
+        let (buffer, incarnation, size_bytes) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let (owner_bytes, grant_bytes) = (usize::from(reader.u16()?), usize::from(reader.u16()?));
+        if magic != MAGIC {
             return Err(WireError::Payload("an advert starts with WAD1"));
         }
-        let number = |at: usize| u64::from_le_bytes(fixed[at..at + 8].try_into().expect("eight bytes"));
-        let short = |at: usize| usize::from(u16::from_le_bytes([fixed[at], fixed[at + 1]]));
-        let flags = u32::from_le_bytes(fixed[4..8].try_into().expect("four bytes"));
-        let (owner_bytes, grant_bytes) = (short(32), short(34));
-        if flags > 1 || owner_bytes > NAME_BYTES_MAX || rest.len() != owner_bytes + grant_bytes || number(24) == 0 {
+        if flags > 1
+            || owner_bytes > NAME_BYTES_MAX
+            || reader.rest.len() != owner_bytes + grant_bytes
+            || size_bytes == 0
+        {
             return Err(WireError::Payload("an advert's flags, size or lengths are wrong"));
         }
-        let (owner, grant) = rest.split_at(owner_bytes);
+        let owner = name(reader.take(owner_bytes)?)?;
         Ok(Self {
-            buffer: number(8),
-            incarnation: number(16),
-            size_bytes: number(24),
+            buffer,
+            incarnation,
+            size_bytes,
             writable: flags == 1,
-            owner: String::from_utf8(owner.to_vec()).map_err(|_| WireError::Payload("an owner's name is not utf-8"))?,
-            grant: grant.into(),
+            owner,
+            grant: reader.rest.into(),
             extent: None,
         })
     }

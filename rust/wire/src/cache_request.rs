@@ -6,7 +6,7 @@
 //!
 //! `share` is how much of the cache this lender may hold, and `lasts_ms` how long stored blocks last, 0 without end.
 
-use crate::WireError;
+use crate::{Reader, WireError};
 
 /// The longest key.
 pub const KEY_BYTES_MAX: usize = 512;
@@ -83,24 +83,17 @@ impl CacheHead {
     ///
     /// # Errors
     /// It ends too early, or a key is too long.
-    pub fn decode(mut payload: &[u8]) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
-        let mut number = || take(&mut payload).map(u64::from_le_bytes);
-        let head = Self { cache: number()?, share_bytes: number()?, lasts_ms: number()? };
+    pub fn decode(payload: &[u8]) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
+        let mut reader = Reader::new(payload, "a request for blocks ends too early");
+        let head = Self { cache: reader.u64()?, share_bytes: reader.u64()?, lasts_ms: reader.u64()? };
         let mut blocks = Vec::new();
-        while !payload.is_empty() {
-            let size = u64::from_le_bytes(take(&mut payload)?);
-            let length = usize::from(u16::from_le_bytes(take(&mut payload)?));
-            let key = payload.split_off(..length).filter(|key| key.len() <= KEY_BYTES_MAX);
+        while !reader.rest.is_empty() {
+            let (size, length) = (reader.u64()?, usize::from(reader.u16()?));
+            let key = reader.take(length).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
             blocks.push((key.ok_or(WireError::Payload("a key is too long, or ends after the request"))?, size));
         }
         Ok((head, blocks))
     }
-}
-
-fn take<const N: usize>(payload: &mut &[u8]) -> Result<[u8; N], WireError> {
-    let (first, rest) = payload.split_first_chunk().ok_or(WireError::Payload("a request for blocks ends too early"))?;
-    *payload = rest;
-    Ok(*first)
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@
 //! repetitions by writer and sequence. Bodies are little-endian, every length is checked, and no bytes may be left
 //! over.
 
-use crate::{NAME_BYTES_MAX, NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, WireError};
+use crate::handshake::name;
+use crate::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, Reader, WireError};
 
 const MAGIC: [u8; 4] = *b"WEP1";
 /// Bytes before the body.
@@ -138,7 +139,7 @@ impl ControlMessage {
     /// # Errors
     /// Another magic or topic, a length that exceeds the message, bytes left over, or invalid text.
     pub fn decode(topic: u64, bytes: &[u8]) -> Result<(Self, u64, u64), WireError> {
-        let mut reader = Reader { bytes };
+        let mut reader = Reader::new(bytes, "a control message ends before its fields do");
         if reader.take(4)? != MAGIC {
             return Err(WireError::Payload("a control message starts with WEP1"));
         }
@@ -149,22 +150,17 @@ impl ControlMessage {
         let word = match topic {
             0x5745_5001 => {
                 let (port, user) = (reader.u16()?, reader.u32()?);
-                Self::Greet(Greeting {
-                    host: reader.text()?,
-                    port,
-                    machine: reader.text()?,
-                    user,
-                    socket: reader.text()?,
-                })
+                let mut text = || name(sized(&mut reader)?);
+                Self::Greet(Greeting { host: text()?, port, machine: text()?, user, socket: text()? })
             }
             0x5745_5002 => {
-                Self::Posted { receive: reader.u64()?, tag: reader.u64()?, advert: reader.bytes()?.to_vec() }
+                Self::Posted { receive: reader.u64()?, tag: reader.u64()?, advert: sized(&mut reader)?.to_vec() }
             }
             0x5745_5003 => Self::Landed { receive: reader.u64()?, length: reader.u64()? },
             0x5745_5004 => Self::Withdrawn { receive: reader.u64()? },
             0x5745_5005 => {
                 let (part, parts, total) = (reader.u32()?, reader.u32()?, reader.u64()?);
-                let (name, content) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+                let (name, content) = (sized(&mut reader)?.to_vec(), sized(&mut reader)?.to_vec());
                 if part >= parts || total > NOTICE_BYTES_MAX || content.len() as u64 > total {
                     return Err(WireError::Payload("a notification's parts do not fit together"));
                 }
@@ -177,10 +173,7 @@ impl ControlMessage {
             0x5745_5007 => Self::Unfinished,
             _ => return Err(WireError::Payload("there is no such control message")),
         };
-        if !reader.bytes.is_empty() {
-            return Err(WireError::Payload("bytes are left over after a message"));
-        }
-        Ok((word, writer, sequence))
+        reader.end((word, writer, sequence))
     }
 }
 
@@ -189,42 +182,8 @@ fn put(into: &mut Vec<u8>, bytes: &[u8]) {
     into.extend_from_slice(bytes);
 }
 
-struct Reader<'a> {
-    bytes: &'a [u8],
-}
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, length: usize) -> Result<&'a [u8], WireError> {
-        let (head, rest) = self
-            .bytes
-            .split_at_checked(length)
-            .ok_or(WireError::Payload("a control message ends before its fields do"))?;
-        self.bytes = rest;
-        Ok(head)
-    }
-
-    fn u16(&mut self) -> Result<u16, WireError> {
-        Ok(u16::from_le_bytes(self.take(2)?.try_into().expect("two bytes")))
-    }
-
-    fn u32(&mut self) -> Result<u32, WireError> {
-        Ok(u32::from_le_bytes(self.take(4)?.try_into().expect("four bytes")))
-    }
-
-    fn u64(&mut self) -> Result<u64, WireError> {
-        Ok(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes")))
-    }
-
-    fn bytes(&mut self) -> Result<&'a [u8], WireError> {
-        let length = self.u32()? as usize;
-        self.take(length)
-    }
-
-    fn text(&mut self) -> Result<String, WireError> {
-        let bytes = self.bytes()?;
-        if bytes.len() > NAME_BYTES_MAX {
-            return Err(WireError::Payload("a name in a greeting is too long"));
-        }
-        String::from_utf8(bytes.to_vec()).map_err(|_| WireError::Payload("a name in a greeting is not utf-8"))
-    }
+/// Reads what `put` wrote: a length, and as many bytes.
+fn sized<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], WireError> {
+    let length = reader.u32()? as usize;
+    reader.take(length)
 }

@@ -15,7 +15,7 @@
 //! reply those of them that the server supports too. Earlier versions send zero there, and ignore what they receive.
 
 use crate::grant::{authenticate, verifies};
-use crate::{NAME_BYTES_MAX, WireError};
+use crate::{NAME_BYTES_MAX, Reader, WireError};
 
 /// Either side may compress what it sends; [`crate::Flags::COMPRESSED`] says from where on.
 pub const FEATURE_COMPRESSION: u64 = 1;
@@ -98,15 +98,9 @@ impl ClientHello {
     /// # Errors
     /// A wrong length, or a name that is not text.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        if bytes.len() < 56 {
-            return Err(WireError::Payload("a client hello has at least 56 bytes"));
-        }
-        Ok(Self {
-            cluster_id: bytes[..16].try_into().expect("sixteen bytes"),
-            nonce: bytes[16..48].try_into().expect("thirty-two bytes"),
-            incarnation: u64::from_le_bytes(bytes[48..56].try_into().expect("eight bytes")),
-            name: name(&bytes[56..])?,
-        })
+        let mut reader = Reader::new(bytes, "a client hello has at least 56 bytes");
+        let (cluster_id, nonce, incarnation) = (reader.array()?, reader.array()?, reader.u64()?);
+        Ok(Self { cluster_id, nonce, incarnation, name: name(reader.rest)? })
     }
 }
 
@@ -137,15 +131,9 @@ impl ServerHello {
     /// # Errors
     /// A wrong length, or a name that is not text.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        if bytes.len() < 72 {
-            return Err(WireError::Payload("a server hello has at least 72 bytes"));
-        }
-        Ok(Self {
-            nonce: bytes[..32].try_into().expect("thirty-two bytes"),
-            proof: bytes[32..64].try_into().expect("thirty-two bytes"),
-            incarnation: u64::from_le_bytes(bytes[64..72].try_into().expect("eight bytes")),
-            name: name(&bytes[72..])?,
-        })
+        let mut reader = Reader::new(bytes, "a server hello has at least 72 bytes");
+        let (nonce, proof, incarnation) = (reader.array()?, reader.array()?, reader.u64()?);
+        Ok(Self { nonce, proof, incarnation, name: name(reader.rest)? })
     }
 }
 
@@ -183,7 +171,8 @@ fn transcript(role: &[u8; 6], client: &ClientHello, nonce: &[u8; 32], incarnatio
     bytes
 }
 
-fn name(bytes: &[u8]) -> Result<String, WireError> {
+/// Checks a name that a peer sent.
+pub(crate) fn name(bytes: &[u8]) -> Result<String, WireError> {
     if bytes.len() > NAME_BYTES_MAX {
         return Err(WireError::Payload("a name is longer than 256 bytes"));
     }

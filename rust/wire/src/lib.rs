@@ -18,6 +18,7 @@ mod item;
 mod notification_size;
 mod opening;
 mod range;
+mod reader;
 mod stripes_to_keep;
 mod wire_error;
 
@@ -33,6 +34,7 @@ pub use item::{ITEM_BYTES, Item};
 pub use notification_size::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, NOTICE_PART_BYTES_MAX, check_notification};
 pub use opening::{OPENING_BYTES, decode_opening, encode_opening, open_request};
 pub use range::{RANGE_BYTES, Range, decode_ranges, total_bytes};
+pub use reader::Reader;
 pub use stripes_to_keep::{STRIPE_BYTES, Unflushed, UnflushedExtents};
 pub use wire_error::WireError;
 

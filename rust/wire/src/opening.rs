@@ -3,7 +3,7 @@
 //! When a writer replaces a connection, bytes of the old one that are still in flight must not overwrite later ones.
 //! Once the newer `open` is answered, the lender discards writes of the older connection.
 
-use crate::{Header, Kind, WireError};
+use crate::{Header, Kind, Reader, WireError};
 
 /// Its size in bytes: writer u64, epoch u64.
 pub const OPENING_BYTES: usize = 16;
@@ -21,20 +21,14 @@ pub fn encode_opening(writer: u64, epoch: u64) -> [u8; OPENING_BYTES] {
 /// # Errors
 /// The payload is too short.
 pub fn decode_opening(bytes: &[u8]) -> Result<(u64, u64, &[u8]), WireError> {
-    let (head, grant) =
-        bytes.split_at_checked(OPENING_BYTES).ok_or(WireError::Payload("an open begins with writer and epoch"))?;
-    let number = |at: usize| u64::from_le_bytes(head[at..at + 8].try_into().expect("eight bytes"));
-    Ok((number(0), number(8), grant))
+    let mut reader = Reader::new(bytes, "an open begins with writer and epoch");
+    Ok((reader.u64()?, reader.u64()?, reader.rest))
 }
 
 /// The request that opens an extent with a grant, for any lane: its head and its payload.
 pub fn open_request(index: u32, incarnation: u64, writer: u64, epoch: u64, grant: &[u8]) -> (Header, Vec<u8>) {
-    let mut payload = Vec::with_capacity(OPENING_BYTES + grant.len());
-    payload.extend_from_slice(&encode_opening(writer, epoch));
-    payload.extend_from_slice(grant);
-    let mut header = Header::new(Kind::Open, 0);
-    header.offset = index.into();
-    header.tag = incarnation;
-    header.length = payload.len() as u64;
+    let payload = [&encode_opening(writer, epoch), grant].concat();
+    let length = payload.len() as u64;
+    let header = Header { offset: index.into(), tag: incarnation, length, ..Header::new(Kind::Open, 0) };
     (header, payload)
 }

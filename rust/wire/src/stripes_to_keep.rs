@@ -7,7 +7,7 @@
 //!
 //! The answer has one byte for each extent.
 
-use crate::WireError;
+use crate::{Reader, WireError};
 
 /// The unit of a region's layout, and in which a lender keeps earlier content. `python/weft/model/stripes.py` has it too.
 pub const STRIPE_BYTES: u64 = 2 << 20;
@@ -71,29 +71,16 @@ impl<'a> UnflushedExtents<'a> {
     ///
     /// # Errors
     /// It is too short or too long for what it says it holds.
-    pub fn decode(mut bytes: &'a [u8]) -> Result<Self, WireError> {
-        const SHORT: WireError = WireError::Payload("a message about unflushed writes ends early");
-        let mut take = |length: usize| {
-            let (head, rest) = bytes.split_at_checked(length).ok_or(SHORT)?;
-            bytes = rest;
-            Ok::<_, WireError>(head)
-        };
-        let number = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("four bytes"));
-        let incarnation = u64::from_le_bytes(take(8)?.try_into().expect("eight bytes"));
-        let grant_bytes = number(take(4)?);
-        let count = number(take(4)?);
-        let grant = take(grant_bytes as usize)?;
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, WireError> {
+        let mut reader = Reader::new(bytes, "a message about unflushed writes ends early");
+        let (incarnation, grant_bytes, count) = (reader.u64()?, reader.u32()?, reader.u32()?);
+        let grant = reader.take(grant_bytes as usize)?;
         let mut extents = Vec::new();
         for _ in 0..count {
-            let index = number(take(4)?);
-            let stripes = number(take(4)?) as usize;
-            let stripes = take(stripes.checked_mul(4).ok_or(SHORT)?)?;
-            extents.push((index, stripes.chunks_exact(4).map(number).collect()));
+            let (index, stripes) = (reader.u32()?, reader.u32()?);
+            extents.push((index, (0..stripes).map(|_| reader.u32()).collect::<Result<_, _>>()?));
         }
-        if bytes.is_empty() {
-            return Ok(Self { incarnation, grant, extents });
-        }
-        Err(WireError::Payload("a message about unflushed writes has bytes left over"))
+        reader.end(Self { incarnation, grant, extents })
     }
 }
 

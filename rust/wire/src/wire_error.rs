@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{RANGES_MAX, VERSION};
+use crate::{Code, RANGES_MAX, Refusal, VERSION};
 
 /// Why bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,3 +49,10 @@ impl fmt::Display for WireError {
 }
 
 impl std::error::Error for WireError {}
+
+/// A request that cannot be decoded is refused as a bad frame.
+impl From<WireError> for Refusal {
+    fn from(error: WireError) -> Self {
+        Self::new(Code::BadFrame, error.to_string())
+    }
+}

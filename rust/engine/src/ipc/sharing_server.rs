@@ -19,7 +19,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::neighbour::{Connection, Credentials, Listener, PLACES, RECORD_BYTES_MAX, Slate};
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_transport::{Bypass, Server};
-use weft_wire::{Code, Refusal};
+use weft_wire::{Code, Reader, Refusal};
 
 use crate::ipc::{GRANTED, GRANTED_BYTES, HELLO_BYTES, MAGIC, REFUSED};
 use crate::registered_buffers::Withdraw;
@@ -59,10 +59,8 @@ impl<'a> AttachRequest<'a> {
     /// # Errors
     /// The record is too short.
     pub fn decode(record: &'a [u8]) -> Result<Self, Refusal> {
-        let bad = || Refusal::new(Code::BadFrame, "an attach request begins with an index and an incarnation");
-        let (index, rest) = record.split_first_chunk::<4>().ok_or_else(bad)?;
-        let (life, opening) = rest.split_first_chunk::<8>().ok_or_else(bad)?;
-        Ok(Self { index: u32::from_le_bytes(*index), life: u64::from_le_bytes(*life), opening })
+        let mut reader = Reader::new(record, "an attach request begins with an index and an incarnation");
+        Ok(Self { index: reader.u32()?, life: reader.u64()?, opening: reader.rest })
     }
 }
 

@@ -55,7 +55,7 @@ impl CacheSession {
         request: u64,
         payload: &[u8],
     ) -> Result<Answer, Refusal> {
-        let (head, names) = CacheHead::decode(payload).map_err(|why| Refusal::new(Code::BadFrame, why.to_string()))?;
+        let (head, names) = CacheHead::decode(payload)?;
         if operation != CacheOperation::More || self.found.is_empty() {
             *self = Self::default();
         }

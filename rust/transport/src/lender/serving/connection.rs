@@ -294,10 +294,7 @@ impl Connection {
                 self.start += bytes;
                 match ranges {
                     Ok(ranges) => self.check_frame(shared, header, ranges),
-                    Err(cause) => {
-                        let refusal = Refusal::new(Code::BadFrame, cause.to_string());
-                        self.answer(shared, header.request, Answer::RefuseAndClose(refusal));
-                    }
+                    Err(cause) => self.answer(shared, header.request, Answer::RefuseAndClose(cause.into())),
                 }
                 Ok(true)
             }

@@ -80,8 +80,7 @@ impl Shared {
 
     /// Answers a request of a writer about its unflushed writes.
     pub fn answer_writer(&self, request: Unflushed, payload: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let about =
-            UnflushedExtents::decode(payload).map_err(|cause| Refusal::new(Code::BadFrame, cause.to_string()))?;
+        let about = UnflushedExtents::decode(payload)?;
         about
             .extents
             .iter()

@@ -9,7 +9,7 @@ use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
     CacheOperation, ClientHello, ClientProof, Code, FEATURE_COMPRESSION, Flags, Header, Hello, Kind, PAGE_BYTES,
-    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, ServerHello, Unflushed, WireError,
+    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, ServerHello, Unflushed,
 };
 
 use super::Counters;
@@ -173,7 +173,7 @@ impl Session {
     /// Answers a frame whose payload was collected.
     pub fn collected(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Answer {
         match header.kind {
-            Kind::Hello => self.hello(shared, header, &payload),
+            Kind::Hello => self.hello(shared, header, &payload).unwrap_or_else(Answer::RefuseAndClose),
             Kind::Open => match self.open(shared, header, &payload) {
                 Ok(answer) => answer,
                 Err(refusal) => Answer::Refuse(refusal),
@@ -182,16 +182,13 @@ impl Session {
         }
     }
 
-    fn hello(&mut self, shared: &Shared, header: &Header, payload: &[u8]) -> Answer {
+    fn hello(&mut self, shared: &Shared, header: &Header, payload: &[u8]) -> Result<Answer, Refusal> {
         let identity = &shared.identity;
         match std::mem::replace(&mut self.stage, Stage::Fresh) {
             Stage::Fresh if header.tag == Hello::Client as u64 => {
-                let client = match ClientHello::decode(payload) {
-                    Ok(client) => client,
-                    Err(cause) => return malformed(&cause),
-                };
+                let client = ClientHello::decode(payload)?;
                 if client.cluster_id != identity.cluster_id {
-                    return Answer::RefuseAndClose(Refusal::new(
+                    return Err(Refusal::new(
                         Code::WrongCluster,
                         format!(
                             "{} serves another cluster, or holds another secret; check WEFT_COORDINATOR and WEFT_SECRET on \
@@ -202,7 +199,7 @@ impl Session {
                 }
                 let mut nonce = [0u8; 32];
                 if let Err(error) = weft_sys::random::fill(&mut nonce) {
-                    return Answer::RefuseAndClose(Refusal::new(Code::Internal, format!("no randomness: {error}")));
+                    return Err(Refusal::new(Code::Internal, format!("no randomness: {error}")));
                 }
                 let server =
                     ServerHello::prove(&identity.hello_key, &client, nonce, identity.incarnation, &identity.name);
@@ -211,15 +208,12 @@ impl Session {
                 let mut reply = Header::new(Kind::Hello, header.request);
                 reply.tag = Hello::Server as u64;
                 reply.length = body.len() as u64;
-                Answer::Frame(reply, body)
+                Ok(Answer::Frame(reply, body))
             }
             Stage::Challenged { client, server } if header.tag == Hello::Proof as u64 => {
-                let proof = match ClientProof::decode(payload) {
-                    Ok(proof) => proof,
-                    Err(cause) => return malformed(&cause),
-                };
+                let proof = ClientProof::decode(payload)?;
                 if !proof.verifies(&identity.hello_key, &client, &server) {
-                    return Answer::RefuseAndClose(Refusal::new(
+                    return Err(Refusal::new(
                         Code::WrongSecret,
                         "the proof does not match the cluster's secret; give both machines the same WEFT_SECRET",
                     ));
@@ -230,9 +224,9 @@ impl Session {
                     reply.offset = header.offset & FEATURE_COMPRESSION;
                     self.compression_agreed = reply.offset != 0;
                 }
-                Answer::Frame(reply, Vec::new())
+                Ok(Answer::Frame(reply, Vec::new()))
             }
-            _ => Answer::RefuseAndClose(Refusal::new(Code::BadFrame, "this hello is out of order")),
+            _ => Err(Refusal::new(Code::BadFrame, "this hello is out of order")),
         }
     }
 
@@ -436,8 +430,4 @@ fn sparse(
     reply.tag = zero_map;
     reply.length = (pages - u64::from(zero_map.count_ones())) * PAGE_BYTES;
     Ok(())
-}
-
-fn malformed(cause: &WireError) -> Answer {
-    Answer::RefuseAndClose(Refusal::new(Code::BadFrame, cause.to_string()))
 }
