@@ -51,9 +51,7 @@ pub fn last_error() -> *const c_char {
 }
 
 pub fn random() -> Result<u64, String> {
-    let mut bytes = [0; 8];
-    weft_sys::random::fill(&mut bytes).map_err(|error| format!("no randomness: {error}"))?;
-    Ok(u64::from_le_bytes(bytes) | 1)
+    weft_sys::random::number().map(|number| number | 1).map_err(|error| format!("no randomness: {error}"))
 }
 
 impl Settings {

@@ -1,11 +1,10 @@
 //! Peers that have connected to an endpoint and were not accepted yet.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Instant;
 
-use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::Greeting;
 
 use crate::progress::posted_receives::PeerKey;
@@ -43,18 +42,6 @@ impl AcceptQueue {
 
     /// The first peer that connected and was not accepted yet; waits for one until `until`.
     pub fn next(&self, until: Instant) -> Option<Incoming> {
-        let mut incoming = self.incoming.lock_unpoisoned();
-        loop {
-            if let Some(first) = incoming.pop_front() {
-                return Some(first);
-            }
-            let left = until.saturating_duration_since(clock::now());
-            if left.is_zero() {
-                return None;
-            }
-            incoming = clock::asleep(left, || self.arrived.wait_timeout(incoming, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
+        wait_until(&self.arrived, self.incoming.lock_unpoisoned(), until, |incoming| !incoming.is_empty()).pop_front()
     }
 }

@@ -1,11 +1,11 @@
 //! Notifications that have arrived, kept until the program takes them.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::{Code, NOTICE_BYTES_MAX, Refusal};
 
 /// Most notifications kept; beyond that, senders are told to retry later.
@@ -136,16 +136,7 @@ impl Notices {
 
     /// Takes all notifications, oldest first; waits until `until` if there are none.
     pub fn take(&self, until: Instant) -> Vec<Notice> {
-        let mut state = self.state.lock_unpoisoned();
-        while state.whole.is_empty() {
-            let left = until.saturating_duration_since(clock::now());
-            if left.is_zero() {
-                return Vec::new();
-            }
-            state = clock::asleep(left, || self.arrived.wait_timeout(state, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
+        let mut state = wait_until(&self.arrived, self.state.lock_unpoisoned(), until, |state| !state.whole.is_empty());
         let taken: Vec<Notice> = state.whole.drain(..).collect();
         state.bytes -= taken.iter().map(|notice| notice.bytes.len() as u64).sum::<u64>();
         taken

@@ -262,10 +262,8 @@ impl Memory {
     /// # Errors
     /// `too_large` if the table is full.
     pub fn serve(&self, store: &Store, span: Span, writable: bool, expires_at_ms: u64) -> Result<Advert, Failure> {
-        let mut random = [0u8; 8];
-        weft_sys::random::fill(&mut random)
+        let buffer = weft_sys::random::number()
             .map_err(|error| Failure::new("internal", "", format!("no randomness: {error}")))?;
-        let buffer = u64::from_le_bytes(random);
         {
             let mut state = self.state.lock_unpoisoned();
             if state.adverts.len() == ADVERTS_MAX || state.adverts.contains_key(&buffer) {

@@ -14,11 +14,10 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
-use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 use weft_sys::readiness::Waker;
 
 use crate::Failure;
@@ -116,17 +115,9 @@ impl Transfer {
     /// Waits until it has ended, or until `until`, and returns its status.
     pub fn wait(&self, until: Instant) -> Status {
         let mut state = self.state.lock_unpoisoned();
-        while !state.status.is_terminal() {
-            let left = until.saturating_duration_since(clock::now());
-            if left.is_zero() {
-                break;
-            }
-            state.waiting += 1;
-            state = clock::asleep(left, || self.changed.wait_timeout(state, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-            state.waiting -= 1;
-        }
+        state.waiting += 1;
+        state = wait_until(&self.changed, state, until, |state| state.status.is_terminal());
+        state.waiting -= 1;
         state.status.clone()
     }
 

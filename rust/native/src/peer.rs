@@ -45,9 +45,8 @@ impl Advert {
 
     #[staticmethod]
     fn of_extent(region_id: String, index: u32, incarnation: u64, size_bytes: u64, grant: &[u8]) -> PyResult<Self> {
-        let mut random = [0u8; 8];
-        weft_sys::random::fill(&mut random).map_err(|error| errors::system("no randomness", &error))?;
-        let (number, name) = (u64::from_le_bytes(random), ExtentName { region_id, index });
+        let number = weft_sys::random::number().map_err(|error| errors::system("no randomness", &error))?;
+        let name = ExtentName { region_id, index };
         Ok(Self { right: Arc::new(Right::of_extent(number, name, incarnation, size_bytes, grant.into())) })
     }
 

@@ -1,4 +1,4 @@
-//! Randomness for nonces.
+//! Randomness for nonces and ids.
 
 use std::io;
 
@@ -10,4 +10,11 @@ pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
         filled += rustix::rand::getrandom(rest, rustix::rand::GetRandomFlags::empty())?;
     }
     Ok(())
+}
+
+/// A random number from the kernel's generator.
+pub fn number() -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    fill(&mut bytes)?;
+    Ok(u64::from_le_bytes(bytes))
 }

@@ -118,7 +118,7 @@ impl Rail {
     /// # Errors
     /// No randomness.
     pub fn sequence(&self) -> Result<u32, VerbsError> {
-        random().map(|bytes| u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]))
+        random().map(|number| (number & 0xff_ffff) as u32)
     }
 
     /// Keeps a message for the log.
@@ -137,9 +137,7 @@ fn sysfs_entry(device: &str) -> Option<PathBuf> {
     entries.find(|entry| std::fs::read_to_string(entry.join("ibdev")).is_ok_and(|name| name.trim() == device))
 }
 
-/// Eight random bytes.
-pub fn random() -> Result<[u8; 8], VerbsError> {
-    let mut bytes = [0; 8];
-    weft_sys::random::fill(&mut bytes).map_err(|cause| VerbsError::Call { doing: "drawing random bytes", cause })?;
-    Ok(bytes)
+/// A random number.
+pub fn random() -> Result<u64, VerbsError> {
+    weft_sys::random::number().map_err(|cause| VerbsError::Call { doing: "drawing random bytes", cause })
 }

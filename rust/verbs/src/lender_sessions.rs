@@ -122,7 +122,7 @@ impl Table {
             return Err(Refusal::new(Code::TooLarge, format!("{SESSIONS_MAX} queue pairs are connected already")));
         }
         let make = || {
-            let session = u64::from_le_bytes(random()?);
+            let session = random()?;
             let bounds = Bounds { work: 1, inline_bytes: 0, answers: true };
             let mut queue_pair = QueuePair::new(self.rail.domain(), &self.completions, bounds, self.rail.sequence()?)?;
             let own = self.rail.side(queue_pair.number(), queue_pair.sequence());

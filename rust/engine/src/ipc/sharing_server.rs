@@ -309,11 +309,7 @@ impl Shared {
                 let _ = poller.remove(&idle.connection);
             }
             let Ok(slate) = Slate::make() else { continue };
-            let mut random = [0u8; 8];
-            if weft_sys::random::fill(&mut random).is_err() {
-                continue;
-            }
-            let word = u64::from_le_bytes(random);
+            let Ok(word) = weft_sys::random::number() else { continue };
             slate.word().store(word, Ordering::SeqCst);
             let mut hello = Vec::with_capacity(HELLO_BYTES);
             hello.extend_from_slice(&MAGIC);

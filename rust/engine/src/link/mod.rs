@@ -19,7 +19,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
 
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 use weft_sys::memory::Spans;
 use weft_transport::{
     ConnectOptions, Driven, Identity, Outcome, Payload, PeerIdentity, SLEEP_SLICE, Spin, Submission, TcpDriven,
@@ -108,10 +108,8 @@ impl Link {
         deadline: Instant,
     ) -> Result<Self, Failure> {
         let label = address.to_string();
-        let mut random = [0u8; 8];
-        weft_sys::random::fill(&mut random)
+        let writer = weft_sys::random::number()
             .map_err(|error| Failure::new("internal", &label, format!("no randomness: {error}")))?;
-        let writer = u64::from_le_bytes(random);
         let driven = TcpDriven::connect(address, &label, &identity, &within(&options, deadline, &label)?)
             .map_err(|error| Failure::of(&error))?;
         let peer = driven.peer().clone();
@@ -370,28 +368,19 @@ impl Link {
 
     /// Takes a lane, and waits if all are in use.
     pub(crate) fn take(&self, deadline: Instant) -> Result<Box<CallerLane>, Failure> {
+        let has_room = |pool: &Pool| !pool.idle.is_empty() || pool.out < CALLER_LANES_MAX;
         let mut pool = self.pool.lock_unpoisoned();
-        loop {
-            if self.is_closed() {
-                return Err(Failure::closed(&self.peer.name));
-            }
-            if let Some(caller_lane) = pool.idle.pop() {
-                pool.out += 1;
-                return Ok(caller_lane);
-            }
-            if pool.out < CALLER_LANES_MAX {
-                pool.out += 1;
-                return Ok(self.caller_lane(None, self.transport_number()));
-            }
-            let left = deadline.saturating_duration_since(clock::now());
-            if left.is_zero() {
-                return Err(Failure::timed_out(&self.peer.name, "waiting for a lane that is not in use"));
-            }
-            pool.queued += 1;
-            pool =
-                clock::asleep(left, || self.freed.wait_timeout(pool, left)).unwrap_or_else(PoisonError::into_inner).0;
-            pool.queued -= 1;
+        pool.queued += 1;
+        pool = wait_until(&self.freed, pool, deadline, |pool| self.is_closed() || has_room(pool));
+        pool.queued -= 1;
+        if self.is_closed() {
+            return Err(Failure::closed(&self.peer.name));
         }
+        if !has_room(&pool) {
+            return Err(Failure::timed_out(&self.peer.name, "waiting for a lane that is not in use"));
+        }
+        pool.out += 1;
+        Ok(pool.idle.pop().unwrap_or_else(|| self.caller_lane(None, self.transport_number())))
     }
 
     /// Returns a lane for the next caller.

@@ -10,7 +10,7 @@ use weft_sys::memory::Span;
 use weft_transport::Store;
 
 fn memory() -> Memory {
-    Memory::new(*b"a test's cluster", SECRET, "owner", 1)
+    Memory::new(weft_transport::Identity::new(*b"a test's cluster", SECRET, "owner", 1).into())
 }
 
 fn span(bytes: &mut [u8], from: usize, to: usize) -> Span {

@@ -4,8 +4,7 @@ use std::sync::{Condvar, Mutex};
 use std::time::Instant;
 
 use crate::error_messages::PagerError;
-use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 
 #[derive(Debug, Default)]
 struct Occupancy {
@@ -50,16 +49,7 @@ impl Gate {
     pub fn close(&self, deadline: Instant) -> bool {
         let mut state = self.state.lock_unpoisoned();
         state.closed = true;
-        while state.inside > 0 {
-            let Some(left) = deadline.checked_duration_since(clock::now()).filter(|left| !left.is_zero()) else {
-                return false;
-            };
-            state = match clock::asleep(left, || self.left.wait_timeout(state, left)) {
-                Ok((state, _)) => state,
-                Err(poisoned) => poisoned.into_inner().0,
-            };
-        }
-        true
+        wait_until(&self.left, state, deadline, |state| state.inside == 0).inside == 0
     }
 }
 

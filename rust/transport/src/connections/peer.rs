@@ -61,19 +61,9 @@ pub struct Peer {
 impl Peer {
     /// Creates a peer that connects on first use.
     pub fn new(address: PeerAddress, identity: Arc<Identity>, options: ConnectOptions) -> Self {
-        let mut writer = [0u8; 8];
         // Without randomness, all peers of the process share one writer id. That fences too many writes, never too few.
-        let _ = weft_sys::random::fill(&mut writer);
-        Self {
-            address,
-            identity,
-            options,
-            lane: None,
-            openings: Vec::new(),
-            writer: u64::from_le_bytes(writer),
-            epoch: 0,
-            upgrade: None,
-        }
+        let writer = weft_sys::random::number().unwrap_or(0);
+        Self { address, identity, options, lane: None, openings: Vec::new(), writer, epoch: 0, upgrade: None }
     }
 
     /// Sets or removes the upgrade to a faster transport, from the next connection on.

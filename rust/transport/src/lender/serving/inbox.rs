@@ -1,11 +1,11 @@
 //! Messages from peers, kept until the application takes them.
 
 use std::collections::VecDeque;
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
 use weft_sys::clock;
-use weft_sys::lock::MutexExt;
+use weft_sys::lock::{MutexExt, wait_until};
 use weft_wire::{Code, Refusal};
 
 /// Most messages kept; beyond that, senders are told to retry later.
@@ -85,19 +85,10 @@ impl Inbox {
     /// Takes the oldest message, waiting for at most `timeout`.
     pub fn take(&self, timeout: Duration) -> Option<Message> {
         let deadline = clock::now() + timeout;
-        let mut queue = self.queue.lock_unpoisoned();
-        loop {
-            if let Some(message) = queue.messages.pop_front() {
-                queue.bytes -= message.payload.len();
-                return Some(message);
-            }
-            let left = deadline.saturating_duration_since(clock::now());
-            if left.is_zero() {
-                return None;
-            }
-            queue = clock::asleep(left, || self.arrived.wait_timeout(queue, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
+        let mut queue =
+            wait_until(&self.arrived, self.queue.lock_unpoisoned(), deadline, |queue| !queue.messages.is_empty());
+        let message = queue.messages.pop_front()?;
+        queue.bytes -= message.payload.len();
+        Some(message)
     }
 }
