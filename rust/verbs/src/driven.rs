@@ -103,8 +103,7 @@ impl RdmaDialer {
 
     /// Connects to the peer over TCP.
     fn connect(&self, deadline: Instant) -> Result<TcpLane, TransportError> {
-        let left = deadline.saturating_duration_since(clock::now());
-        let options = ConnectOptions { timeout: self.options.timeout.min(left), ..self.options.clone() };
+        let options = self.options.until(deadline, &self.peer.name)?;
         let tcp = TcpLane::connect(self.address, &self.peer.name, &self.identity, &options)?;
         if weft_transport::Lane::peer(&tcp).incarnation != self.peer.incarnation {
             return Err(unreachable(&self.peer.name, "another process answers at its address now"));

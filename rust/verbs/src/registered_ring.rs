@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::memory::{Mapping, Span};
-use weft_transport::{Spin, parts};
+use weft_transport::Spin;
 
 use crate::device_in_use::Rail;
 use crate::ffi::{Access, Bounds, Completion, CompletionQueue, MemoryRegion, QueuePair, Remote, Verb, Work};
@@ -257,24 +257,4 @@ impl Drop for Path {
     fn drop(&mut self) {
         self.queue_pair.fail();
     }
-}
-
-/// Fills `into` from many spans, after skipping `skip` bytes.
-pub fn gather(from: &[Span], skip: usize, into: Span) {
-    let mut done = 0;
-    for source in parts(from, skip, skip + into.len()) {
-        source.copy_span_to(into.part(done, source.len()).expect("within the target"));
-        done += source.len();
-    }
-    assert!(done == into.len(), "the spans hold fewer bytes than their request said");
-}
-
-/// Copies `from` into many spans, after skipping `skip` bytes.
-pub fn scatter(from: Span, into: &[Span], skip: usize) {
-    let mut done = 0;
-    for target in parts(into, skip, skip + from.len()) {
-        from.part(done, target.len()).expect("within the source").copy_span_to(target);
-        done += target.len();
-    }
-    assert!(done == from.len(), "the spans hold fewer bytes than the answer");
 }

@@ -3,12 +3,13 @@
 use std::sync::atomic::Ordering;
 
 use weft_sys::memory::Span;
+use weft_transport::{gather, scatter};
 use weft_wire::{Header, Kind, Range};
 
 use crate::VerbsError;
 use crate::connection_messages::Key;
 use crate::device_in_use::RailCounters;
-use crate::registered_ring::{PIECE_BYTES, Path, Piece, gather, scatter};
+use crate::registered_ring::{PIECE_BYTES, Path, Piece};
 
 /// A request on the queue pair.
 pub struct Progress {

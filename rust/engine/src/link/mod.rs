@@ -110,7 +110,9 @@ impl Link {
         let label = address.to_string();
         let writer = weft_sys::random::number()
             .map_err(|error| Failure::new("internal", &label, format!("no randomness: {error}")))?;
-        let driven = TcpDriven::connect(address, &label, &identity, &within(&options, deadline, &label)?)
+        let driven = options
+            .until(deadline, &label)
+            .and_then(|options| TcpDriven::connect(address, &label, &identity, &options))
             .map_err(|error| Failure::of(&error))?;
         let peer = driven.peer().clone();
         let stop = StopConditions::new(interrupted);
@@ -310,19 +312,8 @@ impl Link {
         if self.is_closed() {
             return Err(TransportError::Closed { peer: name.clone() });
         }
-        let options = within(&self.options, deadline, name)
-            .map_err(|_| TransportError::TimedOut { peer: name.clone(), doing: "connecting" })?;
-        let lane = TcpDriven::connect(self.address, name, &self.identity, &options)?;
-        if lane.peer().incarnation != self.peer.incarnation {
-            return Err(TransportError::Refused {
-                peer: name.clone(),
-                code: Code::ExtentLost,
-                detail: "another process answers at its address now, which holds nothing of what this one advertised; \
-                         connect again"
-                    .to_owned(),
-            });
-        }
-        Ok(Box::new(lane))
+        let options = self.options.until(deadline, name)?;
+        of_incarnation(&self.peer, TcpDriven::connect(self.address, name, &self.identity, &options)?)
     }
 
     /// Connects a lane on a separate thread and waits for it, so that the wait ends if the link is closed.
@@ -404,12 +395,12 @@ impl fmt::Debug for Link {
     }
 }
 
-/// Options for a connection that must be up by `deadline`.
-fn within(options: &ConnectOptions, deadline: Instant, peer: &str) -> Result<ConnectOptions, Failure> {
-    let mut options = options.clone();
-    options.timeout = options.timeout.min(deadline.saturating_duration_since(clock::now()));
-    if options.timeout.is_zero() {
-        return Err(Failure::timed_out(peer, "connecting"));
+/// Returns a new lane, unless another incarnation of `peer` has answered it.
+fn of_incarnation(peer: &PeerIdentity, lane: impl Driven + 'static) -> Result<Box<dyn Driven>, TransportError> {
+    if lane.peer().incarnation == peer.incarnation {
+        return Ok(Box::new(lane));
     }
-    Ok(options)
+    let detail =
+        "another process answers at its address now, which holds nothing of what this one advertised; connect again";
+    Err(TransportError::Refused { peer: peer.name.clone(), code: Code::ExtentLost, detail: detail.to_owned() })
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_transport::{ConnectOptions, Driven, Identity, PeerIdentity, TcpxDriven, TcpxOptions, TransportError};
-use weft_wire::Code;
 
 use crate::FastTransport;
-use weft_sys::clock;
+use crate::link::of_incarnation;
 
 /// Connects to one peer through bounce buffers.
 pub struct BounceTransport {
@@ -27,17 +26,8 @@ pub struct BounceTransport {
 impl FastTransport for BounceTransport {
     fn dial(&self, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
         let name = &self.peer.name;
-        let timeout = self.connect.timeout.min(deadline.saturating_duration_since(clock::now()));
-        if timeout.is_zero() {
-            return Err(TransportError::TimedOut { peer: name.clone(), doing: "connecting" });
-        }
-        let options = ConnectOptions { timeout, ..self.connect.clone() };
-        let lane = TcpxDriven::connect(self.address, name, &self.identity, &options, self.tcpx)?;
-        if lane.peer().incarnation != self.peer.incarnation {
-            let detail = "another process answers at its address now; connect again".to_owned();
-            return Err(TransportError::Refused { peer: name.clone(), code: Code::ExtentLost, detail });
-        }
-        Ok(Box::new(lane))
+        let options = self.connect.until(deadline, name)?;
+        of_incarnation(&self.peer, TcpxDriven::connect(self.address, name, &self.identity, &options, self.tcpx)?)
     }
 
     fn transport(&self) -> &'static str {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use weft_sys::memory::Span;
 use weft_wire::{Flags, Header, Kind, RANGES_MAX, Range, total_bytes};
 
-use crate::connections::pending_requests::{spans_bytes, zero};
+use crate::connections::spans::{spans_bytes, zero};
 use crate::{Lane, Request, TransportError};
 
 /// What fits in one frame: ranges, and the memory they are read into or written from.

@@ -15,7 +15,7 @@ use weft_sys::memory::Span;
 use weft_wire::{Flags, Header, Kind, Range, WireError};
 
 use crate::connections::pending_requests::check_outstanding;
-use crate::connections::pending_requests::{spans_bytes, zero};
+use crate::connections::spans::{gather, spans_bytes, zero};
 use crate::{Lane, PeerIdentity, Reply, Request, TransportError};
 
 /// Why an operation on a fast path failed.
@@ -189,12 +189,7 @@ impl<P: FastPath> FastLane<P> {
         self.tcp.post(request, deadline)?;
         let opening = (request.header.kind == Kind::Open).then(|| {
             let mut bytes = vec![0; spans_bytes(request.payload)];
-            let mut rest = &mut bytes[..];
-            for span in request.payload {
-                let (part, after) = rest.split_at_mut(span.len());
-                span.copy_to(part);
-                rest = after;
-            }
+            gather(request.payload, 0, Span::of(&mut bytes));
             (request.header, bytes)
         });
         self.sent.push_back(opening);

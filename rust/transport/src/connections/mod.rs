@@ -20,6 +20,7 @@ pub(crate) mod plain_tls_or_compressed;
 pub(crate) mod record_buffers;
 pub(crate) mod retry;
 pub(crate) mod round_trip_tiers;
+pub(crate) mod spans;
 pub(crate) mod spin;
 pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;

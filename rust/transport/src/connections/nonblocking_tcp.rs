@@ -18,7 +18,6 @@ use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submissi
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::plain_tls_or_compressed::Stream;
 use crate::connections::spin::SLEEP_SLICE;
-use crate::connections::waiting_for_answers::Connection;
 use crate::{PeerIdentity, TransportError};
 
 /// Most bytes one turn moves in each direction, because other lanes of the same driver wait meanwhile.
@@ -117,6 +116,10 @@ impl<R: Receiver> TcpConnection<R> {
         }
     }
 
+    pub(crate) fn check_open(&self) -> Result<(), TransportError> {
+        if self.open { Ok(()) } else { Err(TransportError::Closed { peer: self.peer.name.clone() }) }
+    }
+
     pub(crate) fn garbage(&mut self, cause: WireError) -> TransportError {
         self.close();
         TransportError::Garbage { peer: self.peer.name.clone(), cause }
@@ -130,9 +133,7 @@ impl<R: Receiver> TcpConnection<R> {
     /// Moves one turn's share in both directions. `wait` says whether the first receive may sleep, for one slice of the
     /// socket's time-out; if it did, the turn ends there.
     fn turn(&mut self, finished: &mut Vec<Finished>, mut wait: Wait) -> Result<bool, TransportError> {
-        if !self.open {
-            return Err(TransportError::Closed { peer: self.peer.name.clone() });
-        }
+        self.check_open()?;
         let (mut out, mut into) = (TURN_BYTES_MAX, TURN_BYTES_MAX);
         let mut moved = false;
         loop {
@@ -172,9 +173,7 @@ impl<R: Receiver> Driven for TcpConnection<R> {
     }
 
     fn send_sleeping(&mut self) -> Result<(), TransportError> {
-        if !self.open {
-            return Err(TransportError::Closed { peer: self.peer.name.clone() });
-        }
+        self.check_open()?;
         self.send_step(Wait::Yes).map(drop)
     }
 
@@ -224,8 +223,10 @@ impl<R: Receiver> Driven for TcpConnection<R> {
     }
 }
 
-impl<R: Receiver> Connection for TcpConnection<R> {
-    fn watch_link(&mut self, header: &mut Header, payload_bytes: usize) {
+/// The steps of a thread that waits for its answers.
+impl<R: Receiver> TcpConnection<R> {
+    /// Counts the payload of the next request, and marks its header if compression begins with it.
+    pub(crate) fn watch_link(&mut self, header: &mut Header, payload_bytes: usize) {
         // Everything before this request must have left, because it is not compressed.
         if !self.compression_agreed || self.requests.is_unsent() || self.stream.is_unflushed() {
             return;
@@ -240,28 +241,19 @@ impl<R: Receiver> Connection for TcpConnection<R> {
         }
     }
 
-    fn requests(&mut self) -> &mut PendingRequests {
-        &mut self.requests
-    }
-
-    fn under_way(&self) -> Option<&Body> {
-        self.body.as_ref()
-    }
-
-    fn is_open(&self) -> bool {
-        self.open
-    }
-
-    fn is_unsent(&self) -> bool {
+    /// Whether anything is still to be sent.
+    pub(crate) fn is_unsent(&self) -> bool {
         self.requests.is_unsent() || self.stream.is_unflushed()
     }
 
-    fn send_step(&mut self, wait: Wait) -> Result<bool, TransportError> {
+    /// Sends what one call accepts. Returns whether anything moved.
+    pub(crate) fn send_step(&mut self, wait: Wait) -> Result<bool, TransportError> {
         let mut budget = usize::MAX;
         self.send(&mut budget, wait)
     }
 
-    fn receive_step(&mut self, finished: &mut Vec<Finished>, wait: Wait) -> Result<bool, TransportError> {
+    /// Receives, with one call, more of the oldest answer. Returns whether anything moved.
+    pub(crate) fn receive_step(&mut self, finished: &mut Vec<Finished>, wait: Wait) -> Result<bool, TransportError> {
         let mut budget = usize::MAX;
         R::receive(self, finished, &mut budget, wait)
     }

@@ -227,11 +227,7 @@ impl Peer {
     /// As [`TcpLane::connect`].
     pub fn ensure_lane(&mut self, deadline: Instant) -> Result<&mut dyn Lane, TransportError> {
         if self.lane.is_none() {
-            let mut options = self.options.clone();
-            options.timeout = options.timeout.min(deadline.saturating_duration_since(clock::now()));
-            if options.timeout.is_zero() {
-                return Err(TransportError::TimedOut { peer: self.address.node.clone(), doing: "connecting" });
-            }
+            let options = self.options.until(deadline, &self.address.node)?;
             let lane = TcpLane::connect(self.address.address, &self.address.node, &self.identity, &options)?;
             self.lane = Some(match &self.upgrade {
                 Some(upgrade) => upgrade.upgrade(Box::new(lane), deadline.min(clock::now() + self.options.timeout))?,

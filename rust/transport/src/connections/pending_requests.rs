@@ -10,6 +10,7 @@ use weft_wire::{Code, Flags, HEADER_BYTES, Header, Kind, MESSAGE_BYTES_MAX, RANG
 
 use crate::TransportError;
 use crate::connections::nonblocking_lane::{Finished, Forgotten, Outcome, Payload, Submission};
+use crate::connections::spans::{spans_bytes, zero};
 
 /// Most spans gathered into one send over several small requests.
 const GATHER_SPANS_MAX: usize = 64;
@@ -346,35 +347,6 @@ impl PendingRequests {
 /// The head of an answer that returns everything a read asked for.
 fn whole_answer(request: u64, bytes: usize) -> Header {
     Header { length: bytes as u64, ..Header::new(Kind::Reply, request) }
-}
-
-/// The total size of the spans.
-pub(crate) fn spans_bytes(spans: &[Span]) -> usize {
-    spans.iter().map(|span| span.len()).sum()
-}
-
-/// Bytes `from..to` of `spans`, as parts of them.
-pub fn parts(spans: &[Span], from: usize, to: usize) -> impl Iterator<Item = Span> {
-    let positions = spans.iter().scan(0, move |end, span| {
-        let start = *end;
-        *end += span.len();
-        (start < to).then_some((start, *end, span))
-    });
-    positions.filter(move |(_, end, _)| *end > from).map(move |(start, end, span)| {
-        let first = from.max(start);
-        span.part(first - start, to.min(end) - first).expect("within the span")
-    })
-}
-
-/// Fills the span with zeros, for an answer that is zero and brings no bytes.
-pub fn zero(span: Span) {
-    const ZEROS: [u8; 4096] = [0; 4096];
-    let mut done = 0;
-    while done < span.len() {
-        let len = (span.len() - done).min(ZEROS.len());
-        span.part(done, len).expect("within the span").copy_from(&ZEROS[..len]);
-        done += len;
-    }
 }
 
 #[cfg(test)]

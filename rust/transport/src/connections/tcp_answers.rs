@@ -10,7 +10,8 @@ use weft_wire::{Flags, HEADER_BYTES, WireError};
 use crate::TransportError;
 use crate::connections::nonblocking_lane::Finished;
 use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
-use crate::connections::pending_requests::{Body, PendingRequests, Sink, parts};
+use crate::connections::pending_requests::{Body, PendingRequests, Sink};
+use crate::connections::spans::{gather, parts, scatter};
 
 /// The buffer for several small answers in one receive.
 const INPUT_BYTES: usize = 32 << 10;
@@ -205,11 +206,7 @@ impl TcpDriven {
         match &mut body.sink {
             Sink::Spans => {
                 let front = self.requests.oldest().expect("a body belongs to the oldest");
-                let mut copied = 0;
-                for span in parts(&front.into, body.done, body.done + part) {
-                    span.copy_from(&bytes[copied..copied + span.len()]);
-                    copied += span.len();
-                }
+                scatter(Span::of_const(bytes), &front.into, body.done);
             }
             Sink::Collect(into) => into[body.done..body.done + part].copy_from_slice(bytes),
             Sink::Drop => {}
@@ -229,12 +226,7 @@ impl TcpDriven {
 
 /// Copies what was received into the memory of the oldest request.
 fn copy_landed(requests: &PendingRequests, into: &mut [u8]) {
-    let mut copied = 0;
-    for span in requests.oldest().map_or(&[][..], |front| &front.into) {
-        let part = span.len().min(into.len() - copied);
-        span.part(0, part).expect("part of a span").copy_to(&mut into[copied..copied + part]);
-        copied += part;
-    }
+    gather(&requests.oldest().expect("a body belongs to the oldest").into, 0, Span::of(into));
 }
 
 impl Receiver for InputBuffer {

@@ -32,8 +32,22 @@ impl Default for ConnectOptions {
     }
 }
 
+impl ConnectOptions {
+    /// The same options, for a connection to `peer` that must be up by `deadline`.
+    ///
+    /// # Errors
+    /// `TimedOut` if no time is left.
+    pub fn until(&self, deadline: Instant, peer: &str) -> Result<Self, TransportError> {
+        let timeout = self.timeout.min(deadline.saturating_duration_since(clock::now()));
+        if timeout.is_zero() {
+            return Err(TransportError::TimedOut { peer: peer.to_owned(), doing: "connecting" });
+        }
+        Ok(Self { timeout, ..self.clone() })
+    }
+}
+
 /// A connected, authenticated TCP connection for a thread that waits, with TLS if this process uses it.
-pub type TcpLane = BlockingLane<TcpDriven>;
+pub type TcpLane = BlockingLane<InputBuffer>;
 
 impl TcpLane {
     /// Connects to `address` and proves both sides' knowledge of the secret. Errors name the peer `label` until it has
@@ -48,10 +62,9 @@ impl TcpLane {
         options: &ConnectOptions,
     ) -> Result<Self, TransportError> {
         let deadline = clock::now() + options.timeout;
-        let stream = socket::connect(address, &options.socket, options.timeout)
-            .map_err(|cause| TransportError::Unreachable { peer: label.to_owned(), cause })?;
-        socket::set_waits(&stream, SLEEP_SLICE)
-            .map_err(|cause| TransportError::Unreachable { peer: label.to_owned(), cause })?;
+        let unreachable = |cause| TransportError::Unreachable { peer: label.to_owned(), cause };
+        let stream = socket::connect(address, &options.socket, options.timeout).map_err(unreachable)?;
+        socket::set_waits(&stream, SLEEP_SLICE).map_err(unreachable)?;
         let stream = Stream::connect(stream, identity.tls.as_deref(), label, deadline)?;
         let mut lane = Self::over(
             TcpDriven::before_handshake(stream, label, InputBuffer::new()),
@@ -82,20 +95,19 @@ impl TcpLane {
             self.close();
             return Err(TransportError::WrongSecret { peer: server.name });
         }
-        if let Err(fault) = self.connection_ref().stream.check_name(&server.name) {
+        if let Err(fault) = self.connection.stream.check_name(&server.name) {
             return Err(self.broken(|_| TransportError::Tls { peer: server.name, fault }));
         }
         let proof = ClientProof::prove(&identity.hello_key, &hello, &server);
-        let watch = LinkWatch::new(&self.connection_ref().stream, identity.compression);
+        let watch = LinkWatch::new(&self.connection.stream, identity.compression);
         let features = if watch.is_some() { FEATURE_COMPRESSION } else { 0 };
         let (head, _) = self.send_hello(Hello::Proof, &proof.proof, features, deadline)?;
         if head.kind != Kind::Reply {
             return Err(self.garbage(WireError::Payload("the answer to a proof is not a reply")));
         }
-        let connection = self.connection();
-        connection.peer = PeerIdentity { name: server.name, incarnation: server.incarnation };
+        self.connection.peer = PeerIdentity { name: server.name, incarnation: server.incarnation };
         if head.offset & features != 0 {
-            connection.agree_on_compression(watch);
+            self.connection.agree_on_compression(watch);
         }
         Ok(())
     }
@@ -128,6 +140,6 @@ impl TcpDriven {
 
     /// Converts a lane on which nothing is outstanding.
     pub fn over(lane: TcpLane) -> Self {
-        lane.into_connection()
+        lane.connection
     }
 }

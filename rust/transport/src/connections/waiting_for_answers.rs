@@ -14,65 +14,23 @@ use weft_sys::socket::Wait;
 use weft_wire::{Header, Refusal, WireError};
 
 use crate::connections::nonblocking_lane::{Driven, Finished, Outcome, Payload};
+use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
 use crate::connections::pending_requests::check_outstanding;
-use crate::connections::pending_requests::{Body, PendingRequests, Recipient};
+use crate::connections::pending_requests::{Body, Recipient};
 use crate::connections::spin::Step;
 use crate::{Lane, PeerIdentity, Reply, Request, Spin, TransportError};
 
-/// A connection that can be driven step by step.
-pub trait Connection: Driven {
-    /// The requests that are not answered.
-    fn requests(&mut self) -> &mut PendingRequests;
-
-    /// The answer being received.
-    fn under_way(&self) -> Option<&Body>;
-
-    /// Whether it can still be used.
-    fn is_open(&self) -> bool;
-
-    /// Whether anything is still to be sent.
-    fn is_unsent(&self) -> bool;
-
-    /// Counts the payload of the next request, and marks its header if compression begins with it.
-    fn watch_link(&mut self, header: &mut Header, payload_bytes: usize);
-
-    /// Sends what one call accepts. Returns whether anything moved.
-    ///
-    /// # Errors
-    /// The connection broke.
-    fn send_step(&mut self, wait: Wait) -> Result<bool, TransportError>;
-
-    /// Receives, with one call, more of the oldest answer. Returns whether anything moved.
-    ///
-    /// # Errors
-    /// The connection broke.
-    fn receive_step(&mut self, finished: &mut Vec<Finished>, wait: Wait) -> Result<bool, TransportError>;
-}
-
 /// A connection with a thread that waits for its answers.
-pub struct BlockingLane<C: Connection> {
-    connection: C,
+pub struct BlockingLane<R: Receiver> {
+    pub(crate) connection: TcpConnection<R>,
     spin: Spin,
     finished: Vec<Finished>,
     posted: u64,
 }
 
-impl<C: Connection> BlockingLane<C> {
-    pub(crate) fn over(connection: C, spin: Spin) -> Self {
+impl<R: Receiver> BlockingLane<R> {
+    pub(crate) fn over(connection: TcpConnection<R>, spin: Spin) -> Self {
         Self { connection, spin, finished: Vec::with_capacity(1), posted: 0 }
-    }
-
-    pub(crate) fn connection(&mut self) -> &mut C {
-        &mut self.connection
-    }
-
-    pub(crate) fn connection_ref(&self) -> &C {
-        &self.connection
-    }
-
-    /// The connection itself, for a driver that never blocks.
-    pub(crate) fn into_connection(self) -> C {
-        self.connection
     }
 
     /// Sends one request with a small payload and returns its small answer, which may be of any kind.
@@ -85,7 +43,7 @@ impl<C: Connection> BlockingLane<C> {
         let header = Header { length: payload.len() as u64, ..header };
         let payload = Payload::Owned(payload.to_vec());
         self.posted += 1;
-        self.connection.requests().enter(self.posted, header, &[], payload, Spans::new(), Recipient::Handshake);
+        self.connection.requests.enter(self.posted, header, &[], payload, Spans::new(), Recipient::Handshake);
         self.send_all(deadline)?;
         self.receive(deadline, |_| false)?;
         match self.take_outcome() {
@@ -111,7 +69,7 @@ impl<C: Connection> BlockingLane<C> {
         deadline: Instant,
         mut enough: impl FnMut(&Body) -> bool,
     ) -> Result<(), TransportError> {
-        while self.finished.is_empty() && !self.connection.under_way().is_some_and(&mut enough) {
+        while self.finished.is_empty() && !self.connection.body.as_ref().is_some_and(&mut enough) {
             self.receive_once(deadline)?;
         }
         Ok(())
@@ -160,10 +118,8 @@ impl<C: Connection> BlockingLane<C> {
 
     /// Checks that there is an outstanding request whose answer comes next.
     pub(crate) fn turn(&mut self) -> Result<(), TransportError> {
-        if !self.connection.is_open() {
-            return Err(TransportError::Closed { peer: self.connection.peer().name.clone() });
-        }
-        if self.connection.outstanding() == 0 || self.connection.under_way().is_some() {
+        self.connection.check_open()?;
+        if self.connection.outstanding() == 0 || self.connection.body.is_some() {
             // The caller's count of requests is wrong, so answers on this lane can no longer be matched.
             return Err(self.broken(|peer| TransportError::Closed { peer }));
         }
@@ -171,15 +127,13 @@ impl<C: Connection> BlockingLane<C> {
     }
 
     fn receive_into(&mut self, into: &[Span]) {
-        self.connection.requests().oldest_mut().expect("it is outstanding").receive_into(into);
+        self.connection.requests.oldest_mut().expect("it is outstanding").receive_into(into);
     }
 }
 
-impl<C: Connection> Lane for BlockingLane<C> {
+impl<R: Receiver> Lane for BlockingLane<R> {
     fn post(&mut self, mut request: Request<'_>, deadline: Instant) -> Result<(), TransportError> {
-        if !self.connection.is_open() {
-            return Err(TransportError::Closed { peer: self.connection.peer().name.clone() });
-        }
+        self.connection.check_open()?;
         check_outstanding(self.connection.outstanding())?;
         let payload = if request.payload.is_empty() {
             Payload::Empty
@@ -188,7 +142,7 @@ impl<C: Connection> Lane for BlockingLane<C> {
         };
         self.connection.watch_link(&mut request.header, payload.len());
         self.posted += 1;
-        let requests = self.connection.requests();
+        let requests = &mut self.connection.requests;
         requests.enter(self.posted, request.header, request.ranges, payload, Spans::new(), Recipient::Waiter);
         self.send_all(deadline)
     }
@@ -202,7 +156,7 @@ impl<C: Connection> Lane for BlockingLane<C> {
             let reply = Reply { header, filled: 0 };
             return Ok(Reply { filled: reply.bytes(), ..reply });
         }
-        let body = self.connection.under_way().expect("it has begun");
+        let body = self.connection.body.as_ref().expect("it has begun");
         Ok(Reply { header: body.header, filled: body.done })
     }
 
@@ -216,7 +170,7 @@ impl<C: Connection> Lane for BlockingLane<C> {
         if filled >= at_least {
             return Ok(filled);
         }
-        let Some(body) = self.connection.under_way() else {
+        let Some(body) = self.connection.body.as_ref() else {
             return Err(TransportError::Closed { peer: self.connection.peer().name.clone() });
         };
         let total = body.total;
@@ -225,7 +179,7 @@ impl<C: Connection> Lane for BlockingLane<C> {
         self.receive(deadline, |body| body.done >= at_least)?;
         match self.take_outcome() {
             Some(_) => Ok(total),
-            None => Ok(self.connection.under_way().map_or(total, |body| body.done)),
+            None => Ok(self.connection.body.as_ref().map_or(total, |body| body.done)),
         }
     }
 
@@ -242,7 +196,7 @@ impl<C: Connection> Lane for BlockingLane<C> {
     }
 }
 
-impl<C: Connection> fmt::Debug for BlockingLane<C> {
+impl<R: Receiver> fmt::Debug for BlockingLane<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BlockingLane")
             .field("peer", self.connection.peer())

@@ -15,8 +15,8 @@ use std::sync::{Arc, RwLockReadGuard};
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
-use crate::connections::pending_requests::zero;
 use crate::lender::undo_log_file::{Kept, UndoLogFile};
+use crate::zero;
 
 /// Pages in a stripe.
 const STRIPE_PAGES: u64 = STRIPE_BYTES / PAGE_BYTES as u64;

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::socket::{self, Wait};
-use weft_unpack::{Block, BlockError, Carved, Order, Piece, Pool, Slot, SlotError, carve, lay_out};
+use weft_unpack::{Block, Carved, Order, Piece, Pool, Slot, carve, lay_out};
 use weft_wire::HEADER_BYTES;
 
 use crate::connections::nonblocking_lane::{Finished, Outcome};
@@ -18,7 +18,7 @@ use crate::connections::pending_requests::{Sink, Waiting};
 use crate::connections::plain_tls_or_compressed::Stream;
 use crate::connections::tcp_connect::{ConnectOptions, TcpLane};
 use crate::connections::tls;
-use crate::connections::waiting_for_answers::{BlockingLane, Connection};
+use crate::connections::waiting_for_answers::BlockingLane;
 use crate::{Compression, Identity, Reply, Spin, TransportError};
 
 /// Most received parts that a program may hold before it gives one back: what NCCL's queue has, and at 4 MiB each more
@@ -110,16 +110,6 @@ impl Bounce {
         bytes
     }
 
-    /// Turns waiting bytes into a block that another device gathers.
-    pub fn carve(&mut self, bytes: u64, at: u64, target_bytes: u64) -> Result<Carved, BlockError> {
-        carve(&mut self.pool, bytes, at, target_bytes, &[])
-    }
-
-    /// Takes back the slot of such a block.
-    pub fn give_back(&mut self, slot: Slot) -> Result<(), SlotError> {
-        self.pool.give_back(slot)
-    }
-
     /// Unpacks waiting bytes of an answer into `target`. The answer has `total` bytes, of which `done` are there.
     /// Returns the new count.
     pub fn unpack(&mut self, target: &[Span], mut done: usize, total: usize) -> usize {
@@ -194,7 +184,7 @@ impl TcpxDriven {
         let bounce = Bounce::new(tcpx).map_err(unreachable)?;
         // Blocks are gathered from the buffer as they came, so nothing may be compressed.
         let identity = identity.clone().with_compression(Compression::Off);
-        let tcp = TcpLane::connect(address, label, &identity, options)?.into_connection();
+        let tcp = TcpLane::connect(address, label, &identity, options)?.connection;
         if tcp.stream.plain().is_none() {
             return Err(TransportError::BadArgument(format!(
                 "tcpx cannot be used with TLS, which this process requires; unset {} or leave tcpx out",
@@ -241,12 +231,6 @@ impl TcpxDriven {
             Sink::Drop => body.done += self.receiver.bounce.drop_bytes(body.total - body.done),
         }
         self.end_if_complete(finished)
-    }
-
-    /// Counts bytes that the caller took out of the buffer.
-    fn taken(&mut self, bytes: usize, finished: &mut Vec<Finished>) {
-        self.body.as_mut().expect("a body is under way").done += bytes;
-        self.end_if_complete(finished);
     }
 
     fn end_if_complete(&mut self, finished: &mut Vec<Finished>) -> bool {
@@ -302,7 +286,7 @@ pub enum Taken {
 }
 
 /// A connected, authenticated TCP connection that receives into a bounce buffer, for a thread that waits.
-pub type TcpxLane = BlockingLane<TcpxDriven>;
+pub type TcpxLane = BlockingLane<Unpacking>;
 
 impl TcpxLane {
     /// Connects as [`crate::TcpLane`] does.
@@ -322,7 +306,7 @@ impl TcpxLane {
 
     /// The bounce buffer, for a device that gathers from it. It exists as long as the lane.
     pub fn bounce(&self) -> Span {
-        self.connection_ref().receiver.bounce.span()
+        self.connection.receiver.bounce.span()
     }
 
     /// Receives only the head of the oldest answer; its payload is then taken with [`TcpxLane::take`].
@@ -332,18 +316,18 @@ impl TcpxLane {
     pub fn begin_blocks(&mut self, deadline: Instant) -> Result<Reply, TransportError> {
         self.turn()?;
         // Accept any length: a caller that takes blocks bounds each by its own target.
-        self.connection().requests().oldest_mut().expect("it is outstanding").expected = usize::MAX;
-        self.connection().receiver.takes_blocks = true;
+        self.connection.requests.oldest_mut().expect("it is outstanding").expected = usize::MAX;
+        self.connection.receiver.takes_blocks = true;
         let received = self.receive(deadline, |body| !body.is_refusal());
         if let Err(error) = received {
-            self.connection().receiver.takes_blocks = false;
+            self.connection.receiver.takes_blocks = false;
             return Err(error);
         }
         match self.take_outcome() {
             Some(Outcome::Done(header, _)) => Ok(Reply { header, filled: 0 }),
             Some(Outcome::Refused(refusal)) => Err(self.refused(refusal)),
             None => {
-                let body = self.connection_ref().under_way().expect("it has begun");
+                let body = self.connection.body.as_ref().expect("it has begun");
                 Ok(Reply { header: body.header, filled: 0 })
             }
         }
@@ -351,7 +335,7 @@ impl TcpxLane {
 
     /// Bytes of the current answer that were not taken yet.
     pub fn remaining(&self) -> usize {
-        self.connection_ref().under_way().map_or(0, |body| body.total - body.done)
+        self.connection.body.as_ref().map_or(0, |body| body.total - body.done)
     }
 
     /// Waits for the next block of the current answer, for offset `at` in a target of `target_bytes`.
@@ -364,13 +348,15 @@ impl TcpxLane {
             if wanted == 0 {
                 return Ok(Taken::Complete);
             }
-            match self.connection().receiver.bounce.carve(wanted as u64, at, target_bytes) {
+            match carve(&mut self.connection.receiver.bounce.pool, wanted as u64, at, target_bytes, &[]) {
                 Ok(Carved::Block(slot, block)) => {
-                    self.taken(usize::try_from(block.total_bytes()).expect("at most 4 MiB"));
+                    let body = self.connection.body.as_mut().expect("a body is under way");
+                    body.done += usize::try_from(block.total_bytes()).expect("at most 4 MiB");
+                    self.connection.end_if_complete(&mut Vec::new());
                     return Ok(Taken::Block(slot, block));
                 }
                 Ok(Carved::Held) => return Ok(Taken::Full),
-                Ok(Carved::Nothing) if !self.connection().receiver.bounce.has_room() => return Ok(Taken::Full),
+                Ok(Carved::Nothing) if !self.connection.receiver.bounce.has_room() => return Ok(Taken::Full),
                 Ok(Carved::Nothing) => self.receive_once(deadline)?,
                 Err(error) => return Err(TransportError::BadArgument(error.to_string())),
             }
@@ -382,15 +368,7 @@ impl TcpxLane {
     /// # Errors
     /// `BadArgument` if it is not the oldest one held; nothing changes then.
     pub fn give_back(&mut self, slot: Slot) -> Result<(), TransportError> {
-        self.connection()
-            .receiver
-            .bounce
-            .give_back(slot)
-            .map_err(|error| TransportError::BadArgument(error.to_string()))
-    }
-
-    fn taken(&mut self, bytes: usize) {
-        let mut finished = Vec::new();
-        self.connection().taken(bytes, &mut finished);
+        let pool = &mut self.connection.receiver.bounce.pool;
+        pool.give_back(slot).map_err(|error| TransportError::BadArgument(error.to_string()))
     }
 }

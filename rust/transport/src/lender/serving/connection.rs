@@ -154,15 +154,7 @@ impl Connection {
         if !matches!(self.phase, Phase::Waiting { request: waiting } if waiting == request) {
             return;
         }
-        let answer = match answer {
-            Ok(body) => {
-                let mut header = Header::new(Kind::Reply, request);
-                header.length = body.len() as u64;
-                Answer::Frame(header, body)
-            }
-            Err(refusal) => Answer::Refuse(refusal),
-        };
-        self.answer(shared, request, answer);
+        self.answer(shared, request, answer.map_or_else(Answer::Refuse, |body| Answer::reply(request, body)));
     }
 
     /// Whether the peer proved the secret.
@@ -335,7 +327,7 @@ impl Connection {
                 if *left > 0 {
                     return Ok(false);
                 }
-                self.answer(shared, request, Answer::Frame(Header::new(Kind::Reply, request), Vec::new()));
+                self.answer(shared, request, Answer::reply(request, Vec::new()));
                 Ok(true)
             }
             Phase::Discard { header, left, refusal } => {
@@ -385,11 +377,7 @@ impl Connection {
             Landed::All => {
                 Counters::add(&shared.counters.writes, 1);
                 Counters::add(&shared.counters.write_bytes, header.length);
-                self.answer(
-                    shared,
-                    header.request,
-                    Answer::Frame(Header::new(Kind::Reply, header.request), Vec::new()),
-                );
+                self.answer(shared, header.request, Answer::reply(header.request, Vec::new()));
             }
             Landed::Refused(refusal) => {
                 // The staged bytes are dropped with the landing; `left` does not count them.

@@ -133,7 +133,7 @@ impl GpuLanding {
         };
         // Meanwhile, the GPU copies the previous buffer.
         let received = socket::receive(stream, &[room], Wait::No);
-        if let Err(refusal) = self.settle() {
+        if let Err(refusal) = settle(&mut self.running) {
             self.left -= received.as_ref().map_or(0, |bytes| *bytes as u64);
             return Ok(Landed::Refused(refusal));
         }
@@ -154,7 +154,7 @@ impl GpuLanding {
         if self.filled < STAGED_BYTES && self.left > 0 {
             return Ok(());
         }
-        self.settle()?;
+        settle(&mut self.running)?;
         let stay = self.target.extent.gate.stay(self.target.generation)?;
         self.target.extent.check_writer(self.target.writer.0, self.target.writer.1)?;
         let buffer = self.buffer.take().expect("it holds the bytes");
@@ -162,14 +162,7 @@ impl GpuLanding {
         let copying = buffer.scatter(&targets).map_err(|error| gpu_failed(&error))?;
         self.running = Some((copying, stay));
         // Confirm the write only once the GPU has its last bytes.
-        if self.left == 0 { self.settle() } else { Ok(()) }
-    }
-
-    fn settle(&mut self) -> Result<(), Refusal> {
-        match self.running.take() {
-            Some((mut copying, _stay)) => copying.wait().map_err(|error| gpu_failed(&error)),
-            None => Ok(()),
-        }
+        if self.left == 0 { settle(&mut self.running) } else { Ok(()) }
     }
 }
 
@@ -218,10 +211,7 @@ impl GpuAnswer {
     /// # Errors
     /// The GPU failed.
     pub fn settle(&mut self) -> Result<(), Refusal> {
-        match self.running.take() {
-            Some((mut copying, _stay)) => copying.wait().map_err(|error| gpu_failed(&error)),
-            None => Ok(()),
-        }
+        settle(&mut self.running)
     }
 
     fn stage(&mut self) -> Result<(), Refusal> {
@@ -240,4 +230,9 @@ impl GpuAnswer {
 
 fn gpu_failed(error: &CudaError) -> Refusal {
     Refusal::new(Code::Internal, error.to_string())
+}
+
+/// Waits for the running copy, if there is one, and only then leaves the gate.
+fn settle(running: &mut Option<(Copying, Stay)>) -> Result<(), Refusal> {
+    running.take().map_or(Ok(()), |(mut copying, _stay)| copying.wait().map_err(|error| gpu_failed(&error)))
 }

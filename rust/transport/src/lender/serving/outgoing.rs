@@ -11,8 +11,8 @@ use weft_wire::{Code, HEADER_BYTES, Refusal};
 
 use super::gpu_payload::GpuAnswer;
 use super::requests::Answer;
-use crate::Extent;
 use crate::cache::pages::Block;
+use crate::{Extent, parts};
 
 /// An answer being sent.
 pub struct Outgoing {
@@ -47,21 +47,9 @@ impl Outgoing {
 /// The spans left to send, limited to `bytes_max`.
 pub fn unsent(outgoing: &Outgoing, sent: usize, bytes_max: usize) -> Vec<Span> {
     let mut spans = Vec::with_capacity(outgoing.parts.len() + 1);
-    let (mut skip, mut room) = (sent, bytes_max);
     let head = Span::of_const(&outgoing.head);
-    for span in std::iter::once(head).chain(outgoing.parts.iter().copied()) {
-        if skip >= span.len() {
-            skip -= span.len();
-            continue;
-        }
-        let len = (span.len() - skip).min(room);
-        if len == 0 || spans.len() == socket::SPANS_MAX {
-            break;
-        }
-        spans.push(span.part(skip, len).expect("bounded by the span"));
-        room -= len;
-        skip = 0;
-    }
+    let all = std::iter::once(&head).chain(&outgoing.parts);
+    spans.extend(parts(all, sent, sent + bytes_max).take(socket::SPANS_MAX));
     spans
 }
 

@@ -100,6 +100,13 @@ pub enum Answer {
     RefuseAndClose(Refusal),
 }
 
+impl Answer {
+    /// The reply to a request, with this body.
+    pub fn reply(request: u64, body: Vec<u8>) -> Self {
+        Self::Frame(Header { length: body.len() as u64, ..Header::new(Kind::Reply, request) }, body)
+    }
+}
+
 /// What one connection has proved and opened.
 pub struct Session {
     event_loop: usize,
@@ -148,17 +155,11 @@ impl Session {
                 "the handshake is already complete",
             ))),
             Kind::Hello | Kind::Open | Kind::Message => Intake::Collect,
-            Kind::Read => Intake::Answer(match self.read(shared, header, ranges) {
-                Ok(answer) => answer,
-                Err(refusal) => Answer::Refuse(refusal),
-            }),
+            Kind::Read => Intake::Answer(self.read(shared, header, ranges).unwrap_or_else(Answer::Refuse)),
             Kind::Write if header.handle == RESERVED_BLOCKS => {
                 self.cache.check_write(header.length).map_or_else(Intake::Discard, |()| Intake::Fill)
             }
-            Kind::Write => match self.write(shared, header, ranges) {
-                Ok(target) => Intake::Land(target),
-                Err(refusal) => Intake::Discard(refusal),
-            },
+            Kind::Write => self.write(shared, header, ranges).map_or_else(Intake::Discard, Intake::Land),
             Kind::Credit | Kind::Cancel => Intake::Answer(Answer::Refuse(Refusal::new(
                 Code::NotSupported,
                 "this lane answers in order and needs no credits; there is nothing to cancel",
@@ -174,11 +175,8 @@ impl Session {
     pub fn collected(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Answer {
         match header.kind {
             Kind::Hello => self.hello(shared, header, &payload).unwrap_or_else(Answer::RefuseAndClose),
-            Kind::Open => match self.open(shared, header, &payload) {
-                Ok(answer) => answer,
-                Err(refusal) => Answer::Refuse(refusal),
-            },
-            _ => self.message(shared, header, payload),
+            Kind::Open => self.open(shared, header, &payload).unwrap_or_else(Answer::Refuse),
+            _ => self.message(shared, header, payload).unwrap_or_else(Answer::Refuse),
         }
     }
 
@@ -253,22 +251,14 @@ impl Session {
         Ok(Answer::Frame(reply, Vec::new()))
     }
 
-    fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Answer {
+    fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Result<Answer, Refusal> {
         let Stage::Known(peer) = &self.stage else { unreachable!("judge lets only known peers send messages") };
         Counters::add(&shared.counters.messages, 1);
         if let Some(operation) = CacheOperation::of_topic(header.tag) {
-            let answer = self.cache.answer(shared.store.caches(), operation, header.request, &payload);
-            return answer.unwrap_or_else(Answer::Refuse);
+            return self.cache.answer(shared.store.caches(), operation, header.request, &payload);
         }
         if let Some(request) = Unflushed::of_topic(header.tag) {
-            return match shared.answer_writer(request, &payload) {
-                Ok(answer) => {
-                    let mut reply = Header::new(Kind::Reply, header.request);
-                    reply.length = answer.len() as u64;
-                    Answer::Frame(reply, answer)
-                }
-                Err(refusal) => Answer::Refuse(refusal),
-            };
+            return Ok(Answer::reply(header.request, shared.answer_writer(request, &payload)?));
         }
         if header.tag != 0 {
             let ticket = header.flags.has(Flags::ANSWER).then_some(Ticket {
@@ -285,24 +275,15 @@ impl Session {
             };
             let own = |sink: &&Arc<dyn MessageSink>| !RESERVED_TOPICS.contains(&header.tag) && sink.takes(header.tag);
             if let Some(sink) = shared.sink.as_ref().filter(own) {
-                return match sink.take(message) {
-                    Ok(answer) => {
-                        let mut reply = Header::new(Kind::Reply, header.request);
-                        let answer = if ticket.is_some() { answer } else { Vec::new() };
-                        reply.length = answer.len() as u64;
-                        Answer::Frame(reply, answer)
-                    }
-                    Err(refusal) => Answer::Refuse(refusal),
-                };
+                let answer = sink.take(message)?;
+                return Ok(Answer::reply(header.request, if ticket.is_some() { answer } else { Vec::new() }));
             }
-            if let Err(refusal) = shared.put(message) {
-                return Answer::Refuse(refusal);
-            }
+            shared.put(message)?;
             if ticket.is_some() {
-                return Answer::Later;
+                return Ok(Answer::Later);
             }
         }
-        Answer::Frame(Header::new(Kind::Reply, header.request), Vec::new())
+        Ok(Answer::reply(header.request, Vec::new()))
     }
 
     /// The extent behind a handle, and its permitted use.
