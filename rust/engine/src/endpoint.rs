@@ -243,16 +243,7 @@ impl Endpoint {
             }
         }
         let number = self.link_next.fetch_add(1, Ordering::Relaxed);
-        let link = Link::connect(
-            number,
-            address,
-            Arc::clone(&self.identity),
-            self.connect.clone(),
-            &greeting,
-            self.interrupted,
-            deadline,
-        )?;
-        self.keep(link)
+        self.keep(self.link_to(number, address, &greeting, deadline)?)
     }
 
     /// Measures a few round trips to the endpoint at `address`, over a separate connection. Returns the fastest, and
@@ -263,8 +254,7 @@ impl Endpoint {
     pub fn measure(&self, address: SocketAddr, deadline: Instant) -> Result<(Duration, Facts), Failure> {
         self.check_open()?;
         let greeting = Greeting { port: 0, ..self.router.greeting() };
-        let (identity, options) = (Arc::clone(&self.identity), self.connect.clone());
-        let link = Arc::new(Link::connect(0, address, identity, options, &greeting, self.interrupted, deadline)?);
+        let link = Arc::new(self.link_to(0, address, &greeting, deadline)?);
         Ok((link.ping(deadline)?, self.facts(&link)))
     }
 
@@ -298,21 +288,17 @@ impl Endpoint {
         // Port 0 tells the peer that this answers its connection and must not be accepted in turn.
         greeting.port = 0;
         let number = self.link_next.fetch_add(1, Ordering::Relaxed);
-        let deadline = clock::now() + self.connect.timeout;
-        let link = Link::connect(
-            number,
-            address,
-            Arc::clone(&self.identity),
-            self.connect.clone(),
-            &greeting,
-            self.interrupted,
-            deadline,
-        )?;
+        let link = self.link_to(number, address, &greeting, clock::now() + self.connect.timeout)?;
         if link.peer.incarnation != incoming.peer.1 {
             let detail = format!("{name} is gone; another process answers at {address}");
             return Err(Failure::new("disconnected", name, detail));
         }
         self.keep(link).map(Some)
+    }
+
+    fn link_to(&self, number: u64, address: SocketAddr, own: &Greeting, deadline: Instant) -> Result<Link, Failure> {
+        let (identity, options) = (Arc::clone(&self.identity), self.connect.clone());
+        Link::connect(number, address, identity, options, own, self.interrupted, deadline)
     }
 
     fn keep(&self, link: Link) -> Result<Arc<Link>, Failure> {

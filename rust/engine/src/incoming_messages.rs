@@ -92,11 +92,10 @@ impl Router {
     }
 
     fn greeted(&self, peer: PeerKey, greeting: Greeting) -> Vec<u8> {
-        if greeting.port == 0 {
-            // It answers a connection that this side made.
-            return ControlMessage::Greet(self.greeting()).encode(0, 0);
+        // Port 0 answers a connection that this side made.
+        if greeting.port != 0 {
+            self.incoming.add(Incoming { peer, greeting });
         }
-        self.incoming.add(Incoming { peer, greeting });
         ControlMessage::Greet(self.greeting()).encode(0, 0)
     }
 

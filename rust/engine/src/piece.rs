@@ -1,7 +1,7 @@
 //! Cuts a transfer into pieces that fit one request each.
 
 use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 use weft_cuda::Staged;
@@ -57,25 +57,14 @@ pub struct StagedPiece {
 /// The pieces of a transfer. A single piece, as in small transfers, needs no allocation.
 pub type Pieces = SmallVec<[Piece; 1]>;
 
-static NO_RANGES: LazyLock<Arc<[Range]>> = LazyLock::new(|| Arc::new([]));
-
-/// An empty list of ranges, without an allocation.
-pub fn no_ranges() -> Arc<[Range]> {
-    Arc::clone(&NO_RANGES)
-}
-
 impl Piece {
     /// The request with number `id`, for a lane on which the advert has `handle`.
     pub fn submission(&self, id: u64, direction: Direction, handle: u64) -> Submission {
-        let kind = if direction == Direction::Read { Kind::Read } else { Kind::Write };
-        let mut header = Header::new(kind, 0);
-        header.handle = handle;
-        header.offset = self.offset;
-        header.length = self.length;
-        let (payload, into) = match direction {
-            Direction::Read => (Payload::Empty, self.spans.clone()),
-            Direction::Write => (Payload::Spans(self.spans.clone()), Spans::new()),
+        let (kind, payload, into) = match direction {
+            Direction::Read => (Kind::Read, Payload::Empty, self.spans.clone()),
+            Direction::Write => (Kind::Write, Payload::Spans(self.spans.clone()), Spans::new()),
         };
+        let header = Header { handle, offset: self.offset, length: self.length, ..Header::new(kind, 0) };
         Submission { id, header, ranges: Arc::clone(&self.ranges), payload, into }
     }
 }
@@ -94,7 +83,7 @@ impl Inquiry {
     pub fn of(advert: &Arc<Advert>) -> Self {
         let mut room = vec![0u8].into_boxed_slice();
         let spans = smallvec![Span::of(&mut room)];
-        let piece = Piece { advert: Arc::clone(advert), offset: 0, ranges: no_ranges(), spans, length: 1 };
+        let piece = Piece { advert: Arc::clone(advert), offset: 0, ranges: Arc::default(), spans, length: 1 };
         Self { pieces: smallvec![piece], _room: room }
     }
 }
@@ -133,7 +122,7 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
             return Err(Failure::new("read_only", &advert.owner, detail).at(&Advert::region_id(advert.buffer), first));
         }
         let ranges: Arc<[Range]> =
-            if first == last { no_ranges() } else { [first, last].map(|offset| Range { offset, length: 1 }).into() };
+            if first == last { Arc::default() } else { [first, last].map(|offset| Range { offset, length: 1 }).into() };
         let length = ranges.len().max(1);
         let spans = smallvec![Span::of(&mut bytes[..length])];
         pieces.push(Piece { advert: Arc::clone(advert), offset: first, ranges, spans, length: length as u64 });
@@ -153,7 +142,7 @@ pub fn cut(parts: &[Part], piece_bytes_max: u64) -> Pieces {
         return smallvec![Piece {
             advert: Arc::clone(&part.advert),
             offset: part.offset,
-            ranges: no_ranges(),
+            ranges: Arc::default(),
             spans: smallvec![part.span],
             length: part.span.len() as u64,
         }];
@@ -163,7 +152,7 @@ pub fn cut(parts: &[Part], piece_bytes_max: u64) -> Pieces {
     let close = |open: &mut Option<Unfinished>, pieces: &mut Pieces| {
         if let Some((advert, ranges, spans, length)) = open.take() {
             let offset = ranges[0].offset;
-            let ranges = if ranges.len() == 1 { no_ranges() } else { ranges.into() };
+            let ranges = if ranges.len() == 1 { Arc::default() } else { ranges.into() };
             pieces.push(Piece { advert, offset, ranges, spans, length });
         }
     };

@@ -21,7 +21,7 @@ use weft_transport::{
     ConnectOptions, Driven, Finished, Forgotten, Identity, Outcome, PathError, Payload, PeerIdentity, Submission,
     TcpDriven, TcpLane, TransportError, question,
 };
-use weft_wire::{Header, Kind, Range};
+use weft_wire::{Header, Kind};
 
 use crate::VerbsError;
 use crate::borrower_session::{Connector, KeyTarget, Keys, Pinning, Session};
@@ -154,9 +154,7 @@ impl RdmaDriven {
         let id = self.own_next;
         self.own_next += 1;
         self.own.insert(id, what);
-        let ranges: Arc<[Range]> = Arc::new([]);
-        let header = question(topic, body.len());
-        self.tcp.submit(Submission { id, header, ranges, payload: Payload::Owned(body), into: Spans::new() });
+        self.tcp.submit(Submission::owning(id, question(topic, body.len()), body));
     }
 
     /// Handles answers that came over TCP.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use weft_sys::lock::MutexExt;
 use weft_transport::{Driven, Finished, Outcome, Spin, Step, Submission, TransportError};
-use weft_wire::{Advert, Code, Kind, Refusal};
+use weft_wire::{Advert, Code, Header, Kind, Refusal};
 
 use crate::Failure;
 use crate::byte_counts::Moved;
@@ -132,7 +132,25 @@ impl AttemptError {
     }
 }
 
+/// The bytes with which `peer` answered a message, or its refusal.
+pub fn answer_of(outcome: Outcome, peer: &str) -> Result<Vec<u8>, Failure> {
+    match outcome {
+        Outcome::Done(_, answer) => Ok(answer),
+        Outcome::Refused(refusal) => Err(Failure::refused(peer, &refusal)),
+    }
+}
+
 impl CallerLane {
+    /// A lane that has not waited yet; `transport_number` is the transport number for which it was made.
+    pub fn new(lane: Option<OpenLane>, transport_number: u64, spin: Duration, stop: &StopConditions) -> Box<Self> {
+        Box::new(Self { lane, transport_number, spin: Spin::new(spin), stop: stop.clone(), finished: Vec::new() })
+    }
+
+    /// Sends one message and returns its outcome.
+    pub fn send_message(&mut self, header: Header, payload: Vec<u8>, deadline: Instant) -> Result<Outcome, Failure> {
+        self.request(Submission::owning(0, header, payload), deadline).map_err(|error| Failure::of(&error))
+    }
+
     /// Sends one request and returns its outcome.
     pub fn request(&mut self, submission: Submission, deadline: Instant) -> Result<Outcome, TransportError> {
         let lane = self.lane.as_mut().expect("the caller made sure of a lane");

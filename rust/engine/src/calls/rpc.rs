@@ -9,14 +9,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
-use weft_sys::memory::Spans;
-use weft_transport::{Outcome, Payload, Submission};
 use weft_wire::{Header, Kind, MESSAGE_BYTES_MAX};
 
 use crate::Failure;
-use crate::calls::caller_lane::{CallerLane, OpenLane};
+use crate::calls::caller_lane::{CallerLane, OpenLane, answer_of};
 use crate::link::Link;
-use crate::piece::no_ranges;
 
 /// Pings whose fastest answer gives the round-trip time.
 const PINGS: usize = 5;
@@ -35,18 +32,10 @@ impl Link {
             return Err(Failure::new("too_large", &self.peer.name, detail));
         }
         let header = weft_transport::question(topic, question.len());
-        let payload = Payload::Owned(question.to_vec());
         let (mut caller_lane, borrowed) = self.lane_to_ask(deadline)?;
-        match self.send(&mut caller_lane, header, payload, deadline)? {
-            Outcome::Done(_, answer) => {
-                self.asked(caller_lane, borrowed);
-                Ok(answer)
-            }
-            Outcome::Refused(refusal) => {
-                self.asked(caller_lane, borrowed);
-                Err(Failure::refused(&self.peer.name, &refusal))
-            }
-        }
+        let outcome = caller_lane.send_message(header, question.to_vec(), deadline)?;
+        self.asked(caller_lane, borrowed);
+        answer_of(outcome, &self.peer.name)
     }
 
     /// Measures a few round trips and returns the fastest.
@@ -55,12 +44,11 @@ impl Link {
     /// The connection's error.
     pub fn ping(self: &Arc<Self>, deadline: Instant) -> Result<Duration, Failure> {
         let (mut caller_lane, borrowed) = self.lane_to_ask(deadline)?;
-        let mut header = Header::new(Kind::Message, 0);
-        header.tag = TOPIC_PING;
+        let header = Header { tag: TOPIC_PING, ..Header::new(Kind::Message, 0) };
         let mut best = Duration::MAX;
         for _ in 0..PINGS {
             let started = clock::now();
-            self.send(&mut caller_lane, header, Payload::Empty, deadline)?;
+            caller_lane.send_message(header, Vec::new(), deadline)?;
             best = best.min(clock::since(started));
         }
         self.asked(caller_lane, borrowed);
@@ -88,16 +76,5 @@ impl Link {
             return;
         }
         if borrowed { self.give_back(caller_lane) } else { self.rpc_lanes.keep(caller_lane) }
-    }
-
-    fn send(
-        &self,
-        caller_lane: &mut CallerLane,
-        header: Header,
-        payload: Payload,
-        deadline: Instant,
-    ) -> Result<Outcome, Failure> {
-        let submission = Submission { id: 0, header, ranges: no_ranges(), payload, into: Spans::new() };
-        caller_lane.request(submission, deadline).map_err(|error| Failure::of(&error))
     }
 }

@@ -15,23 +15,21 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
 use weft_sys::clock;
 use weft_sys::lock::{MutexExt, wait_until};
-use weft_sys::memory::Spans;
 use weft_transport::{
-    ConnectOptions, Driven, Identity, Outcome, Payload, PeerIdentity, SLEEP_SLICE, Spin, Submission, TcpDriven,
-    TransportError,
+    ConnectOptions, Driven, Identity, PeerIdentity, SLEEP_SLICE, Submission, TcpDriven, TransportError,
 };
 use weft_wire::{Advert, Code, ControlMessage, Greeting, open_request};
 
 use crate::Failure;
 use crate::byte_counts::{Moved, reason};
-use crate::calls::caller_lane::{CallerLane, Idle, OpenLane, RpcLanes, StopConditions};
+use crate::calls::caller_lane::{CallerLane, Idle, OpenLane, RpcLanes, StopConditions, answer_of};
 use crate::link::tcp_after_refusal::WithTcpFallback;
-use crate::piece::{Part, no_ranges};
+use crate::piece::Part;
 
 /// Lanes of one link on which callers may wait at once; further callers take turns.
 pub(crate) const CALLER_LANES_MAX: usize = 4;
@@ -116,30 +114,15 @@ impl Link {
             .map_err(|error| Failure::of(&error))?;
         let peer = driven.peer().clone();
         let stop = StopConditions::new(interrupted);
-        let mut caller_lane = CallerLane {
-            lane: Some(OpenLane::new(Box::new(driven))),
-            transport_number: 0,
-            spin: Spin::new(options.spin),
-            stop: stop.clone(),
-            finished: Vec::new(),
-        };
+        let mut caller_lane = CallerLane::new(Some(OpenLane::new(Box::new(driven))), 0, options.spin, &stop);
         let message = ControlMessage::Greet(greeting.clone());
         // Greetings are not numbered: they may be repeated whenever a process connects.
         let payload = message.encode(writer, 0);
         let header = weft_transport::question(message.topic(), payload.len());
-        let submission =
-            Submission { id: 0, header, ranges: no_ranges(), payload: Payload::Owned(payload), into: Spans::new() };
-        let answered = caller_lane.request(submission, deadline).map_err(|error| Failure::of(&error))?;
-        let answer = match answered {
-            Outcome::Done(_, bytes) => bytes,
-            Outcome::Refused(refusal) => return Err(Failure::refused(&peer.name, &refusal)),
-        };
-        let theirs = match ControlMessage::decode(message.topic(), &answer) {
-            Ok((ControlMessage::Greet(theirs), _, _)) => theirs,
-            Ok(_) | Err(_) => {
-                let detail = format!("{} answered a greeting with something else; is it an endpoint?", peer.name);
-                return Err(Failure::new("bad_frame", &peer.name, detail));
-            }
+        let answer = answer_of(caller_lane.send_message(header, payload, deadline)?, &peer.name)?;
+        let Ok((ControlMessage::Greet(theirs), _, _)) = ControlMessage::decode(message.topic(), &answer) else {
+            let detail = format!("{} answered a greeting with something else; is it an endpoint?", peer.name);
+            return Err(Failure::new("bad_frame", &peer.name, detail));
         };
         Ok(Self {
             number,
@@ -152,7 +135,7 @@ impl Link {
             epoch: AtomicU64::new(1),
             transport_number: AtomicU64::new(0),
             extents: AtomicBool::new(false),
-            pool: Mutex::new(Pool { idle: vec![Box::new(caller_lane)], out: 0, queued: 0 }),
+            pool: Mutex::new(Pool { idle: vec![caller_lane], out: 0, queued: 0 }),
             freed: Condvar::new(),
             rpc_lanes: RpcLanes::default(),
             fast_transport: Mutex::new(None),
@@ -231,8 +214,7 @@ impl Link {
 
     /// Wraps a lane on which a caller can wait; `transport_number` is the transport number for which it was made.
     pub(crate) fn caller_lane(&self, lane: Option<OpenLane>, transport_number: u64) -> Box<CallerLane> {
-        let spin = Spin::new(self.options.spin);
-        Box::new(CallerLane { lane, transport_number, spin, stop: self.stop.clone(), finished: Vec::new() })
+        CallerLane::new(lane, transport_number, self.options.spin, &self.stop)
     }
 
     /// The deadline for a connection that is begun now.
@@ -346,7 +328,7 @@ impl Link {
     /// The request that opens an advert on a lane of this link, under `epoch`.
     pub fn opening(&self, id: u64, advert: &Advert, epoch: u64) -> Submission {
         let (header, payload) = open_request(advert.index(), advert.incarnation, self.writer, epoch, &advert.grant);
-        Submission { id, header, ranges: no_ranges(), payload: Payload::Owned(payload), into: Spans::new() }
+        Submission::owning(id, header, payload)
     }
 
     /// Takes an idle lane, if there is one.

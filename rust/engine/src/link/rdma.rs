@@ -16,12 +16,9 @@ pub struct Rdma {
     pub lender: Option<Lender>,
 }
 
-/// Connects lanes to one peer by queue pair.
-pub struct RdmaTransport(pub RdmaDialer);
-
-impl FastTransport for RdmaTransport {
+impl FastTransport for RdmaDialer {
     fn dial(&self, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
-        self.0.dial(deadline)
+        RdmaDialer::dial(self, deadline)
     }
 
     fn transport(&self) -> &'static str {

@@ -15,7 +15,7 @@ use weft_verbs::{EndpointRecord, Lender, Rail, RdmaDialer};
 use crate::byte_counts::{TRANSPORTS, reason};
 use crate::calls::caller_lane::OpenLane;
 use crate::ipc::IpcTransport;
-use crate::link::rdma::{Rdma, RdmaTransport};
+use crate::link::rdma::Rdma;
 use crate::link::tcpx::BounceTransport;
 use crate::link::{CALLER_LANES_MAX, FastTransport, Link};
 use crate::progress::Command;
@@ -90,9 +90,9 @@ impl Endpoint {
         deadline: Instant,
     ) -> Result<(), Failure> {
         self.check_open()?;
+        let unsupported = |detail: &str| Failure::new("not_supported", &link.peer.name, detail);
         if self.identity.speaks_tls() && matches!(transport, "rdma" | "tcpx") {
-            let detail = format!("this process uses TLS, and {transport} does not encrypt");
-            return Err(Failure::new("not_supported", &link.peer.name, detail));
+            return Err(unsupported(&format!("this process uses TLS, and {transport} does not encrypt")));
         }
         let (connect, identity) = (self.connect.clone(), Arc::clone(&self.identity));
         let (address, peer) = (link.address, link.peer.clone());
@@ -103,18 +103,12 @@ impl Endpoint {
                 return taken;
             }
             "ipc" => {
-                let Some(watch) = &self.watch else {
-                    let detail = "this endpoint does not use neighbours".to_owned();
-                    return Err(Failure::new("not_supported", &peer.name, detail));
-                };
+                let watch = self.watch.as_ref().ok_or_else(|| unsupported("this endpoint does not use neighbours"))?;
                 Arc::new(IpcTransport::new(link.greeting.socket.clone(), peer, self.now_ms, Arc::clone(watch)))
             }
             "rdma" => {
-                let Some(rdma) = self.rdma() else {
-                    let detail = "this endpoint uses no RDMA device".to_owned();
-                    return Err(Failure::new("not_supported", &peer.name, detail));
-                };
-                Arc::new(RdmaTransport(RdmaDialer::new(&rdma.rail, address, peer, identity, connect, expected)))
+                let rdma = self.rdma().ok_or_else(|| unsupported("this endpoint uses no RDMA device"))?;
+                Arc::new(RdmaDialer::new(&rdma.rail, address, peer, identity, connect, expected))
             }
             "tcpx" => {
                 let tcpx = self.bounce.lock_unpoisoned().unwrap_or_default();

@@ -4,7 +4,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_sys::readiness::Interest;
+use weft_sys::readiness::{Interest, Poller};
+use weft_transport::Driven;
 use weft_wire::{Advert, ControlMessage, Refusal};
 
 use crate::calls::caller_lane::OpenLane;
@@ -77,6 +78,16 @@ pub struct ConnectedLane {
     pub interest: Interest,
     /// The transport number for which it was made.
     pub transport_number: u64,
+}
+
+impl ConnectedLane {
+    /// Takes the lane out of the poller, and closes it.
+    pub fn close(&mut self, poller: &Poller) {
+        if let Some((descriptor, _)) = self.lane.driven.readiness() {
+            let _ = poller.remove(descriptor);
+        }
+        self.lane.driven.close();
+    }
 }
 
 /// The state of one lane.
@@ -174,13 +185,15 @@ impl LinkState {
 
     /// Whether anything waits or is outstanding.
     pub fn is_busy(&self) -> bool {
-        !self.queue.is_empty()
-            || !self.messages.is_empty()
-            || self.probe
-            || self
-                .slots
-                .iter()
-                .any(|slot| matches!(slot, Slot::Connected(connected) if connected.lane.driven.outstanding() > 0))
+        !self.queue.is_empty() || !self.messages.is_empty() || self.probe || self.waiting_lanes().next().is_some()
+    }
+
+    /// The lanes on which answers are outstanding.
+    pub fn waiting_lanes(&self) -> impl Iterator<Item = &dyn Driven> {
+        self.slots.iter().filter_map(|slot| match slot {
+            Slot::Connected(connected) if connected.lane.driven.outstanding() > 0 => Some(&*connected.lane.driven),
+            _ => None,
+        })
     }
 
     /// A connected lane.

@@ -27,40 +27,29 @@ impl Core {
     /// Ends a transfer in progress. `doing` says what the transfer was doing when its deadline passed; `None` means
     /// that the caller cancelled it.
     pub fn give_up(&mut self, id: u64, doing: Option<&str>) {
-        let status = |peer: &str| match doing {
+        let status = |peer: &str, doing: Option<&str>| match doing {
             Some(doing) => Status::Failed(Failure::timed_out(peer, doing)),
             None => Status::Cancelled,
         };
         if let Some(job) = self.jobs.get(&id) {
             let peer = self.links.get(&job.link).map_or("", |state| &state.link.peer.name);
-            let status = status(peer);
-            self.fail(id, status);
+            self.fail(id, status(peer, doing));
             return;
         }
-        if self.end_kept(id, &status("the GPU")) {
+        if self.end_kept(id, &status("the GPU", doing)) {
             return;
         }
         if let Some((send, actions)) = self.matching.take_waiting(id) {
-            let peer = &send.link.peer.name;
             let queued = send.transfer.poll() == Status::Queued;
             let doing = doing.map(|doing| if queued { "waiting for a receive to be posted" } else { doing });
-            let status = match doing {
-                Some(doing) => Status::Failed(Failure::timed_out(peer, doing)),
-                None => Status::Cancelled,
-            };
-            send.transfer.end(status);
+            send.transfer.end(status(&send.link.peer.name, doing));
             self.carry_out(actions);
             return;
         }
         if let Some(receive) = self.matching.take_receive(id, None) {
-            let peer = receive.link.peer.name.clone();
             let link = Arc::clone(&receive.link);
-            let status = match doing {
-                Some(_) => Status::Failed(Failure::timed_out(&peer, "waiting for something to be sent")),
-                None => Status::Cancelled,
-            };
             self.remove_messages(id, doing.is_some());
-            self.end_receive(receive, status);
+            self.end_receive(receive, status(&link.peer.name, doing.and(Some("waiting for something to be sent"))));
             let deadline = link.connect_deadline();
             self.send_messages(&link, vec![ControlMessage::Withdrawn { receive: id }], None, None, deadline);
             return;
@@ -68,8 +57,7 @@ impl Core {
         for RemovedMessages { peer, transfer, refusal } in self.remove_messages(id, doing.is_some()) {
             transfer.end(match (doing, refusal) {
                 (Some(_), Some(refusal)) => Status::Failed(Failure::not_taken(&peer, &refusal)),
-                (Some(_), None) => Status::Failed(Failure::timed_out(&peer, "receiving a message")),
-                (None, _) => Status::Cancelled,
+                _ => status(&peer, doing.and(Some("receiving a message"))),
             });
         }
     }
@@ -126,12 +114,7 @@ impl Core {
             }
         }
         for number in torn {
-            let peer = self.links.get(&number).map_or_else(String::new, |state| state.link.peer.name.clone());
-            self.lane_broke(
-                number,
-                CONTROL_LANE,
-                &TransportError::TimedOut { peer, doing: "cancelling a control message" },
-            );
+            self.break_lane(number, CONTROL_LANE, "cancelling a control message");
         }
         for (line_key, gap) in gaps {
             self.carry_out(self.matching.undo_pair(&line_key, id, gap));
@@ -197,8 +180,7 @@ impl Core {
             self.busy.insert(job.link);
         }
         for slot in torn {
-            let peer = self.links.get(&job.link).map_or_else(String::new, |state| state.link.peer.name.clone());
-            self.lane_broke(job.link, slot, &TransportError::TimedOut { peer, doing: "giving up a transfer" });
+            self.break_lane(job.link, slot, "giving up a transfer");
         }
         drop(abandoned);
         match (job.after, status) {
@@ -213,6 +195,12 @@ impl Core {
                 job.transfer.end(status);
             }
         }
+    }
+
+    /// Breaks a lane on which a request cannot be taken back, or an answer is overdue.
+    fn break_lane(&mut self, number: u64, slot: usize, doing: &'static str) {
+        let peer = self.links.get(&number).map_or_else(String::new, |state| state.link.peer.name.clone());
+        self.lane_broke(number, slot, &TransportError::TimedOut { peer, doing });
     }
 
     /// Ends everything on one link. Returns the receives that the peer may know of.
@@ -276,10 +264,7 @@ impl Core {
         if let Some(mut state) = self.links.remove(&number) {
             for slot in &mut state.slots {
                 if let Slot::Connected(connected) = slot {
-                    if let Some((descriptor, _)) = connected.lane.driven.readiness() {
-                        let _ = self.poller.remove(descriptor);
-                    }
-                    connected.lane.driven.close();
+                    connected.close(&self.poller);
                 }
             }
         }

@@ -39,16 +39,7 @@ impl Core {
     ) {
         let bytes = pieces.iter().map(|piece| piece.length).sum();
         let begins = pieces.first().map(|piece| (Arc::clone(&piece.advert), piece.offset));
-        let job = Job {
-            transfer,
-            link: link.number,
-            left: 0,
-            held: Pieces::new(),
-            inquiry: None,
-            begins,
-            bytes,
-            after: After::End,
-        };
+        let job = Job { begins, ..Job::new(transfer, link, bytes, After::End) };
         match inquiry {
             Some(inquiry) => {
                 let asked = inquiry.pieces.clone();
@@ -91,10 +82,7 @@ impl Core {
                 connected.transport_number != transport_number && connected.lane.driven.outstanding() == 0
             });
             if stale && let Slot::Connected(mut connected) = std::mem::replace(&mut state.slots[slot], Slot::Idle) {
-                if let Some((descriptor, _)) = connected.lane.driven.readiness() {
-                    let _ = self.poller.remove(descriptor);
-                }
-                connected.lane.driven.close();
+                connected.close(&self.poller);
             }
         }
         self.send_next_message(number, now);
@@ -255,11 +243,8 @@ impl Core {
         let slots = self.links.get(&number).map_or(0, |state| state.slots.len());
         let mut moved = false;
         for slot in 0..slots {
-            let outstanding = match self.links.get(&number).map(|state| &state.slots[slot]) {
-                Some(Slot::Connected(connected)) => connected.lane.driven.outstanding() > 0,
-                _ => false,
-            };
-            if outstanding {
+            let connected = self.links.get_mut(&number).and_then(|state| state.connected(slot));
+            if connected.is_some_and(|connected| connected.lane.driven.outstanding() > 0) {
                 moved |= self.advance_slot(number, slot);
             }
         }

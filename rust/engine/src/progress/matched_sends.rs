@@ -8,7 +8,7 @@ use weft_wire::{Code, ControlMessage};
 use crate::Failure;
 use crate::link::Link;
 use crate::link::work_queue::{CONTROL_LANE, OutgoingMessage, PIECE_BYTES_MAX, Slot};
-use crate::piece::{Direction, Inquiry, Part, Pieces, cut};
+use crate::piece::{Direction, Inquiry, Part, cut};
 use crate::progress::tag_matching::{Action, Credit, Gap, LineKey, Send};
 use crate::progress::{After, Command, Core, Job};
 use crate::transfer_handle::{Status, Transfer};
@@ -22,33 +22,16 @@ impl Core {
             return;
         }
         let (length, room) = (send.span.len() as u64, credit.advert.size_bytes);
+        let job = |after| Job::new(Arc::clone(&send.transfer), &send.link, length, after);
         if length > room {
             let inquiry = Inquiry::of(&credit.advert);
             let (asked, after) = (inquiry.pieces.clone(), After::TooLarge(line_key, room));
-            let job = Job { inquiry: Some(inquiry), ..Self::job_of(send, after) };
+            let job = Job { inquiry: Some(inquiry), ..job(after) };
             self.start(job, &send.link, Direction::Read, asked);
             return;
         }
         let parts = [Part { advert: Arc::clone(&credit.advert), offset: 0, span: send.span }];
-        self.start(
-            Self::job_of(send, After::Landed(line_key)),
-            &send.link,
-            Direction::Write,
-            cut(&parts, PIECE_BYTES_MAX),
-        );
-    }
-
-    fn job_of(send: &Send, after: After) -> Job {
-        Job {
-            transfer: Arc::clone(&send.transfer),
-            link: send.link.number,
-            left: 0,
-            held: Pieces::new(),
-            inquiry: None,
-            begins: None,
-            bytes: send.span.len() as u64,
-            after,
-        }
+        self.start(job(After::Landed(line_key)), &send.link, Direction::Write, cut(&parts, PIECE_BYTES_MAX));
     }
 
     /// Carries out the next steps of matched sends. Steps that move bytes go through the mailbox, so that one step
@@ -59,15 +42,11 @@ impl Core {
                 Action::Move(..) => self.mailbox.put(Command::Act(action)),
                 Action::Tell(send, receive) => {
                     let length = send.span.len() as u64;
-                    let outgoing = OutgoingMessage {
-                        message: ControlMessage::Landed { receive, length },
-                        sequence: None,
-                        deadline: send.transfer.deadline(),
-                        refusal: None,
-                        line: Some(send.line_key()),
-                        transfer: Some(send.transfer),
-                        ends: Some(length),
-                    };
+                    let message = ControlMessage::Landed { receive, length };
+                    let unsent = OutgoingMessage::without_transfer(message, send.transfer.deadline());
+                    let line = Some(send.line_key());
+                    let outgoing =
+                        OutgoingMessage { transfer: Some(send.transfer), ends: Some(length), line, ..unsent };
                     self.state_of(&send.link).messages.push_back(outgoing);
                     self.busy.insert(send.link.number);
                 }

@@ -30,7 +30,7 @@ use weft_wire::{Advert, ControlMessage};
 
 use crate::Failure;
 use crate::link::Link;
-use crate::link::work_queue::{LinkState, QueuedPiece, Slot};
+use crate::link::work_queue::{LinkState, QueuedPiece};
 use crate::piece::{Direction, Inquiry, Pieces};
 use crate::progress::tag_matching::{Action, LineKey, Matching, Receive};
 use crate::registered_buffers::Memory;
@@ -70,6 +70,13 @@ pub struct Job {
     pub begins: Option<(Arc<Advert>, u64)>,
     pub bytes: u64,
     pub after: After,
+}
+
+impl Job {
+    /// A job of `bytes` that has no pieces yet.
+    pub fn new(transfer: Arc<Transfer>, link: &Link, bytes: u64, after: After) -> Self {
+        Self { transfer, link: link.number, left: 0, held: Pieces::new(), inquiry: None, begins: None, bytes, after }
+    }
 }
 
 /// Commands to the thread.
@@ -302,7 +309,8 @@ impl Core {
                 continue;
             }
             let since = *waited_since.get_or_insert(now);
-            if self.is_outstanding() && now.duration_since(since) < self.spin.allowance(now) {
+            // Spinning may pay only while an answer is outstanding.
+            if self.waiting_lanes().next().is_some() && now.duration_since(since) < self.spin.allowance(now) {
                 continue;
             }
             self.sleep(&mut ready, now);
@@ -310,16 +318,9 @@ impl Core {
         self.end_all();
     }
 
-    /// Whether an answer is outstanding, so that spinning may pay.
-    fn is_outstanding(&self) -> bool {
-        self.busy.iter().any(|number| {
-            self.links.get(number).is_some_and(|state| {
-                state
-                    .slots
-                    .iter()
-                    .any(|slot| matches!(slot, Slot::Connected(connected) if connected.lane.driven.outstanding() > 0))
-            })
-        })
+    /// The lanes of all links on which answers are outstanding.
+    fn waiting_lanes(&self) -> impl Iterator<Item = &dyn Driven> {
+        self.busy.iter().filter_map(|number| self.links.get(number)).flat_map(LinkState::waiting_lanes)
     }
 
     fn sleep(&mut self, ready: &mut Ready, now: Instant) {
@@ -361,16 +362,7 @@ impl Core {
         }
         until = until.into_iter().chain(gpu_check).min();
         // A lane without a descriptor makes progress only when it is advanced.
-        let polled = self.busy.iter().filter_map(|number| self.links.get(number)).any(|state| {
-            state.slots.iter().any(|slot| match slot {
-                Slot::Connected(connected) => {
-                    let driven = &connected.lane.driven;
-                    driven.outstanding() > 0 && driven.readiness().is_none()
-                }
-                _ => false,
-            })
-        });
-        if polled {
+        if self.waiting_lanes().any(|lane| lane.readiness().is_none()) {
             return Some(Duration::ZERO);
         }
         until.map(|until| until.saturating_duration_since(now).clamp(Duration::from_millis(1), TICK))

@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use weft_sys::clock;
-use weft_sys::memory::Spans;
-use weft_transport::{Outcome, Payload, Submission};
-use weft_wire::{Code, ControlMessage, Flags, Header, Kind};
+use weft_transport::{Outcome, Submission};
+use weft_wire::{Code, ControlMessage, Header, Kind};
 
 use crate::Failure;
 use crate::link::Link;
 use crate::link::work_queue::{CONTROL_LANE, OutgoingMessage, Pending, Slot};
-use crate::piece::no_ranges;
 use crate::progress::Core;
 use crate::transfer_handle::{Status, Transfer};
 
@@ -34,15 +32,8 @@ impl Core {
         let count = messages.len();
         for (index, message) in messages.into_iter().enumerate() {
             let ends = if index + 1 == count { ends } else { None };
-            state.messages.push_back(OutgoingMessage {
-                message,
-                sequence: None,
-                transfer: transfer.clone(),
-                ends,
-                deadline,
-                refusal: None,
-                line: None,
-            });
+            let unsent = OutgoingMessage::without_transfer(message, deadline);
+            state.messages.push_back(OutgoingMessage { transfer: transfer.clone(), ends, ..unsent });
         }
         self.busy.insert(link.number);
     }
@@ -71,16 +62,12 @@ impl Core {
             transfer.start();
         }
         let payload = outgoing.message.encode(writer, sequence);
-        let mut header = Header::new(Kind::Message, 0);
-        header.tag = outgoing.message.topic();
-        header.flags = Flags::NONE;
-        header.length = payload.len() as u64;
-        let submission =
-            Submission { id, header, ranges: no_ranges(), payload: Payload::Owned(payload), into: Spans::new() };
+        let header =
+            Header { tag: outgoing.message.topic(), length: payload.len() as u64, ..Header::new(Kind::Message, 0) };
         state.sending = Some(id);
         let connected = state.connected(CONTROL_LANE).expect("looked at above");
         connected.pending.insert(id, Pending::ControlMessage);
-        connected.lane.driven.submit(submission);
+        connected.lane.driven.submit(Submission::owning(id, header, payload));
         self.submission_next += 1;
     }
 

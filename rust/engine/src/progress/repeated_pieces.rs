@@ -46,13 +46,10 @@ impl Core {
         let now = clock::now();
         let Some(state) = self.links.get_mut(&number) else { return };
         let Slot::Connected(mut connected) = std::mem::replace(&mut state.slots[slot], Slot::Idle) else { return };
-        if let Some((descriptor, _)) = connected.lane.driven.readiness() {
-            let _ = self.poller.remove(descriptor);
-        }
         if connected.lane.driven.transport() != "tcp" {
             state.link.set_trouble(reason(error));
         }
-        connected.lane.driven.close();
+        connected.close(&self.poller);
         let mut entry: Vec<(u64, QueuedPiece)> = Vec::new();
         let mut failures = Vec::new();
         for (id, pending) in connected.pending.drain() {

@@ -60,6 +60,13 @@ pub struct Submission {
     pub into: Spans,
 }
 
+impl Submission {
+    /// A request that owns its payload, and names no memory for its answer: a message, or an `open`.
+    pub fn owning(id: u64, header: Header, payload: Vec<u8>) -> Self {
+        Self { id, header, ranges: Arc::default(), payload: Payload::Owned(payload), into: Spans::new() }
+    }
+}
+
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
