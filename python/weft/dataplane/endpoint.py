@@ -27,7 +27,7 @@ from weft.dataplane.own_address import reached_at
 from weft.dataplane.peer import Item, Peer, proximity_of
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import Proximity
-from weft.model.constants import CONNECT_MS_MAX, DRAIN_MS_MAX
+from weft.model.constants import CONNECT_MS_MAX
 from weft.model.errors import BadArgument, BadFrame, WeftError
 from weft.runtime.closing import Closeable
 
@@ -156,7 +156,6 @@ class Endpoint(Closeable):
             congestion=congestion,
             spin_us=TRANSFER_SPIN_US_MAX,
             connect_timeout_ms=connect_timeout_ms,
-            drain_timeout_ms=DRAIN_MS_MAX,
             ipc=transport in (None, "ipc"),
             bounce=transport == "tcpx",
             rdma=transport in (None, "rdma"),

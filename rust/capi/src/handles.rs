@@ -14,8 +14,7 @@ use weft_engine::{
 use weft_sys::clock::now_ms;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_sys::socket::Options;
-use weft_transport::{ConnectOptions, ServerConfig};
+use weft_transport::{ConnectOptions, Identity, ServerConfig};
 use weft_wire::{Grant, Item};
 
 use crate::shared_memory::SharedMemory;
@@ -35,14 +34,9 @@ thread_local! {
 }
 
 /// Records the error, and returns `value`.
-pub fn fail_with<T>(reason: &str, value: T) -> T {
-    LAST.with_borrow_mut(|last| *last = CString::new(reason.replace('\0', " ")).unwrap_or_default());
+pub fn fail_with<T>(reason: impl ToString, value: T) -> T {
+    LAST.with_borrow_mut(|last| *last = CString::new(reason.to_string().replace('\0', " ")).unwrap_or_default());
     value
-}
-
-/// As `fail_with`, for a failure of the engine.
-pub fn fail<T>(failure: &Failure, value: T) -> T {
-    fail_with(&failure.to_string(), value)
 }
 
 /// The thread's last error; valid until its next one.
@@ -57,29 +51,12 @@ pub fn random() -> Result<u64, String> {
 impl Settings {
     /// Listens at any free port.
     pub fn listen(&self, name: String, incarnation: u64) -> Result<Endpoint, String> {
-        let config = EndpointConfig {
-            cluster_id: self.cluster_id,
-            secret: self.secret.clone(),
-            name,
-            incarnation,
-            server: Some(ServerConfig {
-                host: self.host,
-                ports: 0..=0,
-                socket: Options::default(),
-                spin: SPIN,
-                connections_max: 1024,
-                handshake_deadline: Duration::from_secs(2),
-                drain_deadline: Duration::from_secs(2),
-                now_ms,
-            }),
-            inbox: false,
-            connect: ConnectOptions { spin: SPIN, ..ConnectOptions::default() },
-            now_ms,
-            interrupted: || false,
-            ipc: self.ipc,
-            tls: self.tls.clone(),
-            compression: self.compression,
-        };
+        let identity = Identity::new(self.cluster_id, &self.secret, name, incarnation);
+        let identity = identity.with_tls(self.tls.clone()).with_compression(self.compression);
+        let connect = ConnectOptions { spin: SPIN, ..ConnectOptions::default() };
+        let server = Some(ServerConfig::new(self.host, 0..=0, &connect));
+        let config =
+            EndpointConfig { identity, server, inbox: false, connect, now_ms, interrupted: || false, ipc: self.ipc };
         Endpoint::start(config).map_err(|error| format!("the endpoint cannot listen: {error}"))
     }
 }
@@ -88,7 +65,6 @@ impl Settings {
 pub struct Engine {
     pub endpoint: Arc<Endpoint>,
     pub shared: SharedMemory,
-    cluster_id: [u8; 16],
     notices: Mutex<VecDeque<Notice>>,
     accepting: AtomicBool,
 }
@@ -103,7 +79,6 @@ impl Engine {
         Ok(Self {
             shared: SharedMemory::of(&endpoint),
             endpoint: Arc::new(endpoint),
-            cluster_id: settings.cluster_id,
             notices: Mutex::default(),
             accepting: AtomicBool::new(true),
         })
@@ -135,7 +110,7 @@ impl Engine {
     }
 
     fn conn(&self, link: Arc<Link>) -> Conn {
-        Conn { endpoint: Arc::clone(&self.endpoint), cluster_id: self.cluster_id, link, transfers: Mutex::default() }
+        Conn { endpoint: Arc::clone(&self.endpoint), link, transfers: Mutex::default() }
     }
 
     /// An item for part of a registration, given by its address.
@@ -179,7 +154,6 @@ impl Drop for Engine {
 /// The connection behind a handle.
 pub struct Conn {
     endpoint: Arc<Endpoint>,
-    cluster_id: [u8; 16],
     pub link: Arc<Link>,
     /// By the number that C knows, which is that of the first transfer.
     transfers: Mutex<HashMap<u64, Vec<Arc<Transfer>>>>,
@@ -192,7 +166,8 @@ impl Conn {
         if size > item.size as usize {
             return Err(Failure::argument(format!("{size} bytes are more than the {} its item names", item.size)));
         }
-        let (advert, offset) = item.advert(self.cluster_id, &self.link.peer.name, self.link.peer.incarnation);
+        let peer = &self.link.peer;
+        let (advert, offset) = item.advert(self.endpoint.identity().cluster_id, &peer.name, peer.incarnation);
         Ok(Part { advert: Arc::new(advert), offset, span })
     }
 
@@ -232,11 +207,7 @@ impl Conn {
     pub fn receive(&self, mr: u64, address: u64, size: usize) -> Result<u64, Failure> {
         let span = self.span(mr, address, size)?;
         let transfer = self.endpoint.receive(&self.link, TAG, span, default_deadline(size as u64))?;
-        match transfer.wait(transfer.deadline() + Duration::from_secs(1)) {
-            Status::Done(bytes) => Ok(bytes),
-            Status::Failed(failure) => Err(failure),
-            _ => Err(Failure::closed(&self.link.peer.name)),
-        }
+        self.result(&transfer)
     }
 
     fn keep(&self, transfers: Vec<Arc<Transfer>>) -> u64 {
@@ -259,7 +230,7 @@ impl Conn {
 
     pub fn state(&self, number: u64, wait: Duration) -> c_int {
         let Some(transfers) = self.transfer(number) else {
-            return fail_with(&format!("there is no transfer {number} here"), -1);
+            return fail_with(format!("there is no transfer {number} here"), -1);
         };
         let until = Instant::now() + wait;
         let states: Vec<Status> = transfers.iter().map(|transfer| transfer.wait(until)).collect();
@@ -268,7 +239,7 @@ impl Conn {
         }
         for state in states {
             match state {
-                Status::Failed(failure) => return fail(&failure, -1),
+                Status::Failed(failure) => return fail_with(failure, -1),
                 Status::Cancelled => return fail_with("the transfer was cancelled", -1),
                 _ => {}
             }
@@ -287,8 +258,13 @@ impl Conn {
 
     pub fn notify(&self, name: &[u8], message: &[u8]) -> Result<(), Failure> {
         let transfer = self.endpoint.notify(&self.link, name, message, default_deadline(message.len() as u64))?;
+        self.result(&transfer).map(drop)
+    }
+
+    /// Waits until a transfer has ended, and returns the bytes that it moved.
+    fn result(&self, transfer: &Transfer) -> Result<u64, Failure> {
         match transfer.wait(transfer.deadline() + Duration::from_secs(1)) {
-            Status::Done(_) => Ok(()),
+            Status::Done(bytes) => Ok(bytes),
             Status::Failed(failure) => Err(failure),
             _ => Err(Failure::closed(&self.link.peer.name)),
         }

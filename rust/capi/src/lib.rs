@@ -28,6 +28,7 @@ mod peers;
 mod shared_memory;
 mod variables;
 
+use std::borrow::Cow;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::time::{Duration, Instant};
 
@@ -35,7 +36,7 @@ use weft_engine::{Direction, Failure, Part};
 use weft_sys::memory::Span;
 use weft_wire::{ITEM_BYTES, Item};
 
-use handles::{Conn, Engine, fail, fail_with};
+use handles::{Conn, Engine, fail_with};
 pub use page_reader::PageReader;
 pub use pager::{PagerNode, start_pager};
 
@@ -52,10 +53,7 @@ pub extern "C" fn weft_last_error() -> *const c_char {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn uccl_engine_create(_num_cpus: c_int, _in_python: bool) -> *mut Engine {
-    match Engine::start() {
-        Ok(engine) => Box::into_raw(Box::new(engine)),
-        Err(reason) => fail_with(&reason, std::ptr::null_mut()),
-    }
+    handle(Engine::start())
 }
 
 #[unsafe(no_mangle)]
@@ -87,15 +85,9 @@ pub unsafe extern "C" fn uccl_engine_connect(
     _same_process: bool,
 ) -> *mut Conn {
     let engine = with!(engine, std::ptr::null_mut());
-    if ip.is_null() {
-        return fail_with("the address is null", std::ptr::null_mut());
-    }
-    // SAFETY: not null, and a C string as the header requires.
-    let text = unsafe { CStr::from_ptr(ip) }.to_string_lossy();
-    match engine.connect(&text, port) {
-        Ok(conn) => Box::into_raw(Box::new(conn)),
-        Err(failure) => fail(&failure, std::ptr::null_mut()),
-    }
+    // SAFETY: a C string if it is not null, as the header requires.
+    let Some(ip) = (unsafe { text(ip) }) else { return fail_with("the address is null", std::ptr::null_mut()) };
+    handle(engine.connect(&ip, port))
 }
 
 #[unsafe(no_mangle)]
@@ -120,7 +112,7 @@ pub unsafe extern "C" fn uccl_engine_accept(
             Box::into_raw(Box::new(conn))
         }
         Ok(None) => fail_with("no peer connected in time", std::ptr::null_mut()),
-        Err(failure) => fail(&failure, std::ptr::null_mut()),
+        Err(failure) => fail_with(failure, std::ptr::null_mut()),
     }
 }
 
@@ -173,7 +165,7 @@ pub unsafe extern "C" fn uccl_engine_get_ipc_info(
     }
     // SAFETY: the span is only looked up in a table by its address; its byte is never accessed.
     if engine.endpoint.memory().containing(unsafe { Span::from_raw(address as *mut u8, 1) }).is_none() {
-        return fail_with(&format!("the memory at {address:#x} is not registered; register it first"), -1);
+        return fail_with(format!("the memory at {address:#x} is not registered; register it first"), -1);
     }
     0
 }
@@ -218,15 +210,10 @@ pub unsafe extern "C" fn uccl_engine_prepare_fifo(
     if item.is_null() {
         return fail_with("the pointer for the item is null", -1);
     }
-    match engine.advertise(mr, data as u64, size as u64) {
-        Ok(made) => {
-            let bytes = made.encode();
-            // SAFETY: the caller's buffer has 64 bytes, as the header requires.
-            unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr().cast(), item, ITEM_BYTES) };
-            0
-        }
-        Err(failure) => fail(&failure, -1),
-    }
+    status(engine.advertise(mr, data as u64, size as u64).map(|made| {
+        // SAFETY: the caller's buffer has 64 bytes, as the header requires.
+        unsafe { item.cast::<[u8; ITEM_BYTES]>().write(made.encode()) }
+    }))
 }
 
 #[unsafe(no_mangle)]
@@ -384,8 +371,19 @@ pub unsafe extern "C" fn weft_xfer_release(conn: *mut Conn, transfer: u64) {
 }
 
 /// Converts a result for C: zero, or -1 after recording the failure.
-fn status(result: Result<(), Failure>) -> c_int {
-    result.map_or_else(|failure| fail(&failure, -1), |()| 0)
+fn status(result: Result<(), impl ToString>) -> c_int {
+    result.map_or_else(|failure| fail_with(failure, -1), |()| 0)
+}
+
+/// Converts a new object for C: its handle, or null after recording the failure.
+fn handle<T>(made: Result<T, impl ToString>) -> *mut T {
+    made.map_or_else(|failure| fail_with(failure, std::ptr::null_mut()), |made| Box::into_raw(Box::new(made)))
+}
+
+/// The text of a C string; `None` for a null pointer.
+unsafe fn text<'a>(string: *const c_char) -> Option<Cow<'a, str>> {
+    // SAFETY: not null, and a C string as the caller promises.
+    (!string.is_null()).then(|| unsafe { CStr::from_ptr(string) }.to_string_lossy())
 }
 
 /// As [`status`], for a result whose number goes to `room`.

@@ -73,7 +73,7 @@ pub unsafe extern "C" fn uccl_engine_get_notifs(engine: *mut Engine, messages: *
         let fits = |notice: &weft_engine::Notice| notice.name.len().max(notice.bytes.len()) <= MESSAGE_BYTES;
         let notice = match engine.next_notice_if(fits) {
             Ok(Some(notice)) => notice,
-            Err(reason) if index == 0 => return fail_with(&reason, -1),
+            Err(reason) if index == 0 => return fail_with(reason, -1),
             Ok(None) | Err(_) => return c_int::try_from(index).unwrap_or(c_int::MAX),
         };
         let mut message = Message { name: [0; MESSAGE_BYTES], content: [0; MESSAGE_BYTES] };

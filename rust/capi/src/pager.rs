@@ -2,8 +2,7 @@
 //!
 //! The first is told where its peers are, and the second asks the coordinator. `start_pager` is the second for Rust.
 
-use std::borrow::Cow;
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{c_char, c_int, c_void};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,15 +10,14 @@ use std::time::{Duration, Instant};
 use weft_pager::{Options, Pager};
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::statistics::Snapshot;
-use weft_sys::memory::{PAGE_BYTES, Span};
-use weft_sys::pagemap::Pagemap;
+use weft_sys::memory::Span;
 use weft_transport::{ClaimedPages, NODES_MAX};
 
 use crate::coordinator::Coordinator;
 use crate::handles::fail_with;
 use crate::peer_finder::{Member, PeerFinder};
 use crate::peers::Peers;
-use crate::variables;
+use crate::{handle, status, text, variables};
 
 /// How long the pager's threads have to end; a fault in progress ends by its own deadline.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(10);
@@ -84,13 +82,8 @@ impl PagerNode {
     }
 
     fn start(span: Span, node: u32, cluster_id: Option<&str>, host: Option<IpAddr>) -> Result<Self, String> {
-        let (base, len) = (span.base() as usize, span.len());
-        if base == 0 || !base.is_multiple_of(PAGE_BYTES) || len == 0 || !len.is_multiple_of(PAGE_BYTES) {
-            return Err("the memory must be whole pages of 4096 bytes, and not empty".to_owned());
-        }
-        let directory = Arc::new(PageDirectory::new((len / PAGE_BYTES) as u64));
-        keep_what_is_there(base as u64, len as u64, &directory)
-            .map_err(|error| format!("the memory's pages cannot be examined: {error}"))?;
+        let directory =
+            ClaimedPages::directory_of(span).map_err(|error| format!("the memory cannot be served: {error}"))?;
         let peers = Arc::new(Peers::listen(node, cluster_id, host, Arc::clone(&directory))?);
         let pager = Pager::claim(
             &format!("window-{node}"),
@@ -140,15 +133,6 @@ impl PagerNode {
     }
 }
 
-/// Marks pages that already have content as owned by this process, so that they keep it.
-fn keep_what_is_there(first: u64, len: u64, directory: &PageDirectory) -> std::io::Result<()> {
-    Pagemap::open()?.resident(first, first + len, |start, end| {
-        for address in (start..end).step_by(PAGE_BYTES) {
-            directory.claim_page((address - first) / PAGE_BYTES as u64);
-        }
-    })
-}
-
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn weft_start_pager(
     base: *mut c_void,
@@ -178,29 +162,13 @@ pub unsafe extern "C" fn weft_join_pager(
     handle(PagerNode::join(span, node_id, total_nodes, url.as_deref()))
 }
 
-fn handle(started: Result<PagerNode, String>) -> *mut PagerNode {
-    match started {
-        Ok(started) => Box::into_raw(Box::new(started)),
-        Err(reason) => fail_with(&reason, std::ptr::null_mut()),
-    }
-}
-
-/// The text of a C string; `None` for a null pointer.
-unsafe fn text<'a>(string: *const c_char) -> Option<Cow<'a, str>> {
-    // SAFETY: not null, and a C string as the caller promises.
-    (!string.is_null()).then(|| unsafe { CStr::from_ptr(string) }.to_string_lossy())
-}
-
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn weft_pager_stop(pager: *mut PagerNode) -> c_int {
     if pager.is_null() {
         return fail_with("the handle is null", -1);
     }
     // SAFETY: made by `Box::into_raw` in `weft_start_pager`, and stopped once.
-    match unsafe { Box::from_raw(pager) }.stop() {
-        Ok(()) => 0,
-        Err(reason) => fail_with(&reason, -1),
-    }
+    status(unsafe { Box::from_raw(pager) }.stop())
 }
 
 #[unsafe(no_mangle)]
@@ -216,18 +184,15 @@ pub unsafe extern "C" fn weft_pager_set_peer(
     port: c_int,
 ) -> c_int {
     let pager = with!(pager, -1);
-    if ip.is_null() {
-        return fail_with("the address is null", -1);
-    }
-    // SAFETY: not null, and a C string as the header requires.
-    let text = unsafe { CStr::from_ptr(ip) }.to_string_lossy();
+    // SAFETY: a C string if it is not null, as the header requires.
+    let Some(text) = (unsafe { text(ip) }) else { return fail_with("the address is null", -1) };
     match (text.parse::<IpAddr>(), u16::try_from(port)) {
         (Ok(host), Ok(port)) if node_id < NODES_MAX => {
             pager.peers.set_route(node_id, (SocketAddr::new(host, port), None));
             0
         }
         _ => fail_with(
-            &format!("node {node_id} at {text}:{port}: the number must be below {NODES_MAX}, the host an IP address"),
+            format!("node {node_id} at {text}:{port}: the number must be below {NODES_MAX}, the host an IP address"),
             -1,
         ),
     }
@@ -240,7 +205,7 @@ pub unsafe extern "C" fn weft_pager_owner(pager: *mut PagerNode, page: u64) -> i
         Ok(Owner::Unknown) => UNKNOWN,
         Ok(Owner::Local) => i64::from(pager.peers.node),
         Ok(Owner::Remote(node)) => i64::from(node),
-        Err(reason) => fail_with(&reason, UNKNOWN - 1),
+        Err(reason) => fail_with(reason, UNKNOWN - 1),
     }
 }
 
@@ -251,15 +216,9 @@ pub unsafe extern "C" fn weft_pager_set_owner(pager: *mut PagerNode, page: u64, 
         _ if node_id == UNKNOWN => Owner::Unknown,
         Ok(node) if node == pager.peers.node => Owner::Local,
         Ok(node) if node < NODES_MAX => Owner::Remote(node),
-        _ => return fail_with(&format!("node_id must be below {NODES_MAX}, not {node_id}"), -1),
+        _ => return fail_with(format!("node_id must be below {NODES_MAX}, not {node_id}"), -1),
     };
-    match pager.page(page) {
-        Ok(page) => {
-            pager.directory.set_owner(page, owner);
-            0
-        }
-        Err(reason) => fail_with(&reason, -1),
-    }
+    status(pager.page(page).map(|page| pager.directory.set_owner(page, owner)))
 }
 
 #[unsafe(no_mangle)]

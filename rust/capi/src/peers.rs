@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use weft_engine::Endpoint;
 use weft_paging::directory::PageDirectory;
 use weft_sys::lock::MutexExt;
-use weft_transport::{ClaimedSource, ConnectOptions, Identity, NODES_MAX, Upgrade};
+use weft_transport::{ClaimedSource, ConnectOptions, NODES_MAX, Upgrade};
 use weft_verbs::{EndpointRecord, Rail, RailOptions, RdmaUpgrade};
 
 use crate::coordinator::Route;
@@ -50,13 +50,9 @@ impl Peers {
             return Err(format!("node_id must be below {NODES_MAX}, not {node}"));
         }
         let settings = Settings::read(cluster_id.map(parse_cluster_id).transpose()?, host)?;
-        let incarnation = handles::random()?;
-        let identity = Identity::new(settings.cluster_id, &settings.secret, node.to_string(), incarnation)
-            .with_tls(settings.tls.clone())
-            .with_compression(settings.compression);
-        let endpoint = settings.listen(node.to_string(), incarnation)?;
+        let endpoint = settings.listen(node.to_string(), handles::random()?)?;
         let options = ConnectOptions { spin: SPIN, ..ConnectOptions::default() };
-        let source = Arc::new(ClaimedSource::new(directory, Arc::new(identity), options));
+        let source = Arc::new(ClaimedSource::new(directory, Arc::clone(endpoint.identity()), options));
         Ok(Self { node, endpoint, source, choice: settings.rdma, state: Mutex::default() })
     }
 

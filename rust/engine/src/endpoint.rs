@@ -14,7 +14,7 @@ use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
 use weft_sys::neighbour;
-use weft_transport::{Compression, ConnectOptions, Identity, Server, ServerConfig, TcpxOptions, Tls};
+use weft_transport::{ConnectOptions, Identity, Server, ServerConfig, TcpxOptions};
 use weft_wire::{Advert, Greeting};
 
 use crate::Failure;
@@ -30,14 +30,8 @@ use crate::registered_buffers::{Memory, MemoryCounts};
 
 /// Configuration of an endpoint.
 pub struct EndpointConfig {
-    /// The cluster it belongs to.
-    pub cluster_id: [u8; 16],
-    /// The cluster's secret.
-    pub secret: Vec<u8>,
-    /// The name by which peers know it.
-    pub name: String,
-    /// A random number that distinguishes this run of the process from others.
-    pub incarnation: u64,
+    /// Who it is to its peers, and whether it uses TLS and compression.
+    pub identity: Identity,
     /// How it listens. `None` for a client-only endpoint: no peer can reach it, so it neither advertises nor receives.
     pub server: Option<ServerConfig>,
     /// Whether to keep other messages, which are not for the engine, for [`Server::receive_message`]. They are refused
@@ -49,10 +43,6 @@ pub struct EndpointConfig {
     pub now_ms: fn() -> u64,
     /// Whether to reach processes of the same user on this host without the network, where possible.
     pub ipc: bool,
-    /// The TLS configuration, if TLS is used. The endpoint's name is then one that the certificate holds.
-    pub tls: Option<Arc<Tls>>,
-    /// When it compresses what it sends.
-    pub compression: Compression,
     /// Called now and then by a thread that waits in a call, to ask whether to stop, for example because of a signal.
     /// The call then fails as `closed`.
     pub interrupted: fn() -> bool,
@@ -107,9 +97,7 @@ impl Endpoint {
     /// # Errors
     /// As [`Server::start`]; out of descriptors or threads.
     pub fn start(config: EndpointConfig) -> io::Result<Self> {
-        let identity =
-            Identity::new(config.cluster_id, &config.secret, config.name, config.incarnation).with_tls(config.tls);
-        let identity = identity.with_compression(config.compression);
+        let identity = Arc::new(config.identity);
         let mailbox = Arc::new(Mailbox::new()?);
         let matching = Arc::new(Matching::new(config.now_ms));
         let notices = Arc::new(Notices::default());
@@ -118,10 +106,10 @@ impl Endpoint {
         let sink: Arc<dyn weft_transport::MessageSink> = Arc::clone(&router) as _;
         let listens = config.server.is_some();
         let server = Arc::new(match config.server {
-            Some(server) => Server::start_with(identity.clone(), server, Some(sink))?,
-            None => Server::without_listener(identity.clone(), config.now_ms)?,
+            Some(server) => Server::start_with((*identity).clone(), server, Some(sink))?,
+            None => Server::without_listener((*identity).clone(), config.now_ms)?,
         });
-        let memory = Arc::new(Memory::new(config.cluster_id, &config.secret, &identity.name, config.incarnation));
+        let memory = Arc::new(Memory::new(Arc::clone(&identity)));
         let core = Core::new(
             Arc::clone(&mailbox),
             Arc::clone(&matching),
@@ -133,7 +121,7 @@ impl Endpoint {
         let mut greeting = Greeting { host: address.ip().to_string(), port: address.port(), ..Greeting::default() };
         // Without it everything still works, over TCP.
         let owner = (config.ipc && listens)
-            .then(|| serve_endpoint(&identity, &config.secret, Arc::clone(&memory), &server, config.now_ms).ok())
+            .then(|| serve_endpoint(&identity, Arc::clone(&memory), &server, config.now_ms).ok())
             .flatten();
         let watch = if config.ipc { Watch::new(config.now_ms).ok().map(Arc::new) } else { None };
         if let Some(owner) = &owner {
@@ -147,7 +135,7 @@ impl Endpoint {
         router.set_greeting(greeting);
         let thread = std::thread::Builder::new().name("weft-move".to_owned()).spawn(move || core.run())?;
         Ok(Self {
-            identity: Arc::new(identity),
+            identity,
             connect: config.connect,
             now_ms: config.now_ms,
             interrupted: config.interrupted,
@@ -197,7 +185,7 @@ impl Endpoint {
     }
 
     /// The identity by which peers know it.
-    pub fn identity(&self) -> &Identity {
+    pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 

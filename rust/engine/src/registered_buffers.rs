@@ -13,8 +13,8 @@ use weft_cuda::GpuMemory;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pins::Exposed;
-use weft_transport::{PageState, Pages, Store};
-use weft_wire::{Advert, grant_key};
+use weft_transport::{Identity, PageState, Pages, Store};
+use weft_wire::Advert;
 
 use crate::Failure;
 
@@ -69,10 +69,7 @@ struct Table {
 
 /// The table of registrations and adverts.
 pub struct Memory {
-    cluster_id: [u8; 16],
-    incarnation: u64,
-    name: String,
-    key: [u8; 32],
+    identity: Arc<Identity>,
     state: Mutex<Table>,
     others: Mutex<Vec<Arc<dyn Withdraw>>>,
     /// Memory that neighbours may map, as long as its owner keeps it.
@@ -130,16 +127,8 @@ impl Pages for Buffer {
 
 impl Memory {
     /// An empty table for this incarnation of the process.
-    pub fn new(cluster_id: [u8; 16], secret: &[u8], name: &str, incarnation: u64) -> Self {
-        Self {
-            cluster_id,
-            incarnation,
-            name: name.to_owned(),
-            key: grant_key(secret),
-            state: Mutex::default(),
-            others: Mutex::default(),
-            lent: Mutex::default(),
-        }
+    pub fn new(identity: Arc<Identity>) -> Self {
+        Self { identity, state: Mutex::default(), others: Mutex::default(), lent: Mutex::default() }
     }
 
     /// Lets neighbours map `mapping`, once they have a grant for it.
@@ -281,15 +270,16 @@ impl Memory {
             store.serve(&Advert::region_id(buffer), 0, Arc::new(Buffer { span, is_on_gpu: weft_cuda::holds(span) }))
         {
             self.state.lock_unpoisoned().adverts.remove(&buffer);
-            return Err(Failure::refused(&self.name, &refusal));
+            return Err(Failure::refused(&self.identity.name, &refusal));
         }
-        let grant = Advert::grant_for(self.cluster_id, buffer, writable, expires_at_ms).mint(&self.key);
+        let grant =
+            Advert::grant_for(self.identity.cluster_id, buffer, writable, expires_at_ms).mint(&self.identity.grant_key);
         Ok(Advert {
             buffer,
-            incarnation: self.incarnation,
+            incarnation: self.identity.incarnation,
             size_bytes: span.len() as u64,
             writable,
-            owner: self.name.clone(),
+            owner: self.identity.name.clone(),
             grant: grant.into(),
             extent: None,
         })
@@ -330,7 +320,7 @@ impl Memory {
                 temporary: true,
                 ..Failure::new(
                     "busy",
-                    &self.name,
+                    &self.identity.name,
                     "a peer is still inside this buffer; its memory must stay: release it again later",
                 )
             });

@@ -38,16 +38,11 @@ pub fn identity(cluster_id: &[u8], secret: &[u8], name: String, incarnation: u64
     if name.is_empty() || name.len() > weft_wire::NAME_BYTES_MAX {
         return Err(errors::argument("name must have 1 to 256 bytes"));
     }
+    let compression = Compression::parse(&std::env::var(Compression::VARIABLE).unwrap_or_default())
+        .map_err(|what| errors::raise("misconfigured", &what, &[("variable", Compression::VARIABLE.to_owned())]))?;
     Ok(Identity::new(cluster_id, secret, name, incarnation)
         .with_tls(crate::tls::current())
-        .with_compression(compression()?))
-}
-
-/// When this process compresses what it sends.
-pub fn compression() -> PyResult<Compression> {
-    let text = std::env::var(Compression::VARIABLE).unwrap_or_default();
-    Compression::parse(&text)
-        .map_err(|what| errors::raise("misconfigured", &what, &[("variable", Compression::VARIABLE.to_owned())]))
+        .with_compression(compression))
 }
 
 pub fn connect_options(congestion: Option<String>, spin_us: u64, timeout: Duration) -> ConnectOptions {

@@ -12,15 +12,14 @@ use weft_sys::clock;
 use weft_sys::clock::now_ms;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_transport::{TcpxOptions, Tier};
+use weft_transport::{ServerConfig, TcpxOptions, Tier};
 use weft_verbs::gid_text;
 
 use crate::allocation::Allocation;
 use crate::buffer::Held;
-use crate::connection::{LinkHandle, compression, connect_options, deadline, identity};
+use crate::connection::{LinkHandle, connect_options, deadline, identity};
 use crate::errors;
 use crate::host_names::resolve;
-use crate::incoming_connections::server_config;
 use crate::interrupt::{answer, interrupted};
 use crate::number;
 use crate::peer::{Advert, Peer, PyFacts, py_facts};
@@ -58,7 +57,7 @@ impl Endpoint {
 #[pymethods]
 impl Endpoint {
     #[new]
-    #[pyo3(signature = (*, host, port_first, port_last, cluster_id, secret, name, incarnation, congestion=None, spin_us=50, connect_timeout_ms=2000, drain_timeout_ms=2000, ipc=true, bounce=false, rdma=true, listens=true, inbox=false))]
+    #[pyo3(signature = (*, host, port_first, port_last, cluster_id, secret, name, incarnation, congestion=None, spin_us=50, connect_timeout_ms=2000,  ipc=true, bounce=false, rdma=true, listens=true, inbox=false))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
@@ -72,15 +71,13 @@ impl Endpoint {
         congestion: Option<String>,
         spin_us: u64,
         connect_timeout_ms: u64,
-        drain_timeout_ms: u64,
         ipc: bool,
         bounce: bool,
         rdma: bool,
         listens: bool,
         inbox: bool,
     ) -> PyResult<Self> {
-        // Checked here only for its error messages; the engine creates its own.
-        let _ = identity(cluster_id, secret, name.clone(), incarnation)?;
+        let identity = identity(cluster_id, secret, name, incarnation)?;
         let address: IpAddr =
             host.parse().map_err(|_| errors::argument(&format!("host must be an IP address, not {host:?}")))?;
         let connect_timeout = Duration::from_millis(connect_timeout_ms);
@@ -89,23 +86,9 @@ impl Endpoint {
                 "the transport tcpx cannot be used with TLS, which this process requires; leave it out",
             ));
         }
-        let config = EndpointConfig {
-            cluster_id: cluster_id.try_into().map_err(|_| errors::argument("cluster_id must be 16 bytes"))?,
-            secret: secret.to_vec(),
-            name,
-            incarnation,
-            server: listens.then(|| {
-                let (spin, drain) = (Duration::from_micros(spin_us), Duration::from_millis(drain_timeout_ms));
-                server_config(address, port_first..=port_last, congestion.clone(), spin, drain)
-            }),
-            inbox,
-            connect: connect_options(congestion, spin_us, connect_timeout),
-            now_ms,
-            interrupted,
-            ipc,
-            tls: crate::tls::current(),
-            compression: compression()?,
-        };
+        let connect = connect_options(congestion, spin_us, connect_timeout);
+        let server = listens.then(|| ServerConfig::new(address, port_first..=port_last, &connect));
+        let config = EndpointConfig { identity, server, inbox, connect, now_ms, interrupted, ipc };
         let engine = py.detach(|| Engine::start(config)).map_err(|error| {
             let doing = if inbox {
                 format!(

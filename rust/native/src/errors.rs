@@ -91,6 +91,11 @@ pub fn system(doing: &str, error: &io::Error) -> PyErr {
     raise(code, &format!("{doing}: {error}"), &[])
 }
 
+/// As [`system`], for a call that reports an invalid argument as `InvalidInput`.
+pub fn system_or_argument(doing: &str, error: &io::Error) -> PyErr {
+    if error.kind() == io::ErrorKind::InvalidInput { argument(&error.to_string()) } else { system(doing, error) }
+}
+
 /// The reason for a refusal that has this name.
 pub fn refusal_code(name: &str) -> PyResult<Code> {
     let found = Code::ALL.into_iter().find(|known| known.name() == name);

@@ -44,10 +44,7 @@ impl Guest {
         let bytes = pager.span().len() as u64;
         let served =
             py.detach(|| weft_guest::Guest::serve(Box::new(pager), bytes, uffd, memfd, parts, local_bytes, content));
-        served.map(Self).map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidInput => errors::argument(&error.to_string()),
-            _ => unusable(error),
-        })
+        served.map(Self).map_err(|error| errors::system_or_argument("the VMM's memory cannot be served", &error))
     }
 
     /// Changes how much of the memory may be here. Returns once no more is.

@@ -12,7 +12,6 @@ mod errors;
 mod gpu;
 mod guests;
 mod host_names;
-mod incoming_connections;
 mod interrupt;
 mod lender_transports;
 mod mounting;

@@ -2,21 +2,9 @@
 
 use pyo3::prelude::*;
 use weft_paging::directory::PageDirectory;
-use weft_sys::memory::PAGE_BYTES;
-use weft_sys::pagemap::Pagemap;
 use weft_transport::NODES_MAX;
 
 use crate::errors;
-
-/// Marks pages that already have content as owned by this process, so that they keep it.
-pub fn claim_what_is_there(base: usize, len: usize, directory: &PageDirectory) -> std::io::Result<()> {
-    let (first, end) = (base as u64, (base + len) as u64);
-    Pagemap::open()?.resident(first, end, |start, stop| {
-        for page in (start - first) / PAGE_BYTES as u64..(stop - first) / PAGE_BYTES as u64 {
-            directory.claim_page(page);
-        }
-    })
-}
 
 /// The number of a node of `start_pager`.
 pub fn node_number(node_id: &str) -> PyResult<u32> {

@@ -33,7 +33,7 @@ use crate::host_names::{addresses_of, resolve};
 use crate::lender_transports::{PyPeer, lent_here, upgrade};
 use crate::mounting::RegionFile;
 use crate::numpy_allocator::{ArrayAllocator, ArrayMemory};
-use crate::pager_over_own_memory::{check_page, claim_what_is_there, node_number};
+use crate::pager_over_own_memory::{check_page, node_number};
 use crate::private_pages::PrivatePages;
 use crate::rdma::{self, PyRecord};
 use crate::region_layout::layout;
@@ -227,27 +227,19 @@ impl Window {
         fault_threads: usize,
     ) -> PyResult<Self> {
         let identity = Arc::new(identity(cluster_id, secret, name, incarnation)?);
-        if base == 0
-            || !base.is_multiple_of(PAGE_BYTES)
-            || size_bytes == 0
-            || !size_bytes.is_multiple_of(PAGE_BYTES as u64)
-        {
-            return Err(errors::argument("base and len must be whole pages of 4096 bytes, and not zero"));
-        }
         if node_id >= NODES_MAX {
             return Err(errors::argument(&format!("node_id must be below {NODES_MAX}")));
         }
         let len = usize::try_from(size_bytes).map_err(|_| errors::argument("len does not fit this machine"))?;
-        let directory = Arc::new(PageDirectory::new((len / PAGE_BYTES) as u64));
         let options = connect_options(congestion, spin_us, CONNECT_DEADLINE);
         let pager_options = pager_options(fault_timeout_ms, fault_threads);
         let server = Arc::clone(&server.engine);
         py.detach(|| {
-            claim_what_is_there(base, len, &directory)
-                .map_err(|error| errors::system("the memory could not be looked at", &error))?;
-            let source = Arc::new(ClaimedSource::new(Arc::clone(&directory), identity, options));
             // SAFETY: `start_pager` requires its caller to keep the range mapped until `stop`, which is when this ends.
             let span = unsafe { Span::from_raw(base as *mut u8, len) };
+            let directory = ClaimedPages::directory_of(span)
+                .map_err(|error| errors::system_or_argument("the memory could not be looked at", &error))?;
+            let source = Arc::new(ClaimedSource::new(Arc::clone(&directory), identity, options));
             let pager = Pager::claim(
                 &format!("window-{node_id}"),
                 span,

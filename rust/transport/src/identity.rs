@@ -17,7 +17,8 @@ pub struct Identity {
     /// Distinguishes this run of the process from earlier ones.
     pub incarnation: u64,
     pub(crate) hello_key: [u8; 32],
-    pub(crate) grant_key: [u8; 32],
+    /// Signs and checks grants.
+    pub grant_key: [u8; 32],
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) compression: Compression,
 }

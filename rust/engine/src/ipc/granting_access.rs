@@ -14,7 +14,7 @@ use std::sync::Arc;
 use weft_cuda::SharedMemory;
 use weft_sys::neighbour::{Credentials, user};
 use weft_transport::{Identity, Server};
-use weft_wire::{Code, Grant, Refusal, decode_opening, grant_key};
+use weft_wire::{Code, Grant, Refusal, decode_opening};
 
 use crate::ipc::GPU_INDEX;
 use crate::ipc::sharing_server::{AccessPolicy, AttachRequest, GrantedMemory, IpcServer, Right, lost};
@@ -22,9 +22,7 @@ use crate::registered_buffers::Memory;
 
 /// Decides access to an endpoint's buffers, and to the extents of its server.
 struct Owned {
-    cluster_id: [u8; 16],
-    incarnation: u64,
-    key: [u8; 32],
+    identity: Arc<Identity>,
     now_ms: fn() -> u64,
     memory: Arc<Memory>,
     extents: Extents,
@@ -35,8 +33,7 @@ struct Owned {
 /// # Errors
 /// No UNIX sockets, or out of descriptors or threads.
 pub fn serve_endpoint(
-    identity: &Identity,
-    secret: &[u8],
+    identity: &Arc<Identity>,
     memory: Arc<Memory>,
     server: &Arc<Server>,
     now_ms: fn() -> u64,
@@ -44,10 +41,9 @@ pub fn serve_endpoint(
     let mut random = [0u8; 16];
     weft_sys::random::fill(&mut random)?;
     let name = format!("weft-{:032x}", u128::from_le_bytes(random));
-    let (cluster_id, incarnation) = (identity.cluster_id, identity.incarnation);
     let extents = Extents(Arc::clone(server));
-    let owned = Owned { cluster_id, incarnation, key: grant_key(secret), now_ms, memory, extents };
-    IpcServer::start(&name, incarnation, owned, server)
+    let owned = Owned { identity: Arc::clone(identity), now_ms, memory, extents };
+    IpcServer::start(&name, identity.incarnation, owned, server)
 }
 
 /// The number in a buffer's name; `None` for the name of a region.
@@ -65,16 +61,16 @@ impl AccessPolicy for Owned {
         let asked = AttachRequest::decode(record)?;
         let (writer, epoch, grant) =
             decode_opening(asked.opening).map_err(|cause| Refusal::new(Code::GrantForged, cause.to_string()))?;
-        let grant = Grant::verify(grant, &self.key)
+        let grant = Grant::verify(grant, &self.identity.grant_key)
             .map_err(|_| Refusal::new(Code::GrantForged, "the grant was not signed with this cluster's secret"))?;
         let Some(buffer) = buffer_of(&grant.region_id) else { return self.extents.examine(record) };
-        if grant.cluster_id != self.cluster_id {
+        if grant.cluster_id != self.identity.cluster_id {
             return Err(Refusal::new(Code::WrongCluster, "the grant belongs to another cluster"));
         }
         if (self.now_ms)() >= grant.expires_at_ms {
             return Err(Refusal::new(Code::GrantExpired, "the advert has expired; ask its owner for another"));
         }
-        if asked.life != self.incarnation {
+        if asked.life != self.identity.incarnation {
             return Err(lost());
         }
         let index = if asked.index == GPU_INDEX { 0 } else { asked.index };

@@ -38,7 +38,7 @@ use std::time::{Duration, Instant};
 use weft_engine::{Endpoint, EndpointConfig, Link, Part, Status, Transfer};
 use weft_sys::memory::Span;
 use weft_sys::socket::Options;
-use weft_transport::{Authority, Compression, ConnectOptions, Issued, ServerConfig, Tls};
+use weft_transport::{Authority, Compression, ConnectOptions, Identity, Issued, ServerConfig, Tls};
 use weft_wire::Advert;
 
 pub const SECRET: &[u8] = b"a test's secret";
@@ -95,13 +95,13 @@ fn endpoint_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tl
 }
 
 fn config_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tls>>) -> EndpointConfig {
-    let mut random = [0; 8];
-    weft_sys::random::fill(&mut random).expect("randomness");
+    // Tests that damage frames have to recognize them, and those run without TLS.
+    let compression = if tls.is_some() { Compression::Always } else { Compression::default() };
+    let incarnation = weft_sys::random::number().expect("randomness");
     EndpointConfig {
-        cluster_id: *b"a test's cluster",
-        secret: SECRET.to_vec(),
-        name: name.to_owned(),
-        incarnation: u64::from_le_bytes(random),
+        identity: Identity::new(*b"a test's cluster", SECRET, name, incarnation)
+            .with_tls(tls)
+            .with_compression(compression),
         server: Some(ServerConfig {
             host: IpAddr::V4(Ipv4Addr::LOCALHOST),
             ports: port..=port,
@@ -117,27 +117,19 @@ fn config_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tls>
         now_ms,
         ipc,
         interrupted: || false,
-        // Tests that damage frames have to recognize them, and those run without TLS.
-        compression: if tls.is_some() { Compression::Always } else { Compression::default() },
-        tls,
     }
 }
 
 /// A client-only endpoint.
 pub fn caller(ipc: bool) -> Endpoint {
     Endpoint::start(EndpointConfig {
-        cluster_id: *b"a test's cluster",
-        secret: SECRET.to_vec(),
-        name: "caller".to_owned(),
-        incarnation: 5,
+        identity: Identity::new(*b"a test's cluster", SECRET, "caller", 5),
         server: None,
         inbox: false,
         connect: ConnectOptions { timeout: Duration::from_secs(1), ..ConnectOptions::default() },
         now_ms,
         ipc,
         interrupted: || false,
-        tls: None,
-        compression: Compression::default(),
     })
     .expect("it needs no port")
 }

@@ -1,11 +1,13 @@
 //! Serves the pages of a program's own memory to the pagers of other programs, as long as this program owns them.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_paging::directory::Owner;
+use weft_paging::directory::{Owner, PageDirectory};
 use weft_sys::memory::Span;
-use weft_wire::{Range, Refusal};
+use weft_sys::pagemap::Pagemap;
+use weft_wire::{PAGE_BYTES, Range, Refusal};
 
 use crate::region::pinned_parts::PinnedParts;
 use crate::{ClaimedSource, PageState, Pages, Store};
@@ -20,6 +22,27 @@ pub struct ClaimedPages {
 }
 
 impl ClaimedPages {
+    /// The directory for a window over `memory`. Pages that already have content are this process's, so that they keep it.
+    ///
+    /// # Errors
+    /// `InvalidInput` unless the memory is whole pages; the kernel's error if they cannot be examined.
+    pub fn directory_of(memory: Span) -> io::Result<Arc<PageDirectory>> {
+        let (first, bytes) = (memory.base() as u64, memory.len() as u64);
+        if first == 0 || bytes == 0 || !first.is_multiple_of(PAGE_BYTES) || !bytes.is_multiple_of(PAGE_BYTES) {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidInput,
+                "the memory must be whole pages of 4096 bytes, and not empty",
+            ));
+        }
+        let directory = PageDirectory::new(bytes / PAGE_BYTES);
+        Pagemap::open()?.resident(first, first + bytes, |start, end| {
+            for page in (start - first) / PAGE_BYTES..(end - first) / PAGE_BYTES {
+                directory.claim_page(page);
+            }
+        })?;
+        Ok(Arc::new(directory))
+    }
+
     /// Serves `memory` as node `node`'s window until [`ClaimedPages::withdraw`]. The caller must keep the memory mapped
     /// until then.
     ///

@@ -21,7 +21,7 @@ use super::inbox::{Inbox, Message, MessageSink, Ticket};
 use super::server_state::Shared;
 use weft_wire::{Code, Refusal};
 
-use crate::{Identity, Store};
+use crate::{ConnectOptions, Identity, Store};
 
 /// Configuration of a server.
 #[derive(Clone, Debug)]
@@ -42,6 +42,23 @@ pub struct ServerConfig {
     pub drain_deadline: Duration,
     /// Milliseconds of the Unix clock, to check when grants expire.
     pub now_ms: fn() -> u64,
+}
+
+impl ServerConfig {
+    /// The usual limits, for a server that listens at one of these ports and treats connections like those it makes.
+    pub fn new(host: IpAddr, ports: RangeInclusive<u16>, connect: &ConnectOptions) -> Self {
+        Self {
+            host,
+            ports,
+            socket: connect.socket.clone(),
+            spin: connect.spin,
+            // Each needs 32 KiB and a descriptor.
+            connections_max: 1024,
+            handshake_deadline: Duration::from_secs(2),
+            drain_deadline: Duration::from_secs(2),
+            now_ms: weft_sys::clock::now_ms,
+        }
+    }
 }
 
 /// Serves extents to peers that hold grants.
