@@ -140,8 +140,6 @@ class Endpoint(Closeable):
         """
         if gpu is not None:
             check_gpu(gpu)
-        if transport not in (None, *TRANSPORTS):
-            raise BadArgument(f"transport is one of {', '.join(TRANSPORTS)}, not {transport!r}")
         incarnation = secrets.randbits(63) | 1
         name = name or f"{socket.gethostname()}-{os.getpid()}-{incarnation & 0xFFFF:04x}"
         cluster = hashlib.sha256(b"weft endpoints " + secret).digest()[:16] if cluster_id is None else cluster_id
@@ -156,9 +154,7 @@ class Endpoint(Closeable):
             congestion=congestion,
             spin_us=TRANSFER_SPIN_US_MAX,
             connect_timeout_ms=connect_timeout_ms,
-            ipc=transport in (None, "ipc"),
-            bounce=transport == "tcpx",
-            rdma=transport in (None, "rdma"),
+            transport=_checked(transport),
         )
         return cls(native, name=name, incarnation=incarnation, cluster_id=cluster, gpu=gpu)
 
@@ -173,8 +169,6 @@ class Endpoint(Closeable):
         transport: str | None = None,
     ) -> Self:
         """Create an endpoint that does not listen. It only connects to others, and cannot advertise or receive."""
-        if transport not in (None, *TRANSPORTS):
-            raise BadArgument(f"transport is one of {', '.join(TRANSPORTS)}, not {transport!r}")
         incarnation = secrets.randbits(63) | 1
         native = _native.Endpoint(
             host="0.0.0.0",  # noqa: S104 - nothing is bound.
@@ -187,9 +181,7 @@ class Endpoint(Closeable):
             congestion=congestion,
             spin_us=TRANSFER_SPIN_US_MAX,
             connect_timeout_ms=CONNECT_MS_MAX,
-            ipc=transport in (None, "ipc"),
-            bounce=transport == "tcpx",
-            rdma=transport in (None, "rdma"),
+            transport=_checked(transport),
             listens=False,
         )
         return cls(native, name=name, incarnation=incarnation, cluster_id=cluster_id)
@@ -344,3 +336,9 @@ def _address(where: bytes | tuple[str, int]) -> tuple[str, int, str]:
         case (str() as host, int() as port):
             return host, port, ""
     raise BadArgument(f"an endpoint is given by its metadata or by (host, port), not by {where!r}")
+
+
+def _checked(transport: str | None) -> str | None:
+    if transport not in (None, *TRANSPORTS):
+        raise BadArgument(f"transport is one of {', '.join(TRANSPORTS)}, not {transport!r}")
+    return transport

@@ -61,7 +61,7 @@ class Lender(Closeable):
     ) -> None:
         self._endpoint = endpoint
         self._server = server
-        own = RegisteredEndpoint(name=endpoint.name, host=server.host, port=server.port)
+        own = RegisteredEndpoint(name=endpoint.name, host=self.host, port=self.port)
         self._transports = PeerTransports(endpoint, own, log=say)
         self.copies = ExtentCopies(server, endpoint, self._transports, secret)
 
@@ -97,8 +97,7 @@ class Lender(Closeable):
             spin_us=SPIN_US_MAX,
             connect_timeout_ms=CONNECT_MS_MAX,
             # RDMA is used only after `lend_rdma`.
-            rdma=False,
-            ipc=near,
+            transport="ipc" if near else "tcp",
             inbox=True,
         )
         endpoint = Endpoint(native, name=name, incarnation=incarnation, cluster_id=cluster_id)
@@ -107,12 +106,12 @@ class Lender(Closeable):
     @property
     def host(self) -> str:
         """The address at which it listens."""
-        return self._server.host
+        return self._endpoint.address[0]
 
     @property
     def port(self) -> int:
         """The actual port at which it listens."""
-        return self._server.port
+        return self._endpoint.address[1]
 
     @property
     def server(self) -> Server:
@@ -121,10 +120,7 @@ class Lender(Closeable):
 
     def lend_rdma(self) -> RdmaRecord | None:
         """Also lend over RDMA, and return the record to publish; None without a device."""
-        if (record := self._server.lend_rdma()) is None:
-            return None
-        queue_pair, lid, gid, packet_sequence = record
-        return RdmaRecord(queue_pair=queue_pair, lid=lid, gid=gid, packet_sequence=packet_sequence)
+        return self._endpoint.use_rdma()
 
     def lend_ipc(self) -> None:
         """Also let processes of this machine map the extents and read them directly.
@@ -162,14 +158,14 @@ class Lender(Closeable):
         """Allocate and back an extent, which is zero until written. Raises NoMemory when the machine has no memory
         left.
         """
-        self._server.reserve_extent(region_id, index, size_bytes, generation)
+        self._server.reserve(region_id, index, size_bytes, generation, is_copy=False)
 
     def reserve_copy(self, region_id: str, index: int, size_bytes: int, generation: int) -> None:
         """Like `reserve_extent`, for a copy of another node's extent.
 
         It takes writes, and answers reads once it has the content.
         """
-        self._server.reserve_copy(region_id, index, size_bytes, generation)
+        self._server.reserve(region_id, index, size_bytes, generation, is_copy=True)
 
     def torn_extents(self) -> dict[tuple[str, int], int]:
         """The extents whose last flush was interrupted. Replicas with the same number have the same content."""
@@ -205,7 +201,7 @@ class Lender(Closeable):
 
     def counters(self) -> Mapping[str, int]:
         """Counts of what was served, by name."""
-        return self._server.counters()
+        return self._endpoint.counters()
 
     def measure(self, host: str, port: int, timeout_ms: int = 2000) -> PeerDistance:
         """Measure the distance to a peer over a separate connection."""

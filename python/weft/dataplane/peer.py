@@ -103,19 +103,19 @@ class Peer(Closeable):
 
     def read(self, advert: Advert, into: Any, *, offset: int = 0, timeout_ms: int | None = None) -> Transfer:
         """Like `read_now`, in the background."""
-        return Transfer(self._native.read(advert, into, offset=offset, timeout_ms=timeout_ms))
+        return Transfer(self._native.post(advert, into, offset, timeout_ms, writes=False))
 
     def write(self, advert: Advert, data: Any, *, offset: int = 0, timeout_ms: int | None = None) -> Transfer:
         """Like `write_now`, in the background. `data` must not change until the transfer has ended."""
-        return Transfer(self._native.write(advert, data, offset=offset, timeout_ms=timeout_ms))
+        return Transfer(self._native.post(advert, data, offset, timeout_ms, writes=True))
 
     def readv(self, items: Iterable[Item], *, timeout_ms: int | None = None) -> Transfer:
         """Like `readv_now`, in the background."""
-        return Transfer(self._native.readv(items, timeout_ms=timeout_ms))
+        return Transfer(self._native.post_vector(items, timeout_ms, writes=False))
 
     def writev(self, items: Iterable[Item], *, timeout_ms: int | None = None) -> Transfer:
         """Like `writev_now`, in the background."""
-        return Transfer(self._native.writev(items, timeout_ms=timeout_ms))
+        return Transfer(self._native.post_vector(items, timeout_ms, writes=True))
 
     def send(self, data: Any, *, tag: int = 0, timeout_ms: int | None = None) -> Transfer:
         """Send to the peer's next receive with this `tag`; done once the peer has the bytes."""

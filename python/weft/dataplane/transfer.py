@@ -76,8 +76,7 @@ class Transfer:
 
         Raises the transfer's error, `Cancelled`, or `Busy` when it has not ended after `timeout_ms`.
         """
-        self._native.wait(timeout_ms)
-        return self._native.result()
+        return self._native.wait(timeout_ms)
 
     def result(self) -> int:
         """The number of bytes moved. Raises the transfer's error, `Cancelled`, or `Busy` while it is running."""

@@ -9,13 +9,12 @@ use weft_transport::{CacheLender, KeyedSpan};
 use weft_wire::KEY_BYTES_MAX;
 
 use crate::buffer::Held;
-use crate::connection::{connect_options, identity};
+use crate::connection::{SPIN_US, connect_options, identity};
 use crate::errors;
 use crate::host_names::resolve;
 
 /// How long connecting may take in the background.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const SPIN_US: u64 = 50;
 
 type Objects<'py> = Vec<Bound<'py, PyAny>>;
 

@@ -5,11 +5,14 @@ use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use weft_engine::{Endpoint as Engine, Link, default_deadline};
-use weft_sys::clock;
 use weft_sys::socket::Options;
 use weft_transport::{Compression, ConnectOptions, Identity};
 
 use crate::errors;
+use crate::number::Timeout;
+
+/// How long windows and caches spin for an answer before they sleep.
+pub const SPIN_US: u64 = 50;
 
 /// A link that is closed when neither its peer object nor a transfer over it exists any more.
 pub struct LinkHandle {
@@ -25,9 +28,8 @@ impl Drop for LinkHandle {
     }
 }
 
-pub fn deadline(timeout_ms: Option<u64>, bytes: usize) -> Instant {
-    timeout_ms
-        .map_or_else(|| default_deadline(bytes as u64), |timeout_ms| clock::now() + Duration::from_millis(timeout_ms))
+pub fn deadline(timeout_ms: Option<Timeout>, bytes: usize) -> Instant {
+    timeout_ms.map_or_else(|| default_deadline(bytes as u64), Timeout::end)
 }
 
 pub fn identity(cluster_id: &[u8], secret: &[u8], name: String, incarnation: u64) -> PyResult<Identity> {

@@ -6,9 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyDict};
+use pyo3::types::PyDict;
 use weft_engine::{Endpoint as Engine, EndpointConfig, Failure, Link};
-use weft_sys::clock;
 use weft_sys::clock::now_ms;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -20,9 +19,10 @@ use crate::buffer::Held;
 use crate::connection::{LinkHandle, connect_options, deadline, identity};
 use crate::errors;
 use crate::host_names::resolve;
-use crate::interrupt::{answer, interrupted};
-use crate::number;
+use crate::interrupt::{answer, interrupted, wait_in_slices};
+use crate::number::{self, Timeout};
 use crate::peer::{Advert, Peer, PyFacts, py_facts};
+use crate::rdma::PyRecord;
 use crate::transfer::BuffersInUse;
 
 /// Listens, connects, and keeps the memory that peers may access.
@@ -35,7 +35,7 @@ pub struct Endpoint {
 }
 
 /// Sender, name and content.
-type Notice<'py> = (String, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
+type Notice = (String, Vec<u8>, Vec<u8>);
 
 impl Endpoint {
     fn peer(slf: &Bound<'_, Self>, link: Arc<Link>) -> Peer {
@@ -57,7 +57,8 @@ impl Endpoint {
 #[pymethods]
 impl Endpoint {
     #[new]
-    #[pyo3(signature = (*, host, port_first, port_last, cluster_id, secret, name, incarnation, congestion=None, spin_us=50, connect_timeout_ms=2000,  ipc=true, bounce=false, rdma=true, listens=true, inbox=false))]
+    #[pyo3(signature = (*, host, port_first, port_last, cluster_id, secret, name, incarnation, congestion, spin_us,
+                        connect_timeout_ms, transport, listens=true, inbox=false))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
@@ -71,9 +72,7 @@ impl Endpoint {
         congestion: Option<String>,
         spin_us: u64,
         connect_timeout_ms: u64,
-        ipc: bool,
-        bounce: bool,
-        rdma: bool,
+        transport: Option<&str>,
         listens: bool,
         inbox: bool,
     ) -> PyResult<Self> {
@@ -81,6 +80,7 @@ impl Endpoint {
         let address: IpAddr =
             host.parse().map_err(|_| errors::argument(&format!("host must be an IP address, not {host:?}")))?;
         let connect_timeout = Duration::from_millis(connect_timeout_ms);
+        let (ipc, bounce) = (matches!(transport, None | Some("ipc")), transport == Some("tcpx"));
         if bounce && crate::tls::current().is_some() {
             return Err(errors::argument(
                 "the transport tcpx cannot be used with TLS, which this process requires; leave it out",
@@ -106,7 +106,7 @@ impl Endpoint {
         if bounce {
             engine.use_bounce_buffers(TcpxOptions::default());
         }
-        let rail = crate::rdma::rail().filter(|_| rdma);
+        let rail = crate::rdma::rail().filter(|_| matches!(transport, None | Some("rdma")));
         if let Some(rail) = rail.as_ref().filter(|_| !listens) {
             engine.call_by_rdma(rail);
         } else if let Some(rail) = rail
@@ -133,66 +133,45 @@ impl Endpoint {
         self.engine.address().port()
     }
 
-    #[pyo3(signature = (host, port, timeout_ms=None, *, plain=false))]
+    #[pyo3(signature = (host, port, timeout_ms, *, plain))]
     fn connect(
         slf: &Bound<'_, Self>,
         py: Python<'_>,
         host: &str,
         #[pyo3(from_py_with = number::port)] port: u16,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
         plain: bool,
     ) -> PyResult<Peer> {
         let this = slf.get();
-        let timeout = timeout_ms.map_or(this.connect_timeout, Duration::from_millis);
+        let timeout = timeout_ms.unwrap_or(Timeout(this.connect_timeout));
         let link = py.detach(|| {
             let address = resolve(&format!("{host}:{port}"), host, port)?.address;
-            let deadline = clock::now() + timeout;
-            answer(if plain {
-                this.engine.connect_tcp(address, deadline)
-            } else {
-                this.engine.connect(address, deadline)
-            })
+            let connect = if plain { Engine::connect_tcp } else { Engine::connect };
+            answer(connect(&this.engine, address, timeout.end()))
         })?;
         Ok(Self::peer(slf, link))
     }
 
-    #[pyo3(signature = (host, port, timeout_ms=2000))]
     fn measure(
         &self,
         py: Python<'_>,
         host: &str,
         #[pyo3(from_py_with = number::port)] port: u16,
-        #[pyo3(from_py_with = number::timeout_ms)] timeout_ms: u64,
+        timeout_ms: Timeout,
     ) -> PyResult<(f64, &'static str, PyFacts)> {
         let (rtt, facts) = py.detach(|| {
             let address = resolve(&format!("{host}:{port}"), host, port)?.address;
-            let until = clock::now() + Duration::from_millis(timeout_ms);
-            self.engine.measure(address, until).map_err(|failure| errors::failure(&failure))
+            self.engine.measure(address, timeout_ms.end()).map_err(errors::failure)
         })?;
         Ok((rtt.as_secs_f64() * 1e6, Tier::of(rtt).name(), py_facts(facts)))
     }
 
-    #[pyo3(signature = (timeout_ms, *, plain=false))]
-    fn accept(
-        slf: &Bound<'_, Self>,
-        py: Python<'_>,
-        #[pyo3(from_py_with = number::timeout_ms)] timeout_ms: u64,
-        plain: bool,
-    ) -> PyResult<Option<Peer>> {
-        let this = slf.get();
-        let until = clock::now() + Duration::from_millis(timeout_ms);
-        loop {
-            let slice = until.min(clock::now() + Duration::from_millis(100));
-            let accepted = py.detach(|| if plain { this.engine.accept_tcp(slice) } else { this.engine.accept(slice) });
-            let link = accepted.map_err(|failure| errors::failure(&failure))?;
-            if let Some(link) = link {
-                return Ok(Some(Self::peer(slf, link)));
-            }
-            if clock::now() >= until {
-                return Ok(None);
-            }
-            py.check_signals()?;
-        }
+    #[pyo3(signature = (timeout_ms, *, plain))]
+    fn accept(slf: &Bound<'_, Self>, py: Python<'_>, timeout_ms: Timeout, plain: bool) -> PyResult<Option<Peer>> {
+        let engine = &slf.get().engine;
+        let accept = if plain { Engine::accept_tcp } else { Engine::accept };
+        let link = wait_in_slices(py, timeout_ms.end(), |slice| accept(engine, slice))?;
+        Ok(link.map(|link| Self::peer(slf, link)))
     }
 
     fn allocate(
@@ -201,7 +180,7 @@ impl Endpoint {
         #[pyo3(from_py_with = number::size_bytes)] size_bytes: u64,
     ) -> PyResult<Allocation> {
         let size_bytes = usize::try_from(size_bytes).unwrap_or(usize::MAX);
-        let mapping = py.detach(|| self.engine.allocate(size_bytes)).map_err(|failure| errors::failure(&failure))?;
+        let mapping = py.detach(|| self.engine.allocate(size_bytes)).map_err(errors::failure)?;
         Ok(Allocation { mapping, size_bytes })
     }
 
@@ -216,7 +195,7 @@ impl Endpoint {
                     .map_err(|error| Failure { temporary: true, ..Failure::new("timed_out", "", error.to_string()) })
             }))?;
         }
-        let number = self.engine.register(span).map_err(|failure| errors::failure(&failure))?;
+        let number = self.engine.register(span).map_err(errors::failure)?;
         self.registered.lock_unpoisoned().insert(number, held);
         Ok((number, span.len()))
     }
@@ -228,11 +207,11 @@ impl Endpoint {
         // SAFETY: the caller promises that this memory is mapped and stays so until the registration is released. This
         // is the same for every interface that takes addresses as numbers; Python has no other way to express it.
         let span = unsafe { Span::from_raw(base as *mut u8, size_bytes) };
-        self.engine.register_address(span).map_err(|failure| errors::failure(&failure))
+        self.engine.register_address(span).map_err(errors::failure)
     }
 
     fn release(&self, py: Python<'_>, registration: u64) -> PyResult<()> {
-        py.detach(|| self.engine.release(registration)).map_err(|failure| errors::failure(&failure))?;
+        py.detach(|| self.engine.release(registration)).map_err(errors::failure)?;
         let held = self.registered.lock_unpoisoned().remove(&registration);
         drop(held);
         Ok(())
@@ -255,38 +234,22 @@ impl Endpoint {
             }
         }
         let lasts = Duration::from_millis(lasts_ms);
-        let right = self
-            .engine
-            .advertise(registration, offset, size_bytes, writable, lasts)
-            .map_err(|failure| errors::failure(&failure))?;
+        let right =
+            self.engine.advertise(registration, offset, size_bytes, writable, lasts).map_err(errors::failure)?;
         Ok(Advert { right: Arc::new(right) })
     }
 
     fn withdraw(&self, py: Python<'_>, buffer: u64) -> PyResult<()> {
-        py.detach(|| self.engine.withdraw(buffer)).map_err(|failure| errors::failure(&failure))
+        py.detach(|| self.engine.withdraw(buffer)).map_err(errors::failure)
     }
 
-    fn notifications<'py>(
-        &self,
-        py: Python<'py>,
-        #[pyo3(from_py_with = number::timeout_ms)] timeout_ms: u64,
-    ) -> PyResult<Vec<Notice<'py>>> {
-        let until = clock::now() + Duration::from_millis(timeout_ms);
-        loop {
-            let slice = until.min(clock::now() + Duration::from_millis(100));
-            let notices = py.detach(|| self.engine.notices(slice));
-            if notices.is_empty() {
-                // No more will come.
-                self.engine.check_open().map_err(|failure| errors::failure(&failure))?;
-            }
-            if !notices.is_empty() || clock::now() >= until {
-                return Ok(notices
-                    .into_iter()
-                    .map(|notice| (notice.sender, PyBytes::new(py, &notice.name), PyBytes::new(py, &notice.bytes)))
-                    .collect());
-            }
-            py.check_signals()?;
-        }
+    fn notifications(&self, py: Python<'_>, timeout_ms: Timeout) -> PyResult<Vec<Notice>> {
+        let notices = wait_in_slices(py, timeout_ms.end(), |slice| {
+            let notices = self.engine.notices(slice);
+            // After the endpoint was closed, no more will come.
+            if notices.is_empty() { self.engine.check_open().map(|()| None) } else { Ok(Some(notices)) }
+        })?;
+        Ok(notices.into_iter().flatten().map(|notice| (notice.sender, notice.name, notice.bytes)).collect())
     }
 
     fn status<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
@@ -315,9 +278,9 @@ impl Endpoint {
         self.engine.set_gpu(number);
     }
 
-    fn use_rdma(&self, py: Python<'_>) -> PyResult<Option<(u32, u16, String, u32)>> {
+    fn use_rdma(&self, py: Python<'_>) -> PyResult<Option<PyRecord>> {
         let Some(rail) = crate::rdma::rail() else { return Ok(None) };
-        let record = py.detach(|| self.engine.use_rdma(&rail)).map_err(|failure| errors::failure(&failure))?;
+        let record = py.detach(|| self.engine.use_rdma(&rail)).map_err(errors::failure)?;
         Ok(Some((record.qpn, record.lid, gid_text(&record.gid), record.psn)))
     }
 

@@ -3,76 +3,64 @@
 use std::io;
 
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
+use pyo3::types::IntoPyDict;
 use weft_engine::Failure;
 use weft_pager::FetchError;
 use weft_pager::PagerError;
 use weft_transport::TransportError;
 use weft_wire::{Code, Refusal};
 
-/// Builds the exception with this code. If that fails, returns the exception that it raised.
+/// Builds the exception with this code.
 pub fn raise(code: &str, message: &str, facts: &[(&str, String)]) -> PyErr {
-    Python::attach(|py| {
-        let dict = PyDict::new(py);
-        match facts.iter().try_for_each(|(name, value)| dict.set_item(name, value)) {
-            Ok(()) => build(py, code, message, &dict),
-            Err(error) => error,
-        }
-    })
+    build(code, message, facts, None)
 }
 
-fn build(py: Python<'_>, code: &str, message: &str, facts: &Bound<'_, PyDict>) -> PyErr {
-    py.import("weft.model.errors")
-        .and_then(|errors| errors.call_method1("from_native", (code, message, facts)))
-        .map_or_else(|error| error, PyErr::from_value)
+/// The same with an offset, the only fact that is a number. If building fails, returns the exception that it raised.
+fn build(code: &str, message: &str, facts: &[(&str, String)], offset: Option<u64>) -> PyErr {
+    let built = Python::attach(|py| {
+        let facts = facts.iter().cloned().into_py_dict(py)?;
+        if let Some(offset) = offset {
+            facts.set_item("offset", offset)?;
+        }
+        py.import("weft.model.errors")?.call_method1("from_native", (code, message, facts)).map(PyErr::from_value)
+    });
+    built.unwrap_or_else(|error| error)
 }
 
 /// Converts a transport error.
-pub fn transport(error: &TransportError) -> PyErr {
+pub fn transport(error: TransportError) -> PyErr {
     raise(error.code(), &error.to_string(), &[("peer", error.peer().to_owned())])
 }
 
 /// Converts a refusal by this process's own store.
-pub fn refusal(refusal: &Refusal) -> PyErr {
+pub fn refusal(refusal: Refusal) -> PyErr {
     raise(refusal.code.name(), &refusal.detail, &[])
 }
 
 /// Converts a transfer's failure, with the facts a program may want.
-pub fn failure(failure: &Failure) -> PyErr {
-    Python::attach(|py| {
-        let facts = PyDict::new(py);
-        let filled = facts.set_item("peer", &failure.peer).and_then(|()| {
-            facts.set_item("reason", failure.code)?;
-            if failure.region.is_empty() {
-                return Ok(());
-            }
-            facts.set_item("region", &failure.region)?;
-            facts.set_item("offset", failure.offset)
-        });
-        filled.map_or_else(|error| error, |()| build(py, failure.code, &failure.detail, &facts))
-    })
+pub fn failure(failure: Failure) -> PyErr {
+    let mut facts = vec![("peer", failure.peer), ("reason", failure.code.to_owned())];
+    let offset = (!failure.region.is_empty()).then_some(failure.offset);
+    facts.extend(offset.map(|_| ("region", failure.region)));
+    build(failure.code, &failure.detail, &facts, offset)
 }
 
 /// Converts a window's error.
-pub fn pager(error: &PagerError) -> PyErr {
+pub fn pager(error: PagerError) -> PyErr {
     let message = error.to_string();
-    match error {
-        PagerError::Unavailable(page) => Python::attach(|py| {
-            let facts = PyDict::new(py);
-            let filled = facts
-                .set_item("region", &page.region)
-                .and_then(|()| facts.set_item("offset", page.offset))
-                .and_then(|()| facts.set_item("node", &page.node))
-                .and_then(|()| facts.set_item("reason", format!("{}: {}", page.code, page.reason)));
-            filled.map_or_else(|error| error, |()| build(py, error.code(), &message, &facts))
-        }),
+    match &error {
+        PagerError::Unavailable(page) => {
+            let reason = format!("{}: {}", page.code, page.reason);
+            let facts = [("region", page.region.to_string()), ("node", page.node.to_string()), ("reason", reason)];
+            build(error.code(), &message, &facts, Some(page.offset))
+        }
         PagerError::NotFlushed { errors, .. } => raise(error.code(), &message, &[("node", errors[0].node.clone())]),
         _ => raise(error.code(), &message, &[]),
     }
 }
 
 /// Converts an error of a region page's home node.
-pub fn home(error: &FetchError) -> PyErr {
+pub fn home(error: FetchError) -> PyErr {
     raise(error.code, &error.to_string(), &[("node", error.node.clone())])
 }
 

@@ -12,6 +12,7 @@ use crate::errors;
 #[pyclass(frozen, module = "weft._native")]
 pub struct GpuBuffer {
     pub memory: Arc<GpuMemory>,
+    #[pyo3(get)]
     pub read_only: bool,
     _keeper: Py<PyAny>,
 }
@@ -22,7 +23,7 @@ impl GpuBuffer {
     #[pyo3(signature = (keeper, address, size_bytes, *, read_only=false, stream=None))]
     fn new(keeper: Py<PyAny>, address: u64, size_bytes: usize, read_only: bool, stream: Option<u64>) -> PyResult<Self> {
         let work = stream.map_or(Work::None, Work::On);
-        let memory = GpuMemory::take(address, size_bytes, work).map_err(|error| refused(&error))?;
+        let memory = GpuMemory::take(address, size_bytes, work).map_err(refused)?;
         Ok(Self { memory: Arc::new(memory), read_only, _keeper: keeper })
     }
 
@@ -37,11 +38,6 @@ impl GpuBuffer {
     }
 
     #[getter]
-    fn read_only(&self) -> bool {
-        self.read_only
-    }
-
-    #[getter]
     fn size_bytes(&self) -> usize {
         self.memory.span().len()
     }
@@ -50,7 +46,7 @@ impl GpuBuffer {
 /// One GPU of this machine as a dictionary. The others are not opened. Fails without a driver.
 #[pyfunction]
 pub fn gpu(py: Python<'_>, device: i32) -> PyResult<Bound<'_, PyDict>> {
-    let gpu = py.detach(|| weft_cuda::device(device)).map_err(|error| refused(&error))?;
+    let gpu = py.detach(|| weft_cuda::device(device)).map_err(refused)?;
     let row = PyDict::new(py);
     row.set_item("name", gpu.name)?;
     row.set_item("architecture", format!("sm_{}{}", gpu.capability.0, gpu.capability.1))?;
@@ -61,22 +57,22 @@ pub fn gpu(py: Python<'_>, device: i32) -> PyResult<Bound<'_, PyDict>> {
 /// How many GPUs this process may use. Fails without a driver.
 #[pyfunction]
 pub fn gpu_count(py: Python<'_>) -> PyResult<i32> {
-    py.detach(weft_cuda::device_count).map_err(|error| refused(&error))
+    py.detach(weft_cuda::device_count).map_err(refused)
 }
 
 /// The handle of a stream on which another library can order its work before a transfer.
 #[pyfunction]
 pub fn gpu_fence(device: i32) -> PyResult<u64> {
-    weft_cuda::fence_stream(device).map_err(|error| refused(&error))
+    weft_cuda::fence_stream(device).map_err(refused)
 }
 
 /// Gives a GPU its compiled unpack kernel.
 #[pyfunction]
 pub fn set_gpu_kernel(py: Python<'_>, device: i32, image: &[u8]) -> PyResult<()> {
-    py.detach(|| weft_cuda::set_kernel(device, image)).map_err(|error| refused(&error))
+    py.detach(|| weft_cuda::set_kernel(device, image)).map_err(refused)
 }
 
 /// The exception for a GPU that cannot be used.
-pub fn refused(error: &CudaError) -> PyErr {
+pub fn refused(error: CudaError) -> PyErr {
     errors::raise("not_supported", &format!("GPU memory cannot be used: {error}"), &[])
 }

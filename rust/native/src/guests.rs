@@ -8,7 +8,7 @@ use weft_guest::{Content, Part};
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::errors;
-use crate::window::{Window, histogram};
+use crate::window::{Window, fault_stats};
 
 /// A guest whose memory is served from a window. The window must stay open as long, and have no other use.
 #[pyclass(frozen, module = "weft._native")]
@@ -59,7 +59,7 @@ impl Guest {
 
     /// Writes what the guest has changed into the window; returns the number of bytes.
     fn send_written(&self, py: Python<'_>) -> PyResult<u64> {
-        py.detach(|| self.0.send_written()).map_err(|error| errors::pager(&error))
+        py.detach(|| self.0.send_written()).map_err(errors::pager)
     }
 
     /// Why the guest cannot go on; `None` as long as it can.
@@ -71,18 +71,7 @@ impl Guest {
     /// What happened to its pages, with the names of a window's statistics where they mean the same.
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let counts = self.0.counts();
-        let stats = PyDict::new(py);
-        let faults = &counts.faults;
-        stats.set_item("local_faults", faults.local_faults)?;
-        stats.set_item("remote_faults", faults.remote_faults)?;
-        stats.set_item("median_latency_us", faults.median_us())?;
-        stats.set_item("p99_latency_us", faults.p99_us())?;
-        stats.set_item("remote_miss_ratio", faults.remote_miss_ratio())?;
-        for (prefix, distribution) in [("local", &faults.local), ("remote", &faults.remote)] {
-            stats.set_item(format!("{prefix}_median_latency_us"), distribution.median_us())?;
-            stats.set_item(format!("{prefix}_p99_latency_us"), distribution.p99_us())?;
-            stats.set_item(format!("{prefix}_histogram"), histogram(py, distribution)?)?;
-        }
+        let stats = fault_stats(py, &counts.faults)?;
         stats.set_item("budget_bytes", counts.pages_max * PAGE_BYTES as u64)?;
         stats.set_item("resident_bytes", counts.pages_here * PAGE_BYTES as u64)?;
         stats.set_item("pages_brought", counts.pages_brought)?;

@@ -14,7 +14,7 @@ pub fn resolve(node: &str, host: &str, port: u16) -> PyResult<PeerAddress> {
         .to_socket_addrs()
         .and_then(|mut found| found.next().ok_or_else(|| std::io::ErrorKind::NotFound.into()))
         .map_err(|cause| {
-            errors::transport(&TransportError::Unreachable { peer: format!("{node} at {host}:{port}"), cause })
+            errors::transport(TransportError::Unreachable { peer: format!("{node} at {host}:{port}"), cause })
         })?;
     Ok(PeerAddress { node: node.to_owned(), address })
 }

@@ -22,14 +22,12 @@ mod pager_over_own_memory;
 mod peer;
 mod private_pages;
 mod rdma;
-mod region_layout;
 mod report;
 mod server;
 mod threshold;
 mod tls;
 mod transfer;
 mod unpack;
-mod vectored_transfers;
 mod window;
 
 use pyo3::prelude::*;

@@ -1,8 +1,30 @@
 //! Converts numbers from Python; errors name the argument.
 
+use std::time::{Duration, Instant};
+
 use pyo3::prelude::*;
+use weft_sys::clock;
 
 use crate::errors;
+
+/// The argument `timeout_ms`.
+#[derive(Clone, Copy)]
+pub struct Timeout(pub Duration);
+
+impl Timeout {
+    /// When it ends, if it begins now.
+    pub fn end(self) -> Instant {
+        clock::now() + self.0
+    }
+}
+
+impl FromPyObject<'_, '_> for Timeout {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        whole(&value, "timeout_ms", "milliseconds").map(Duration::from_millis).map(Self)
+    }
+}
 
 fn whole(value: &Bound<'_, PyAny>, field: &str, of: &str) -> PyResult<u64> {
     value.extract().map_err(|_| {
@@ -21,14 +43,6 @@ pub fn size_bytes(value: &Bound<'_, PyAny>) -> PyResult<u64> {
 
 pub fn tag(value: &Bound<'_, PyAny>) -> PyResult<u64> {
     value.extract().map_err(|_| errors::argument("a tag is a whole number from 0 on, of at most 64 bits"))
-}
-
-pub fn timeout_ms(value: &Bound<'_, PyAny>) -> PyResult<u64> {
-    whole(value, "timeout_ms", "milliseconds")
-}
-
-pub fn timeout_ms_or_none(value: &Bound<'_, PyAny>) -> PyResult<Option<u64>> {
-    if value.is_none() { Ok(None) } else { timeout_ms(value).map(Some) }
 }
 
 pub fn lasts_ms(value: &Bound<'_, PyAny>) -> PyResult<u64> {

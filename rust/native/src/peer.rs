@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyType};
+use pyo3::types::{PyTuple, PyType};
 use weft_engine::{Direction, Facts, Failure, Part, Transfer as Moving};
-use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_wire::{Advert as Right, ExtentName};
 
@@ -15,7 +13,7 @@ use crate::buffer::Held;
 use crate::connection::{LinkHandle, deadline};
 use crate::errors;
 use crate::interrupt::answer;
-use crate::number;
+use crate::number::{self, Timeout};
 use crate::rdma::{self, PyRecord};
 use crate::transfer::{BuffersInUse, Transfer};
 
@@ -50,17 +48,17 @@ impl Advert {
         Ok(Self { right: Arc::new(Right::of_extent(number, name, incarnation, size_bytes, grant.into())) })
     }
 
-    fn encode<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+    fn encode(&self) -> PyResult<Vec<u8>> {
         if self.right.extent.is_some() {
             return Err(errors::argument(
                 "the advert of an extent cannot be passed on; pass on the grant from which it was made",
             ));
         }
-        Ok(PyBytes::new(py, &self.right.encode()))
+        Ok(self.right.encode())
     }
 
-    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<(Bound<'py, PyType>, (Bound<'py, PyBytes>,))> {
-        Ok((slf.get_type(), (slf.get().encode(slf.py())?,)))
+    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<(Bound<'py, PyType>, (Vec<u8>,))> {
+        Ok((slf.get_type(), (slf.get().encode()?,)))
     }
 
     #[getter]
@@ -89,8 +87,8 @@ impl Advert {
     }
 
     #[getter]
-    fn grant<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &self.right.grant)
+    fn grant(&self) -> &[u8] {
+        &self.right.grant
     }
 }
 
@@ -103,21 +101,42 @@ pub struct Peer {
     pub _endpoint: Py<PyAny>,
 }
 
+/// A part of the list that `readv` and `writev` take: where its bytes are at the peer, and the buffer here.
+type Item<'py> = (PyRef<'py, Advert>, u64, Bound<'py, PyAny>);
+
 impl Peer {
-    pub fn hold(direction: Direction, buffer: &Bound<'_, PyAny>) -> PyResult<Held> {
+    /// Holds the buffers of a list. Returns its parts, the held buffers and the number of bytes.
+    fn vector(direction: Direction, items: &Bound<'_, PyAny>) -> PyResult<(Vec<Part>, Vec<Held>, usize)> {
+        let listed =
+            items.try_iter().map_err(|_| errors::argument("a vector is a list of (advert, offset, buffer)"))?;
+        let count = items.len().unwrap_or_default();
+        let (mut parts, mut holds, mut bytes) = (Vec::with_capacity(count), Vec::with_capacity(count), 0usize);
+        for item in listed {
+            let item = item?;
+            let part = item.cast::<PyTuple>().ok().and_then(|part| part.extract().ok());
+            let (advert, offset, buffer): Item<'_> = part.ok_or_else(|| {
+                let shown = item.repr().map_or_else(|_| "something else".to_owned(), |shown| shown.to_string());
+                errors::argument(&format!("part {} is (advert, offset, buffer), not {shown}", parts.len()))
+            })?;
+            let held = Self::hold(direction, &buffer)?;
+            let span = held.span();
+            bytes = bytes.saturating_add(span.len());
+            parts.push(Self::part(&advert, offset, span));
+            holds.push(held);
+        }
+        Ok((parts, holds, bytes))
+    }
+
+    fn hold(direction: Direction, buffer: &Bound<'_, PyAny>) -> PyResult<Held> {
         if direction == Direction::Read { Held::target(buffer) } else { Held::source(buffer) }
     }
 
-    pub fn part(advert: &Advert, offset: u64, span: Span) -> Part {
+    fn part(advert: &Advert, offset: u64, span: Span) -> Part {
         Part { advert: Arc::clone(&advert.right), offset, span }
     }
 
-    fn now(&self, py: Python<'_>, direction: Direction, parts: &[Part], until: Instant) -> PyResult<u64> {
-        answer(py.detach(|| self.handle.engine.move_now(&self.handle.link, direction, parts, until)))
-    }
-
     fn posted(&self, moving: Result<Arc<Moving>, Failure>, held: Vec<Held>) -> PyResult<Transfer> {
-        let moving = moving.map_err(|failure| errors::failure(&failure))?;
+        let moving = moving.map_err(errors::failure)?;
         self.in_use.keep(&moving, held, &self.handle);
         Ok(Transfer { moving, engine: Arc::clone(&self.handle.engine), in_use: Arc::clone(&self.in_use) })
     }
@@ -129,30 +148,15 @@ impl Peer {
         advert: &Advert,
         offset: u64,
         buffer: &Bound<'_, PyAny>,
-        timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
         let held = Self::hold(direction, buffer)?;
         let (engine, link) = (&self.handle.engine, &self.handle.link);
         let part = Self::part(advert, offset, held.span());
         // Send the request before releasing the GIL, if that needs no waiting.
-        let begun = engine.begin_now(link, direction, &part).map_err(|failure| errors::failure(&failure))?;
+        let begun = engine.begin_now(link, direction, &part).map_err(errors::failure)?;
         let until = deadline(timeout_ms, part.span.len());
         answer(py.detach(|| engine.finish_now(link, direction, &part, begun, until)))
-    }
-
-    fn one_posted(
-        &self,
-        direction: Direction,
-        advert: &Advert,
-        offset: u64,
-        buffer: &Bound<'_, PyAny>,
-        timeout_ms: Option<u64>,
-    ) -> PyResult<Transfer> {
-        let held = Self::hold(direction, buffer)?;
-        let span = held.span();
-        let until = deadline(timeout_ms, span.len());
-        let moving = self.handle.engine.post(&self.handle.link, direction, &[Self::part(advert, offset, span)], until);
-        self.posted(moving, vec![held])
     }
 
     fn many_now(
@@ -160,20 +164,11 @@ impl Peer {
         py: Python<'_>,
         direction: Direction,
         items: &Bound<'_, PyAny>,
-        timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
         let (parts, _held, bytes) = Self::vector(direction, items)?;
-        self.now(py, direction, &parts, deadline(timeout_ms, bytes))
-    }
-
-    fn many_posted(
-        &self,
-        direction: Direction,
-        items: &Bound<'_, PyAny>,
-        timeout_ms: Option<u64>,
-    ) -> PyResult<Transfer> {
-        let (parts, held, bytes) = Self::vector(direction, items)?;
-        self.posted(self.handle.engine.post(&self.handle.link, direction, &parts, deadline(timeout_ms, bytes)), held)
+        let until = deadline(timeout_ms, bytes);
+        answer(py.detach(|| self.handle.engine.move_now(&self.handle.link, direction, &parts, until)))
     }
 }
 
@@ -211,7 +206,7 @@ impl Peer {
         advert: &Advert,
         into: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
         self.one_now(py, Direction::Read, advert, offset, into, timeout_ms)
     }
@@ -223,105 +218,73 @@ impl Peer {
         advert: &Advert,
         data: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
         self.one_now(py, Direction::Write, advert, offset, data, timeout_ms)
     }
 
     #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn readv_now(
-        &self,
-        py: Python<'_>,
-        items: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<u64> {
+    fn readv_now(&self, py: Python<'_>, items: &Bound<'_, PyAny>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
         self.many_now(py, Direction::Read, items, timeout_ms)
     }
 
     #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn writev_now(
-        &self,
-        py: Python<'_>,
-        items: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<u64> {
+    fn writev_now(&self, py: Python<'_>, items: &Bound<'_, PyAny>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
         self.many_now(py, Direction::Write, items, timeout_ms)
     }
 
-    #[pyo3(signature = (advert, into, *, offset=0, timeout_ms=None))]
-    fn read(
+    /// Begins a read or a write.
+    #[pyo3(signature = (advert, buffer, offset, timeout_ms, *, writes))]
+    fn post(
         &self,
         advert: &Advert,
-        into: &Bound<'_, PyAny>,
+        buffer: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
+        writes: bool,
     ) -> PyResult<Transfer> {
-        self.one_posted(Direction::Read, advert, offset, into, timeout_ms)
+        let direction = if writes { Direction::Write } else { Direction::Read };
+        let held = Self::hold(direction, buffer)?;
+        let (parts, until) = ([Self::part(advert, offset, held.span())], deadline(timeout_ms, held.span().len()));
+        self.posted(self.handle.engine.post(&self.handle.link, direction, &parts, until), vec![held])
     }
 
-    #[pyo3(signature = (advert, data, *, offset=0, timeout_ms=None))]
-    fn write(
-        &self,
-        advert: &Advert,
-        data: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::offset)] offset: u64,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<Transfer> {
-        self.one_posted(Direction::Write, advert, offset, data, timeout_ms)
+    /// Begins many reads or many writes as one transfer.
+    #[pyo3(signature = (items, timeout_ms, *, writes))]
+    fn post_vector(&self, items: &Bound<'_, PyAny>, timeout_ms: Option<Timeout>, writes: bool) -> PyResult<Transfer> {
+        let direction = if writes { Direction::Write } else { Direction::Read };
+        let (parts, held, bytes) = Self::vector(direction, items)?;
+        self.posted(self.handle.engine.post(&self.handle.link, direction, &parts, deadline(timeout_ms, bytes)), held)
     }
 
-    #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn readv(
-        &self,
-        items: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<Transfer> {
-        self.many_posted(Direction::Read, items, timeout_ms)
-    }
-
-    #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn writev(
-        &self,
-        items: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<Transfer> {
-        self.many_posted(Direction::Write, items, timeout_ms)
-    }
-
-    #[pyo3(signature = (tag, data, timeout_ms=None))]
     fn send(
         &self,
         #[pyo3(from_py_with = number::tag)] tag: u64,
         data: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<Transfer> {
         let held = Held::source(data)?;
         let span = held.span();
         self.posted(self.handle.engine.send(&self.handle.link, tag, span, deadline(timeout_ms, span.len())), vec![held])
     }
 
-    #[pyo3(signature = (tag, into, timeout_ms=None))]
     fn receive(
         &self,
         #[pyo3(from_py_with = number::tag)] tag: u64,
         into: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<Transfer> {
         let held = Held::target(into)?;
-        let span = held.span();
-        self.posted(
-            self.handle.engine.receive(&self.handle.link, tag, span, deadline(timeout_ms, span.len())),
-            vec![held],
-        )
+        let (span, until) = (held.span(), deadline(timeout_ms, held.span().len()));
+        self.posted(self.handle.engine.receive(&self.handle.link, tag, span, until), vec![held])
     }
 
-    #[pyo3(signature = (name, data, timeout_ms=None))]
     fn notify(
         &self,
         py: Python<'_>,
         name: &[u8],
         data: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<Transfer> {
         let held = Held::source(data)?;
         let until = deadline(timeout_ms, held.span().len());
@@ -333,44 +296,39 @@ impl Peer {
         self.posted(posted, Vec::new())
     }
 
-    #[pyo3(signature = (topic, data, timeout_ms=None))]
-    fn ask<'py>(
+    fn ask(
         &self,
-        py: Python<'py>,
+        py: Python<'_>,
         topic: u64,
         data: &Bound<'_, PyAny>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<Bound<'py, PyBytes>> {
+        timeout_ms: Option<Timeout>,
+    ) -> PyResult<Vec<u8>> {
         let held = Held::source(data)?;
         let until = deadline(timeout_ms, held.span().len());
-        let asked = py.detach(|| {
+        answer(py.detach(|| {
             self.handle.engine.check_here()?;
             self.handle.link.request(topic, &held.content(until)?, until)
-        });
-        Ok(PyBytes::new(py, &answer(asked)?))
+        }))
     }
 
     fn facts(&self) -> PyFacts {
         py_facts(self.handle.engine.facts(&self.handle.link))
     }
 
-    #[pyo3(signature = (transport, timeout_ms=2000, *, expected=None))]
     fn take_way(
         &self,
         py: Python<'_>,
         transport: &str,
-        #[pyo3(from_py_with = number::timeout_ms)] timeout_ms: u64,
+        timeout_ms: Timeout,
         expected: Option<PyRecord>,
     ) -> PyResult<()> {
         let expected = expected.map(rdma::record).transpose()?;
-        let until = clock::now() + Duration::from_millis(timeout_ms);
-        py.detach(|| self.handle.engine.use_transport(&self.handle.link, transport, expected, until))
-            .map_err(|failure| errors::failure(&failure))
+        py.detach(|| self.handle.engine.use_transport(&self.handle.link, transport, expected, timeout_ms.end()))
+            .map_err(errors::failure)
     }
 
-    fn retry_way(&self, py: Python<'_>, #[pyo3(from_py_with = number::timeout_ms)] timeout_ms: u64) -> bool {
-        self.handle.engine.check_here().is_ok()
-            && py.detach(|| self.handle.link.retry(clock::now() + Duration::from_millis(timeout_ms)))
+    fn retry_way(&self, py: Python<'_>, timeout_ms: Timeout) -> bool {
+        self.handle.engine.check_here().is_ok() && py.detach(|| self.handle.link.retry(timeout_ms.end()))
     }
 
     #[getter]

@@ -2,20 +2,18 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use weft_engine::Endpoint as Engine;
-use weft_transport::{Extent, Ticket};
-use weft_verbs::{EndpointRecord, gid_text};
+use weft_transport::{Extent, Store, Ticket};
 use weft_wire::Refusal;
 
 use crate::buffer::Held;
 use crate::endpoint::Endpoint;
 use crate::errors;
-use crate::rdma;
 
 /// Lends extents and receives messages, on an endpoint that keeps its messages.
 #[pyclass(frozen, module = "weft._native")]
@@ -23,7 +21,6 @@ pub struct Server {
     pub engine: Arc<Engine>,
     /// Keeps the endpoint alive, which ends with its last reference.
     endpoint: Py<Endpoint>,
-    closed: AtomicBool,
     /// The memory that extents and caches may take together.
     lendable_bytes: AtomicU64,
 }
@@ -33,53 +30,32 @@ impl Server {
     #[new]
     fn new(endpoint: Bound<'_, Endpoint>) -> Self {
         let engine = Arc::clone(&endpoint.get().engine);
-        Self { engine, endpoint: endpoint.unbind(), closed: AtomicBool::new(false), lendable_bytes: AtomicU64::new(0) }
-    }
-
-    #[getter]
-    fn host(&self) -> String {
-        self.engine.address().ip().to_string()
-    }
-
-    #[getter]
-    fn port(&self) -> u16 {
-        self.engine.address().port()
-    }
-
-    /// Lends the extents over RDMA too. Returns the record to publish (queue pair, LID, GID, packet sequence number);
-    /// `None` if no device is in use.
-    fn lend_rdma(&self, py: Python<'_>) -> PyResult<Option<(u32, u16, String, u32)>> {
-        self.check_open()?;
-        let Some(rail) = rdma::rail() else { return Ok(None) };
-        let record: EndpointRecord =
-            py.detach(|| self.engine.use_rdma(&rail)).map_err(|failure| errors::failure(&failure))?;
-        Ok(Some((record.qpn, record.lid, gid_text(&record.gid), record.psn)))
+        Self { engine, endpoint: endpoint.unbind(), lendable_bytes: AtomicU64::new(0) }
     }
 
     /// Lets processes on this host map and read the extents too.
     fn lend_near(&self, py: Python<'_>) -> PyResult<()> {
-        self.check_open()?;
-        py.detach(|| self.engine.lend_by_ipc()).map_err(|failure| errors::failure(&failure))
+        py.detach(|| self.engine.lend_by_ipc()).map_err(errors::failure)
     }
 
     /// Sets the folder on whose disk the earlier content of extents is kept until their writers flush.
     fn keep_undo_in(&self, folder: PathBuf) {
-        self.engine.server().store().keep_undo_in(folder);
+        self.store().keep_undo_in(folder);
     }
 
     /// Sets the folder on whose disk the kernel may move the pages of later extents.
     fn keep_extents_in(&self, folder: PathBuf) {
-        self.engine.server().store().keep_extents_in(folder);
+        self.store().keep_extents_in(folder);
     }
 
     /// Lets later extents spill to the disk of this folder while the machine's programs need the memory.
     fn spill_to(&self, folder: PathBuf) -> PyResult<()> {
-        Ok(self.engine.server().store().spill_to(folder)?)
+        Ok(self.store().spill_to(folder)?)
     }
 
     /// The bytes that are on the disk now, and why extents cannot go there.
     fn spill_report(&self) -> (u64, Option<String>) {
-        let report = self.engine.server().store().spill_report();
+        let report = self.store().spill_report();
         (report.spilled_bytes, report.error)
     }
 
@@ -91,47 +67,35 @@ impl Server {
 
     /// Removes caches, and frees their memory.
     fn drop_caches(&self, py: Python<'_>, ids: Vec<u64>) {
-        py.detach(|| self.engine.server().store().caches().retain(|id| !ids.contains(&id)));
+        py.detach(|| self.store().caches().retain(|id| !ids.contains(&id)));
     }
 
     /// The counts of each cache, by its id.
     fn cache_counts(&self, py: Python<'_>) -> Vec<(u64, [u64; 7])> {
-        let counts = py.detach(|| self.engine.server().store().caches().counts());
+        let counts = py.detach(|| self.store().caches().counts());
         counts.into_iter().map(|(id, counts)| (id, counts.to_array())).collect()
     }
 
     /// The memory that the caches take.
     fn cache_bytes(&self) -> usize {
-        self.engine.server().store().caches().backed_bytes()
+        self.store().caches().backed_bytes()
     }
 
-    fn reserve_extent(
+    /// Reserves an extent. The content of a copy comes by `fill_extent`, and ends with `complete_extent`.
+    #[pyo3(signature = (region_id, index, size_bytes, generation, *, is_copy))]
+    fn reserve(
         &self,
         py: Python<'_>,
         region_id: &str,
         index: u32,
         size_bytes: u64,
         generation: u64,
+        is_copy: bool,
     ) -> PyResult<()> {
-        self.check_open()?;
+        self.engine.check_open().map_err(errors::failure)?;
+        let reserve = if is_copy { Store::reserve_copy } else { Store::reserve };
         py.detach(|| self.fit_caches(size_bytes));
-        py.detach(|| self.engine.server().store().reserve(region_id, index, size_bytes, generation))
-            .map_err(|refusal| errors::refusal(&refusal))
-    }
-
-    /// As `reserve_extent`, for an extent whose content comes by `fill_extent` and ends with `complete_extent`.
-    fn reserve_copy(
-        &self,
-        py: Python<'_>,
-        region_id: &str,
-        index: u32,
-        size_bytes: u64,
-        generation: u64,
-    ) -> PyResult<()> {
-        self.check_open()?;
-        py.detach(|| self.fit_caches(size_bytes));
-        py.detach(|| self.engine.server().store().reserve_copy(region_id, index, size_bytes, generation))
-            .map_err(|refusal| errors::refusal(&refusal))
+        py.detach(|| reserve(self.store(), region_id, index, size_bytes, generation)).map_err(errors::refusal)
     }
 
     /// Stores whole pages of another replica, except where a writer has written since.
@@ -145,7 +109,7 @@ impl Server {
     ) -> PyResult<()> {
         let held = Held::readable(content)?;
         let (bytes, extent) = (held.bytes(), self.extent(region_id, index)?);
-        py.detach(|| extent.fill(offset, bytes)).map_err(|refusal| errors::refusal(&refusal))
+        py.detach(|| extent.fill(offset, bytes)).map_err(errors::refusal)
     }
 
     /// Records that the extent gets its content from a replica whose last flush was interrupted.
@@ -156,7 +120,7 @@ impl Server {
 
     /// The extents whose last flush was interrupted, each with the number that replicas of the same content share.
     fn torn_extents(&self) -> Vec<(String, u32, u64)> {
-        self.engine.server().store().torn()
+        self.store().torn()
     }
 
     /// The extent has all its content, and answers reads from now on.
@@ -168,20 +132,19 @@ impl Server {
     /// Extents whose content is useless if their writer ends without a flush, because it wrote to them while they were
     /// being copied.
     fn provisional_extents(&self) -> Vec<(String, u32)> {
-        self.engine.server().store().provisional()
+        self.store().provisional()
     }
 
     /// Extents whose content is useless, because a writer wrote to them while they were being copied, and then ended
     /// without a flush.
     fn spoiled_extents(&self) -> Vec<(String, u32)> {
-        self.engine.server().store().spoiled()
+        self.store().spoiled()
     }
 
-    #[pyo3(signature = (region_id, generation, timeout_ms=2000))]
     fn raise_generation(&self, py: Python<'_>, region_id: &str, generation: u64, timeout_ms: u64) -> PyResult<()> {
-        self.check_open()?;
+        self.engine.check_open().map_err(errors::failure)?;
         let timeout = Duration::from_millis(timeout_ms);
-        if py.detach(|| self.engine.server().store().raise_generation(region_id, generation, timeout)) {
+        if py.detach(|| self.store().raise_generation(region_id, generation, timeout)) {
             return Ok(());
         }
         Err(errors::raise(
@@ -192,15 +155,11 @@ impl Server {
     }
 
     fn release_extent(&self, py: Python<'_>, region_id: &str, index: u32) {
-        py.detach(|| self.engine.server().store().release(region_id, index));
+        py.detach(|| self.store().release(region_id, index));
     }
 
     fn extents(&self) -> Vec<(String, u32, u64, u64)> {
-        self.engine.server().store().list()
-    }
-
-    fn counters(&self) -> std::collections::BTreeMap<String, u64> {
-        self.engine.server().counters().list().into_iter().collect()
+        self.store().list()
     }
 
     fn receive_message<'py>(&self, py: Python<'py>, timeout_ms: u64) -> Option<Received<'py>> {
@@ -224,7 +183,6 @@ impl Server {
     }
 
     fn close(&self, py: Python<'_>) {
-        self.closed.store(true, Ordering::Release);
         self.endpoint.get().close(py);
     }
 }
@@ -239,22 +197,19 @@ fn ticket((event_loop, connection, request): PyTicket) -> Ticket {
 }
 
 impl Server {
+    fn store(&self) -> &Store {
+        self.engine.server().store()
+    }
+
     fn extent(&self, region_id: &str, index: u32) -> PyResult<Arc<Extent>> {
-        let found = self.engine.server().store().find(region_id, index);
+        let found = self.store().find(region_id, index);
         found.ok_or_else(|| errors::raise("extent_lost", &format!("extent {index} of {region_id} is not held"), &[]))
     }
 
     /// Limits the caches to what the extents leave, with one of this size that is about to be reserved.
     fn fit_caches(&self, coming_bytes: u64) {
-        let store = self.engine.server().store();
+        let store = self.store();
         let held_bytes = coming_bytes + store.list().iter().map(|(_, _, size_bytes, _)| size_bytes).sum::<u64>();
         store.caches().set_limit(self.lendable_bytes.load(Ordering::Relaxed).saturating_sub(held_bytes) as usize);
-    }
-
-    fn check_open(&self) -> PyResult<()> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(errors::raise("closed", "the server was closed", &[]));
-        }
-        Ok(())
     }
 }

@@ -19,8 +19,8 @@ pub fn current() -> Option<Arc<Tls>> {
 #[pyfunction]
 #[pyo3(signature = (*, authority, certificate, key))]
 pub fn use_tls(authority: &[u8], certificate: &[u8], key: &[u8]) -> PyResult<Vec<String>> {
-    let tls = Tls::from_pem(authority, certificate, key).map_err(|error| misconfigured(&error))?;
-    tls.check().map_err(|error| misconfigured(&error))?;
+    let tls = Tls::from_pem(authority, certificate, key).map_err(misconfigured)?;
+    tls.check().map_err(misconfigured)?;
     let names = tls.names().to_vec();
     *TLS.lock_unpoisoned() = Some(Arc::new(tls));
     Ok(names)
@@ -31,11 +31,11 @@ pub fn use_tls(authority: &[u8], certificate: &[u8], key: &[u8]) -> PyResult<Vec
 #[pyo3(signature = (*, authority, certificate, key))]
 pub fn renew_tls(authority: &[u8], certificate: &[u8], key: &[u8]) -> PyResult<()> {
     let Some(tls) = current() else { return Ok(()) };
-    let renewed = Tls::from_pem(authority, certificate, key).map_err(|error| misconfigured(&error))?;
-    tls.renew(&renewed).map_err(|error| misconfigured(&error))
+    let renewed = Tls::from_pem(authority, certificate, key).map_err(misconfigured)?;
+    tls.renew(&renewed).map_err(misconfigured)
 }
 
-fn misconfigured(error: &TlsConfigError) -> PyErr {
+fn misconfigured(error: TlsConfigError) -> PyErr {
     errors::raise("misconfigured", &error.to_string(), &[("variable", error.part.variable().to_owned())])
 }
 

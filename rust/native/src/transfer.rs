@@ -12,11 +12,9 @@ use weft_sys::lock::MutexExt;
 use crate::buffer::Held;
 use crate::connection::LinkHandle;
 use crate::errors;
-use crate::number;
-use weft_sys::clock;
+use crate::interrupt::wait_in_slices;
+use crate::number::Timeout;
 
-/// The longest sleep before signals are checked.
-const SIGNAL_SLICE: Duration = Duration::from_millis(100);
 /// With this many transfers whose buffers are kept, the buffers of ended ones are released.
 const SWEEP_MIN: usize = 64;
 /// The same happens once this many bytes were added since the last check, which costs nothing compared with moving
@@ -94,22 +92,15 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// In a child made by `fork`, no thread would ever end the transfer.
-    fn check_here(&self) -> PyResult<()> {
-        self.engine.check_here().map_err(|failure| errors::failure(&failure))
-    }
-
-    fn report(&self, status: &Status) -> (&'static str, u64) {
+    /// Its status now. Once it has ended, this releases its buffers.
+    fn status(&self) -> PyResult<Status> {
+        // In a child made by `fork`, no thread would ever end the transfer.
+        self.engine.check_here().map_err(errors::failure)?;
+        let status = self.moving.poll();
         if status.is_terminal() {
             self.in_use.release(&self.moving);
         }
-        match status {
-            Status::Queued => ("queued", 0),
-            Status::InFlight => ("in_flight", 0),
-            Status::Done(bytes) => ("done", *bytes),
-            Status::Failed(_) => ("failed", 0),
-            Status::Cancelled => ("cancelled", 0),
-        }
+        Ok(status)
     }
 }
 
@@ -127,50 +118,33 @@ impl Transfer {
     }
 
     fn poll(&self) -> PyResult<(&'static str, u64)> {
-        self.check_here()?;
-        Ok(self.report(&self.moving.poll()))
+        Ok(match self.status()? {
+            Status::Queued => ("queued", 0),
+            Status::InFlight => ("in_flight", 0),
+            Status::Done(bytes) => ("done", bytes),
+            Status::Failed(_) => ("failed", 0),
+            Status::Cancelled => ("cancelled", 0),
+        })
     }
 
     fn result(&self) -> PyResult<u64> {
-        self.check_here()?;
-        match self.moving.poll() {
-            Status::Done(bytes) => {
-                self.in_use.release(&self.moving);
-                Ok(bytes)
-            }
-            Status::Failed(failure) => {
-                self.in_use.release(&self.moving);
-                Err(errors::failure(&failure))
-            }
-            Status::Cancelled => {
-                self.in_use.release(&self.moving);
-                Err(errors::raise("cancelled", "the transfer was cancelled", &[]))
-            }
+        match self.status()? {
+            Status::Done(bytes) => Ok(bytes),
+            Status::Failed(failure) => Err(errors::failure(failure)),
+            Status::Cancelled => Err(errors::raise("cancelled", "the transfer was cancelled", &[])),
             Status::Queued | Status::InFlight => {
                 Err(errors::raise("busy", "the transfer is still under way; wait for it or poll it", &[]))
             }
         }
     }
 
-    #[pyo3(signature = (timeout_ms=None))]
-    fn wait(
-        &self,
-        py: Python<'_>,
-        #[pyo3(from_py_with = number::timeout_ms_or_none)] timeout_ms: Option<u64>,
-    ) -> PyResult<(&'static str, u64)> {
-        self.check_here()?;
+    /// Waits for its end, and returns the `result`.
+    fn wait(&self, py: Python<'_>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
+        self.engine.check_here().map_err(errors::failure)?;
         // Without a time-out of its own, the wait ends with the transfer, which has a deadline.
-        let spare = Duration::from_secs(1);
-        let until = timeout_ms
-            .map_or_else(|| self.moving.deadline() + spare, |timeout| clock::now() + Duration::from_millis(timeout));
-        loop {
-            let slice = until.min(clock::now() + SIGNAL_SLICE);
-            let status = py.detach(|| self.moving.wait(slice));
-            if status.is_terminal() || clock::now() >= until {
-                return Ok(self.report(&status));
-            }
-            py.check_signals()?;
-        }
+        let until = timeout_ms.map_or_else(|| self.moving.deadline() + Duration::from_secs(1), Timeout::end);
+        wait_in_slices(py, until, |slice| Ok(self.moving.wait(slice).is_terminal().then_some(())))?;
+        self.result()
     }
 
     fn cancel(&self) {

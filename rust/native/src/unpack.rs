@@ -16,12 +16,13 @@ use crate::buffer::Held;
 use crate::connection::{connect_options, deadline, identity};
 use crate::errors;
 use crate::host_names::resolve;
+use crate::number::Timeout;
 use crate::peer::Advert;
 
 /// Largest bounce buffer for one connection, which bounds its share of the machine's memory.
 const BOUNCE_BYTES_MAX: usize = 1 << 30;
 
-fn refused(error: &BlockError) -> PyErr {
+fn refused(error: BlockError) -> PyErr {
     errors::argument(&error.to_string())
 }
 
@@ -35,14 +36,14 @@ pub struct UnpackBlock {
 impl UnpackBlock {
     #[new]
     fn new(data: &[u8]) -> PyResult<Self> {
-        Ok(Self { block: Block::decode(data).map_err(|error| refused(&error))? })
+        Ok(Self { block: Block::decode(data).map_err(refused)? })
     }
 
     #[staticmethod]
     fn of(fragments: Vec<(u32, u32, u64)>, bounce_bytes: u64, target_bytes: u64) -> PyResult<Self> {
         let fragments =
             fragments.into_iter().map(|(source, length, target)| Fragment { source, length, target }).collect();
-        let block = Block::new(Ends { bounce_bytes, target_bytes }, fragments).map_err(|error| refused(&error))?;
+        let block = Block::new(Ends { bounce_bytes, target_bytes }, fragments).map_err(refused)?;
         Ok(Self { block })
     }
 
@@ -83,7 +84,7 @@ impl UnpackBlock {
             return Err(errors::argument("bounce and target share memory; pass two buffers"));
         }
         let (from, into) = (bounce.bytes(), target.bytes_mut());
-        py.detach(|| weft_unpack::unpack(&self.block, from, into)).map_err(|error| refused(&error))?;
+        py.detach(|| weft_unpack::unpack(&self.block, from, into)).map_err(refused)?;
         Ok(self.block.total_bytes())
     }
 }
@@ -105,24 +106,7 @@ impl BounceConnection {
         py: Python<'_>,
         work: impl FnOnce(&mut TcpxLane) -> Result<T, TransportError> + Send,
     ) -> PyResult<T> {
-        py.detach(|| work(&mut self.lane())).map_err(|error| errors::transport(&error))
-    }
-
-    fn opened(
-        &self,
-        py: Python<'_>,
-        index: u32,
-        incarnation: u64,
-        grant: &[u8],
-        timeout_ms: u64,
-    ) -> PyResult<(u64, u64)> {
-        let deadline = clock::now() + Duration::from_millis(timeout_ms);
-        let (header, payload) = open_request(index, incarnation, 0, 0, grant);
-        self.with(py, |lane| {
-            lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, deadline)?;
-            let reply = lane.begin(&[], deadline)?;
-            Ok((reply.header.handle, reply.header.offset))
-        })
+        py.detach(|| work(&mut self.lane())).map_err(errors::transport)
     }
 }
 
@@ -160,8 +144,7 @@ impl BounceConnection {
         let label = format!("{host}:{port}");
         py.detach(|| {
             let address = resolve(&label, host, port)?.address;
-            let lane = TcpxLane::connect(address, &label, &identity, &options, tcpx)
-                .map_err(|error| errors::transport(&error))?;
+            let lane = TcpxLane::connect(address, &label, &identity, &options, tcpx).map_err(errors::transport)?;
             Ok(Self { bounce: lane.bounce(), lane: Mutex::new(lane) })
         })
     }
@@ -195,13 +178,19 @@ impl BounceConnection {
         incarnation: u64,
         timeout_ms: u64,
     ) -> PyResult<(u64, u64)> {
-        self.opened(py, index, incarnation, grant, timeout_ms)
+        let deadline = clock::now() + Duration::from_millis(timeout_ms);
+        let (header, payload) = open_request(index, incarnation, 0, 0, grant);
+        self.with(py, |lane| {
+            lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, deadline)?;
+            let reply = lane.begin(&[], deadline)?;
+            Ok((reply.header.handle, reply.header.offset))
+        })
     }
 
     #[pyo3(signature = (advert, timeout_ms=5000))]
     fn open_advert(&self, py: Python<'_>, advert: &Advert, timeout_ms: u64) -> PyResult<(u64, u64)> {
         let right = &advert.right;
-        self.opened(py, right.index(), right.incarnation, &right.grant, timeout_ms)
+        self.open(py, &right.grant, right.index(), right.incarnation, timeout_ms)
     }
 
     #[pyo3(signature = (handle, offset, into, timeout_ms=None))]
@@ -211,7 +200,7 @@ impl BounceConnection {
         handle: u64,
         offset: u64,
         into: &Bound<'_, PyAny>,
-        timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<usize> {
         let held = Held::writable(into)?;
         let span = held.span();
@@ -236,7 +225,7 @@ impl BounceConnection {
         handle: u64,
         offset: u64,
         length: u64,
-        timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
         let deadline = deadline(timeout_ms, usize::try_from(length).unwrap_or(usize::MAX));
         self.with(py, |lane| {
@@ -251,7 +240,7 @@ impl BounceConnection {
         py: Python<'_>,
         at: u64,
         target_bytes: u64,
-        timeout_ms: Option<u64>,
+        timeout_ms: Option<Timeout>,
     ) -> PyResult<Option<(u64, UnpackBlock)>> {
         let deadline = deadline(timeout_ms, 0);
         let taken = self.with(py, |lane| lane.take(at, target_bytes, deadline))?;
@@ -265,10 +254,7 @@ impl BounceConnection {
         self.with(py, |lane| lane.give_back(Slot::from_number(slot)))
     }
 
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        self.with(py, |lane| {
-            lane.close();
-            Ok(())
-        })
+    fn close(&self, py: Python<'_>) {
+        py.detach(|| self.lane().close());
     }
 }

@@ -1,6 +1,6 @@
 //! `Window`: mapped memory whose pages come from other machines, for Python.
 
-use std::ffi::c_int;
+use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use pyo3::exceptions::PyBufferError;
 use pyo3::ffi;
 use pyo3::prelude::*;
-use pyo3::types::{IntoPyDict, PyBytes, PyDict, PyList};
+use pyo3::types::{IntoPyDict, PyDict};
 use pyo3::{PyTraverseError, PyVisit};
 use weft_engine::{Endpoint as Engine, IpcUpgrade};
 use weft_pager::page_source::PageSource;
@@ -16,7 +16,7 @@ use weft_pager::{
     LocalBudget, NotInherited, Options, Pager, PlaceSink, PrivateSink, PrivateSource, Readahead, RegionMode,
 };
 use weft_paging::directory::{Owner, PageDirectory};
-use weft_paging::statistics::Distribution;
+use weft_paging::statistics::Snapshot;
 use weft_paging::touch_order;
 use weft_sys::clock;
 use weft_sys::clock::now_ms;
@@ -24,19 +24,20 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_transport::{
     BandRecord, ClaimedPages, ClaimedSource, GREET_DEADLINE, LenderRecord, NODES_MAX, RegionSource, RegionSpec,
+    read_layout,
 };
 
 use crate::buffer::Held;
-use crate::connection::{connect_options, deadline, identity};
+use crate::connection::{SPIN_US, connect_options, deadline, identity};
 use crate::errors;
 use crate::host_names::{addresses_of, resolve};
 use crate::lender_transports::{PyPeer, lent_here, upgrade};
 use crate::mounting::RegionFile;
+use crate::number::Timeout;
 use crate::numpy_allocator::{ArrayAllocator, ArrayMemory};
 use crate::pager_over_own_memory::{check_page, node_number};
 use crate::private_pages::PrivatePages;
 use crate::rdma::{self, PyRecord};
-use crate::region_layout::layout;
 use crate::server::Server;
 
 /// Time limit for connecting to a lender; shorter than a fault's deadline.
@@ -82,10 +83,14 @@ impl WindowState {
 pub struct Window {
     state: Mutex<WindowState>,
     homes: Homes,
+    #[pyo3(get)]
     base: usize,
+    #[pyo3(get, name = "size_bytes")]
     len: usize,
     writable: bool,
-    kernel_faults: bool,
+    /// Whether system calls fail on missing pages, instead of waiting for them.
+    #[pyo3(get)]
+    user_mode_only: bool,
     /// Reads the memory of lenders on this host directly, if wanted.
     near: Option<IpcUpgrade>,
     spin: Duration,
@@ -103,7 +108,7 @@ pub struct Window {
 impl Window {
     #[staticmethod]
     #[pyo3(signature = (*, region, size_bytes, mode, bands, peers, grant, cluster_id, secret, name, incarnation,
-                        congestion=None, spin_us=50, fault_timeout_ms=None, fault_threads=0, near=true, greet=false,
+                        congestion=None, fault_timeout_ms=None, near=true, greet=false,
                         local_bytes=None, replicas=Vec::new(), copies=Vec::new(), touch_order=None, inline_faults=false,
                         reuse_pages=false))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
@@ -120,9 +125,7 @@ impl Window {
         name: String,
         incarnation: u64,
         congestion: Option<String>,
-        spin_us: u64,
         fault_timeout_ms: Option<u64>,
-        fault_threads: usize,
         near: bool,
         greet: bool,
         local_bytes: Option<u64>,
@@ -143,7 +146,7 @@ impl Window {
                 )));
             }
         };
-        let (layout, extents) = layout(bands, replicas, copies)?;
+        let (layout, extents) = read_layout(bands, replicas, copies).map_err(|what| errors::argument(&what))?;
         let bytes = whole_pages(size_bytes)?;
         if bytes > layout.bytes() {
             return Err(errors::argument(&format!(
@@ -152,8 +155,9 @@ impl Window {
             )));
         }
         let grant: Arc<[u8]> = grant.into();
-        let options = connect_options(congestion, spin_us, CONNECT_DEADLINE);
-        let mut pager_options = pager_options(fault_timeout_ms, fault_threads);
+        let options = connect_options(congestion, SPIN_US, CONNECT_DEADLINE);
+        let mut pager_options = Options::default();
+        pager_options.fault_deadline = fault_timeout_ms.map_or(pager_options.fault_deadline, Duration::from_millis);
         pager_options.local = local_bytes.map_or(LocalBudget::Share, LocalBudget::Bytes);
         pager_options.inline_faults = inline_faults;
         pager_options.reuses_pages = reuse_pages;
@@ -162,7 +166,7 @@ impl Window {
                 .ok_or_else(|| errors::argument("touch_order is not what `touch_order()` of an attachment returned"))?;
             pager_options.readahead = Readahead::Recorded(order.into());
         }
-        let spin = Duration::from_micros(spin_us);
+        let spin = options.spin;
         let mut by_rdma = Vec::new();
         for (node, _, _, registered) in &peers {
             by_rdma.push((node.clone(), registered.clone().map(rdma::record).transpose()?));
@@ -179,7 +183,7 @@ impl Window {
                 source.set_upgrade(&node, upgrade(near.as_ref(), record, spin));
             }
             if greet {
-                source.connect_all(clock::now() + GREET_DEADLINE).map_err(|error| errors::home(&error))?;
+                source.connect_all(clock::now() + GREET_DEADLINE).map_err(errors::home)?;
             }
             let shared = match &near {
                 Some(near) if mode == RegionMode::Read => lent_here(near, &spec),
@@ -197,8 +201,8 @@ impl Window {
                 }
                 (None, _) => (Arc::clone(&source) as Arc<_>, None),
             };
-            let pager = Pager::region(region, bytes, mode, served, sink, &shared, &pager_options)
-                .map_err(|error| errors::pager(&error))?;
+            let pager =
+                Pager::region(region, bytes, mode, served, sink, &shared, &pager_options).map_err(errors::pager)?;
             let len = usize::try_from(size_bytes).expect("the pager mapped it");
             let mut made = Self::over(pager, Homes::Region(Mutex::new(source)), len, mode != RegionMode::Read);
             made.grant = Mutex::new(spec.grant);
@@ -208,8 +212,7 @@ impl Window {
     }
 
     #[staticmethod]
-    #[pyo3(signature = (*, base, size_bytes, node_id, server, cluster_id, secret, name, incarnation,
-                        congestion=None, spin_us=50, fault_timeout_ms=None, fault_threads=0))]
+    #[pyo3(signature = (*, base, size_bytes, node_id, server, cluster_id, secret, name, incarnation, congestion))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn claim_memory(
         py: Python<'_>,
@@ -222,17 +225,13 @@ impl Window {
         name: String,
         incarnation: u64,
         congestion: Option<String>,
-        spin_us: u64,
-        fault_timeout_ms: Option<u64>,
-        fault_threads: usize,
     ) -> PyResult<Self> {
         let identity = Arc::new(identity(cluster_id, secret, name, incarnation)?);
         if node_id >= NODES_MAX {
             return Err(errors::argument(&format!("node_id must be below {NODES_MAX}")));
         }
         let len = usize::try_from(size_bytes).map_err(|_| errors::argument("len does not fit this machine"))?;
-        let options = connect_options(congestion, spin_us, CONNECT_DEADLINE);
-        let pager_options = pager_options(fault_timeout_ms, fault_threads);
+        let options = connect_options(congestion, SPIN_US, CONNECT_DEADLINE);
         let server = Arc::clone(&server.engine);
         py.detach(|| {
             // SAFETY: `start_pager` requires its caller to keep the range mapped until `stop`, which is when this ends.
@@ -245,28 +244,12 @@ impl Window {
                 span,
                 Arc::clone(&directory),
                 Some(Arc::clone(&source) as Arc<_>),
-                &pager_options,
+                &Options::default(),
             )
-            .map_err(|error| errors::pager(&error))?;
-            ClaimedPages::serve(server.server().store(), node_id, span, &source)
-                .map_err(|refusal| errors::refusal(&refusal))?;
+            .map_err(errors::pager)?;
+            ClaimedPages::serve(server.server().store(), node_id, span, &source).map_err(errors::refusal)?;
             Ok(Self::over(pager, Homes::Claimed { source, directory, node: node_id, server }, len, true))
         })
-    }
-
-    #[getter]
-    fn base(&self) -> usize {
-        self.base
-    }
-
-    #[getter]
-    fn size_bytes(&self) -> usize {
-        self.len
-    }
-
-    #[getter]
-    fn user_mode_only(&self) -> bool {
-        !self.kernel_faults
     }
 
     #[getter]
@@ -293,7 +276,7 @@ impl Window {
         let len = usize::try_from(bytes).expect("it was mapped in the parent");
         // SAFETY: the range is reserved in every child of the process that mapped it.
         let span = unsafe { Span::from_raw(self.base as *mut u8, len) };
-        let pager = Pager::inherit(region, span, served, &self.options).map_err(|error| errors::pager(&error))?;
+        let pager = Pager::inherit(region, span, served, &self.options).map_err(errors::pager)?;
         let parents = self.state().pager.replace(Arc::new(pager));
         // The parent's pager has neither threads nor a window in this process, and its locks may have been held when
         // the process forked: do not touch it.
@@ -330,18 +313,10 @@ impl Window {
             return Err(PyBufferError::new_err("the window is closed"));
         }
         let len = ffi::Py_ssize_t::try_from(window.len).expect("a mapping fits");
+        let (base, is_read_only) = (window.base as *mut c_void, c_int::from(!window.writable));
         // SAFETY: the view is Python's to fill in. The memory stays mapped until the export is released, because
         // closing is refused while one exists.
-        let filled = unsafe {
-            ffi::PyBuffer_FillInfo(
-                view,
-                slf.as_ptr(),
-                window.base as *mut std::ffi::c_void,
-                len,
-                c_int::from(!window.writable),
-                flags,
-            )
-        };
+        let filled = unsafe { ffi::PyBuffer_FillInfo(view, slf.as_ptr(), base, len, is_read_only, flags) };
         if filled != 0 {
             return Err(PyErr::fetch(slf.py()));
         }
@@ -362,40 +337,49 @@ impl Window {
         drop(kept);
     }
 
-    #[pyo3(signature = (offset, into, timeout_ms=None))]
-    fn read(&self, py: Python<'_>, offset: u64, into: &Bound<'_, PyAny>, timeout_ms: Option<u64>) -> PyResult<usize> {
+    fn read(
+        &self,
+        py: Python<'_>,
+        offset: u64,
+        into: &Bound<'_, PyAny>,
+        timeout_ms: Option<Timeout>,
+    ) -> PyResult<usize> {
         let mut held = Held::writable(into)?;
         let len = held.span().len();
         let (pager, deadline) = (self.pager()?, deadline(timeout_ms, len));
         let target = held.bytes_mut();
-        py.detach(|| pager.read(offset, target, deadline)).map_err(|error| errors::pager(&error))?;
+        py.detach(|| pager.read(offset, target, deadline)).map_err(errors::pager)?;
         Ok(len)
     }
 
-    #[pyo3(signature = (offset, data, timeout_ms=None))]
-    fn write(&self, py: Python<'_>, offset: u64, data: &Bound<'_, PyAny>, timeout_ms: Option<u64>) -> PyResult<usize> {
+    fn write(
+        &self,
+        py: Python<'_>,
+        offset: u64,
+        data: &Bound<'_, PyAny>,
+        timeout_ms: Option<Timeout>,
+    ) -> PyResult<usize> {
         self.is_used.store(true, Ordering::Release);
         let held = Held::readable(data)?;
         let source = held.bytes();
         let (pager, deadline) = (self.pager()?, deadline(timeout_ms, source.len()));
-        py.detach(|| pager.write(offset, source, deadline)).map_err(|error| errors::pager(&error))?;
+        py.detach(|| pager.write(offset, source, deadline)).map_err(errors::pager)?;
         Ok(source.len())
     }
 
-    #[pyo3(signature = (offset, size_bytes, timeout_ms=None))]
-    fn prefetch(&self, py: Python<'_>, offset: u64, size_bytes: usize, timeout_ms: Option<u64>) -> PyResult<u64> {
+    fn prefetch(&self, py: Python<'_>, offset: u64, size_bytes: usize, timeout_ms: Option<Timeout>) -> PyResult<u64> {
         let (pager, deadline) = (self.pager()?, deadline(timeout_ms, size_bytes));
-        py.detach(|| pager.prefetch(offset, size_bytes as u64, deadline)).map_err(|error| errors::pager(&error))
+        py.detach(|| pager.prefetch(offset, size_bytes as u64, deadline)).map_err(errors::pager)
     }
 
     fn forget(&self, py: Python<'_>, offset: u64, size_bytes: u64) -> PyResult<u64> {
         let pager = self.pager()?;
-        py.detach(|| pager.forget(offset, size_bytes)).map_err(|error| errors::pager(&error))
+        py.detach(|| pager.forget(offset, size_bytes)).map_err(errors::pager)
     }
 
     /// The order in which pages were first touched.
-    fn touch_order<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(py, &self.pager()?.touch_order()))
+    fn touch_order(&self) -> PyResult<Vec<u8>> {
+        Ok(self.pager()?.touch_order())
     }
 
     /// The changed pages of a private window, which may have to leave.
@@ -404,22 +388,18 @@ impl Window {
     }
 
     /// Changes how much of the window may be in local memory; `None` for half of what is free.
-    #[pyo3(signature = (local_bytes=None))]
     fn set_local(&self, local_bytes: Option<u64>) -> PyResult<()> {
         let budget = local_bytes.map_or(LocalBudget::Share, LocalBudget::Bytes);
-        self.pager()?.set_local(budget).map_err(|error| errors::pager(&error))
+        self.pager()?.set_local(budget).map_err(errors::pager)
     }
 
     /// Makes the region behind this window a place for changed pages of another one. This window must be exclusive, stay
     /// open as long as the other, and have no other use.
     fn become_place(&self, pages: &PrivatePages) -> PyResult<()> {
-        let Homes::Region(source) = &self.homes else {
-            return Err(errors::argument("only a region can be a place"));
-        };
+        let source = self.source().ok_or_else(|| errors::argument("only a region can be a place"))?;
         if !self.writable || self.private.is_some() {
             return Err(errors::argument("only an exclusive window can be a place"));
         }
-        let source = Arc::clone(&locked(source));
         let sink = Box::new(PlaceSink(self.pager()?));
         pages.0.add_place(source, sink, (self.len / PAGE_BYTES) as u64);
         Ok(())
@@ -427,14 +407,11 @@ impl Window {
 
     /// The region as a file, which passes this window's memory by. The window must stay open and have no other use.
     fn file(&self, region: &str) -> PyResult<RegionFile> {
-        let Homes::Region(source) = &self.homes else {
-            return Err(errors::argument("only a region can be a file"));
-        };
+        let source = self.source().ok_or_else(|| errors::argument("only a region can be a file"))?;
         if self.private.is_some() {
             return Err(errors::argument("a private window cannot be a file"));
         }
         let sink = if self.writable { Some(Box::new(PlaceSink(self.pager()?)) as Box<_>) } else { None };
-        let source = Arc::clone(&locked(source));
         let file = weft_mount::RegionFile::new(region, self.len as u64, source, sink)
             .map_err(|error| errors::system("a thread could not be started", &error))?;
         Ok(RegionFile(Arc::new(file)))
@@ -442,24 +419,22 @@ impl Window {
 
     /// Whether an earlier writer was stopped in the middle of a flush.
     fn is_torn(&self, py: Python<'_>) -> PyResult<bool> {
-        let Homes::Region(source) = &self.homes else { return Ok(false) };
-        let source = Arc::clone(&locked(source));
-        py.detach(|| source.is_torn(clock::now() + GREET_DEADLINE)).map_err(|error| errors::home(&error))
+        let Some(source) = self.source() else { return Ok(false) };
+        py.detach(|| source.is_torn(clock::now() + GREET_DEADLINE)).map_err(errors::home)
     }
 
-    #[pyo3(signature = (timeout_ms=None))]
-    fn flush(&self, py: Python<'_>, timeout_ms: Option<u64>) -> PyResult<u64> {
+    fn flush(&self, py: Python<'_>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
         let (pager, deadline) = (self.pager()?, deadline(timeout_ms, self.len));
         py.detach(|| match timeout_ms {
             Some(_) => pager.flush(deadline),
             None => pager.flush_patiently(deadline - clock::now()),
         })
-        .map_err(|error| errors::pager(&error))
+        .map_err(errors::pager)
     }
 
     fn dirty_bytes(&self, py: Python<'_>) -> PyResult<u64> {
         let pager = self.pager()?;
-        py.detach(|| pager.dirty_bytes()).map_err(|error| errors::pager(&error))
+        py.detach(|| pager.dirty_bytes()).map_err(errors::pager)
     }
 
     /// An allocator for the data of NumPy arrays. `is_new` says that the region was never written.
@@ -491,15 +466,14 @@ impl Window {
         if let Some(arrays) = &self.state().arrays {
             arrays.close();
         }
-        self.pager()?.make_read_only().map_err(|error| errors::pager(&error))
+        self.pager()?.make_read_only().map_err(errors::pager)
     }
 
     fn renew_grant(&self, grant: &[u8]) -> PyResult<()> {
-        let Homes::Region(source) = &self.homes else {
-            return Err(errors::argument("a window over memory of one's own needs no grant"));
-        };
+        let source =
+            self.source().ok_or_else(|| errors::argument("a window over memory of one's own needs no grant"))?;
         let grant: Arc<[u8]> = grant.into();
-        locked(source).renew(&grant);
+        source.renew(&grant);
         *locked(&self.grant) = grant;
         Ok(())
     }
@@ -513,12 +487,10 @@ impl Window {
         copies: Vec<LenderRecord>,
         peers: Vec<PyPeer>,
     ) -> PyResult<()> {
-        let Homes::Region(source) = &self.homes else {
-            return Err(errors::argument("a window over memory of one's own has no layout"));
-        };
-        let (layout, extents) = layout(bands, replicas, copies)?;
+        let source =
+            self.source().ok_or_else(|| errors::argument("a window over memory of one's own has no layout"))?;
+        let (layout, extents) = read_layout(bands, replicas, copies).map_err(|what| errors::argument(&what))?;
         let addresses = py.detach(|| addresses_of(&peers));
-        let source = Arc::clone(&locked(source));
         source.set_layout(RegionSpec { layout, extents, addresses, grant: Arc::clone(&locked(&self.grant)) });
         for (node, _, _, record) in peers {
             let record = record.map(rdma::record).transpose()?;
@@ -529,25 +501,19 @@ impl Window {
 
     /// Whether no request uses an earlier layout any more, and new lenders know of writes that are not flushed.
     fn is_settled(&self, py: Python<'_>) -> PyResult<bool> {
-        let Homes::Region(source) = &self.homes else { return Ok(true) };
-        let (pager, source) = (self.pager()?, Arc::clone(&locked(source)));
+        let Some(source) = self.source() else { return Ok(true) };
+        let pager = self.pager()?;
         Ok(py.detach(|| pager.tell_newcomers(clock::now() + SETTLE_DEADLINE)) && source.is_settled())
     }
 
     /// Whether all known lenders of a page have failed since the last call. A newer layout may name others.
     fn take_failing(&self) -> bool {
-        match &self.homes {
-            Homes::Region(source) => locked(source).take_failing(),
-            Homes::Claimed { .. } => false,
-        }
+        self.source().is_some_and(|source| source.take_failing())
     }
 
     /// For each extent, by index: how many reads its lenders answered, how many were timed, and their microseconds.
     fn heat(&self) -> Vec<(u64, u64, u64)> {
-        match &self.homes {
-            Homes::Region(source) => locked(source).heat(),
-            Homes::Claimed { .. } => Vec::new(),
-        }
+        self.source().map_or_else(Vec::new, |source| source.heat())
     }
 
     /// The lenders that refused pages since the last call.
@@ -555,7 +521,6 @@ impl Window {
         Ok(self.pager()?.take_refusing())
     }
 
-    #[pyo3(signature = (node_id, host, port, rdma=None))]
     fn set_peer(&self, py: Python<'_>, node_id: &str, host: &str, port: u16, rdma: Option<PyRecord>) -> PyResult<()> {
         let record = rdma.map(rdma::record).transpose()?;
         let address = py.detach(|| resolve(node_id, host, port))?.address;
@@ -578,20 +543,9 @@ impl Window {
 
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let pager = self.pager()?;
-        let snapshot = pager.statistics();
-        let stats = PyDict::new(py);
-        stats.set_item("local_faults", snapshot.local_faults)?;
-        stats.set_item("remote_faults", snapshot.remote_faults)?;
-        stats.set_item("median_latency_us", snapshot.median_us())?;
-        stats.set_item("p99_latency_us", snapshot.p99_us())?;
-        stats.set_item("remote_miss_ratio", snapshot.remote_miss_ratio())?;
-        for (prefix, distribution) in [("local", &snapshot.local), ("remote", &snapshot.remote)] {
-            stats.set_item(format!("{prefix}_median_latency_us"), distribution.median_us())?;
-            stats.set_item(format!("{prefix}_p99_latency_us"), distribution.p99_us())?;
-            stats.set_item(format!("{prefix}_histogram"), histogram(py, distribution)?)?;
-        }
+        let stats = fault_stats(py, &pager.statistics())?;
         stats.set_item("budget_bytes", pager.budget_bytes())?;
-        let resident = pager.resident_bytes().map_err(|error| errors::pager(&error))?;
+        let resident = pager.resident_bytes().map_err(errors::pager)?;
         stats.set_item("resident_bytes", resident)?;
         let compressed = pager.compressed();
         stats.set_item("compressed_bytes", compressed.bytes)?;
@@ -600,13 +554,9 @@ impl Window {
         stats.set_item("away_bytes", (pager.span().len() as u64).saturating_sub(here))?;
         stats.set_item("shared_bytes", pager.shared_bytes())?;
         stats.set_item("bytes_by_lender", pager.bytes_by_home().into_py_dict(py)?)?;
-        for (name, count) in pager.counters().all() {
+        let of_neighbours = self.near.iter().flat_map(|near| near.counters().all());
+        for (name, count) in pager.counters().all().into_iter().chain(of_neighbours) {
             stats.set_item(name, count)?;
-        }
-        if let Some(near) = &self.near {
-            for (name, count) in near.counters().all() {
-                stats.set_item(name, count)?;
-            }
         }
         Ok(stats)
     }
@@ -627,7 +577,6 @@ impl Window {
         Ok(directory.claim_page(page))
     }
 
-    #[pyo3(signature = (page, node_id))]
     fn set_owner(&self, page: u64, node_id: Option<&str>) -> PyResult<()> {
         let (directory, own) = self.directory()?;
         check_page(directory, page)?;
@@ -669,13 +618,13 @@ impl Window {
             self.private.iter().for_each(|pages| pages.close());
             closed
         })
-        .map_err(|error| errors::pager(&error))
+        .map_err(errors::pager)
     }
 }
 
 impl Window {
     fn over(pager: Pager, homes: Homes, len: usize, writable: bool) -> Self {
-        let (base, kernel_faults) = (pager.span().base() as usize, pager.serves_system_calls());
+        let (base, user_mode_only) = (pager.span().base() as usize, !pager.serves_system_calls());
         let state = Mutex::new(WindowState { pager: Some(Arc::new(pager)), ..WindowState::default() });
         Self {
             state,
@@ -683,7 +632,7 @@ impl Window {
             base,
             len,
             writable,
-            kernel_faults,
+            user_mode_only,
             near: None,
             spin: Duration::ZERO,
             options: Options::default(),
@@ -707,6 +656,12 @@ impl Window {
 
     pub(crate) fn pager(&self) -> PyResult<Arc<Pager>> {
         self.state().pager.clone().ok_or_else(|| errors::raise("closed", "the window was closed", &[]))
+    }
+
+    /// The source of a region's pages; `None` for memory that was claimed.
+    fn source(&self) -> Option<Arc<RegionSource>> {
+        let Homes::Region(source) = &self.homes else { return None };
+        Some(Arc::clone(&locked(source)))
     }
 
     fn directory(&self) -> PyResult<(&Arc<PageDirectory>, u32)> {
@@ -745,17 +700,18 @@ fn whole_pages(size_bytes: u64) -> PyResult<u64> {
         .ok_or_else(|| errors::argument("size_bytes must be at least 1 and fit this machine"))
 }
 
-fn pager_options(fault_timeout_ms: Option<u64>, fault_threads: usize) -> Options {
-    let mut options = Options::default();
-    if let Some(timeout_ms) = fault_timeout_ms {
-        options.fault_deadline = Duration::from_millis(timeout_ms);
+/// The statistics of faults that windows and guests have in common.
+pub fn fault_stats<'py>(py: Python<'py>, snapshot: &Snapshot) -> PyResult<Bound<'py, PyDict>> {
+    let stats = PyDict::new(py);
+    stats.set_item("local_faults", snapshot.local_faults)?;
+    stats.set_item("remote_faults", snapshot.remote_faults)?;
+    stats.set_item("median_latency_us", snapshot.median_us())?;
+    stats.set_item("p99_latency_us", snapshot.p99_us())?;
+    stats.set_item("remote_miss_ratio", snapshot.remote_miss_ratio())?;
+    for (prefix, distribution) in [("local", &snapshot.local), ("remote", &snapshot.remote)] {
+        stats.set_item(format!("{prefix}_median_latency_us"), distribution.median_us())?;
+        stats.set_item(format!("{prefix}_p99_latency_us"), distribution.p99_us())?;
+        stats.set_item(format!("{prefix}_histogram"), distribution.counted())?;
     }
-    if fault_threads > 0 {
-        options.threads = fault_threads;
-    }
-    options
-}
-
-pub(crate) fn histogram<'py>(py: Python<'py>, distribution: &Distribution) -> PyResult<Bound<'py, PyList>> {
-    PyList::new(py, distribution.counted().iter().copied())
+    Ok(stats)
 }
