@@ -248,18 +248,20 @@ def device_memory(target: object) -> tuple[int, int]:
     if not isinstance(face, dict):
         raise BadArgument("the target is not device memory; pass an object with __cuda_array_interface__")
     address, readonly = face["data"]
-    item = int(face["typestr"][2:])
-    size = item
-    for extent in face["shape"]:
-        size *= extent
     if readonly:
         raise BadArgument("the target is read-only; pass memory that can be written")
-    strides, expected = face.get("strides"), item
-    for extent, stride in zip(reversed(face["shape"]), reversed(strides or ()), strict=False):
-        if extent > 1 and stride != expected:
-            raise BadArgument("the target is not contiguous; pass a contiguous one")
+    return int(address), contiguous_bytes(face)
+
+
+def contiguous_bytes(face: dict[str, Any]) -> int:
+    """The size of the memory that a `__cuda_array_interface__` describes. Raises `BadArgument` if it has gaps."""
+    expected = int(face["typestr"][2:])
+    strides = face.get("strides") or (None,) * len(face["shape"])
+    for extent, stride in zip(reversed(face["shape"]), reversed(strides), strict=True):
+        if extent > 1 and stride not in (None, expected):
+            raise BadArgument("this tensor is not contiguous; pass a contiguous copy, or the parts that are")
         expected *= extent
-    return int(address), size
+    return expected
 
 
 def stream_of(target: object) -> int | None:

@@ -16,7 +16,7 @@ from typing import Any, Final
 from weft import _native
 from weft._native import GpuBuffer
 from weft.dataplane.dlpack import CUDA_DEVICES, dlpack_tensor
-from weft.dataplane.gpu import compile_unpack, stream_of
+from weft.dataplane.gpu import compile_unpack, contiguous_bytes, stream_of
 from weft.model.errors import BadArgument, NotSupported
 
 _log = logging.getLogger(__name__)
@@ -72,17 +72,6 @@ def check_gpu(device: int) -> None:
     if not 0 <= device < count:
         known = f"its GPUs are {', '.join(map(str, range(count)))}" if count else "it has none"
         raise NotSupported(f"there is no GPU {device} on this machine; {known}")
-
-
-def contiguous_bytes(face: dict[str, Any]) -> int:
-    """The size of the memory that a `__cuda_array_interface__` describes. Raises `BadArgument` if it has gaps."""
-    expected = int(face["typestr"][2:])
-    strides = face.get("strides") or (None,) * len(face["shape"])
-    for extent, stride in zip(reversed(face["shape"]), reversed(strides), strict=True):
-        if extent > 1 and stride not in (None, expected):
-            raise BadArgument("this tensor is not contiguous; pass a contiguous copy, or the parts that are")
-        expected *= extent
-    return expected
 
 
 def _dlpack_device(thing: Any) -> int | None:

@@ -9,8 +9,7 @@ import contextlib
 import hashlib
 import threading
 from collections.abc import Callable, Iterator
-from types import TracebackType
-from typing import Final, Protocol, Self, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from weft.dataplane.endpoint import Advert, Peer
 from weft.dataplane.object_messages import (
@@ -34,6 +33,7 @@ from weft.dataplane.paced_transfer import PacedTransfer
 from weft.model.constants import TRANSFER_BYTES_PER_S_MIN, TRANSFER_MS_BASE, transfer_ms_max
 from weft.model.errors import BadFrame, Cancelled, Disconnected, ObjectCorrupt, WeftError
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
+from weft.runtime.closing import Closeable
 
 STAGING_IDLE_MS: Final = 5_000
 """A client that is silent for this long loses its staging slot. A chunk crosses the slowest link in under two
@@ -73,7 +73,7 @@ class Sink(Protocol):
         """Store the next chunk."""
 
 
-class Holder:
+class Holder(Closeable):
     """The connection to one node's store. For one thread; as a context manager it closes the connection.
 
     Requests travel over TCP, the bytes over the transport that was chosen for the peer.
@@ -156,14 +156,6 @@ class Holder:
     def close(self) -> None:
         """Close the connection."""
         self._peer.close()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
     def _open(self, object_hash: ObjectHash, size_bytes: int, errand: int) -> Granted:
         """Ask the node for a slot from which the object is read."""

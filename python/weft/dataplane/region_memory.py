@@ -18,7 +18,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 
 from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window
@@ -26,6 +26,7 @@ from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.saved_array import fetch_before_saving
 from weft.dataplane.stats import FaultStats
 from weft.model.errors import BadArgument, Closed, ReadOnly, StillExported
+from weft.runtime.closing import Closeable
 
 if TYPE_CHECKING:
     from numpy.typing import DTypeLike, NDArray
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 GuestContent = Literal["zeros", "at_home", "common"]
 
 
-class RegionMemory:
+class RegionMemory(Closeable):
     """One mapped window of a region.
 
     Made by `RegionMemory.map` and usable until `close`, which refuses while a buffer or an array of it exists. In a
@@ -449,11 +450,6 @@ class RegionMemory:
     def __enter__(self) -> Self:
         self._open_window()
         return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
     def __repr__(self) -> str:
         state = "closed" if self._window is None else f"{self._size_bytes} bytes"

@@ -5,6 +5,7 @@ name is not in its certificate. So processes that are not nodes use the machine'
 """
 
 from weft import _native
+from weft._native import leave_tls, make_authority, renew_tls
 
 __all__ = ["issue_certificate", "leave_tls", "make_authority", "prepare_tls", "renew_tls", "tls_names"]
 
@@ -18,28 +19,10 @@ def prepare_tls(*, authority: bytes, certificate: bytes, key: bytes) -> tuple[st
     return tuple(_native.use_tls(authority=authority, certificate=certificate, key=key))
 
 
-def renew_tls(*, authority: bytes, certificate: bytes, key: bytes) -> None:
-    """Use a renewed certificate of the same names for new connections, also to servers that run already.
-
-    Raises Misconfigured if it cannot be used; the earlier one then stays in use.
-    """
-    _native.renew_tls(authority=authority, certificate=certificate, key=key)
-
-
-def leave_tls() -> None:
-    """Use no TLS for new connections. Existing ones are unchanged."""
-    _native.leave_tls()
-
-
 def tls_names() -> tuple[str, ...] | None:
     """The names in the certificate in use; None without TLS."""
     names = _native.tls_names()
     return None if names is None else tuple(names)
-
-
-def make_authority(*, now_s: int, lasts_s: int) -> tuple[str, str]:
-    """Create an authority: its certificate for every machine, and its key for signing, both as PEM."""
-    return _native.make_authority(now_s=now_s, lasts_s=lasts_s)
 
 
 def issue_certificate(authority_key: str, names: tuple[str, ...], *, now_s: int, lasts_s: int) -> tuple[str, str]:

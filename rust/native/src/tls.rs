@@ -27,6 +27,8 @@ pub fn use_tls(authority: &[u8], certificate: &[u8], key: &[u8]) -> PyResult<Vec
 }
 
 /// Uses a renewed certificate of the same names for all new connections, also those of servers that run already.
+///
+/// Raises Misconfigured if it cannot be used; the earlier one then stays in use.
 #[pyfunction]
 #[pyo3(signature = (*, authority, certificate, key))]
 pub fn renew_tls(authority: &[u8], certificate: &[u8], key: &[u8]) -> PyResult<()> {
@@ -39,7 +41,7 @@ fn misconfigured(error: TlsConfigError) -> PyErr {
     errors::raise("misconfigured", &error.to_string(), &[("variable", error.part.variable().to_owned())])
 }
 
-/// Stops using TLS for everything created from now on.
+/// Stops using TLS for everything created from now on. Existing connections are unchanged.
 #[pyfunction]
 pub fn leave_tls() {
     *TLS.lock_unpoisoned() = None;
