@@ -13,7 +13,6 @@
 mod accept_queue;
 mod byte_counts;
 mod calls;
-mod default_deadline;
 mod endpoint;
 mod failure;
 mod incoming_messages;
@@ -28,7 +27,6 @@ mod transfer_handle;
 
 pub use byte_counts::{Moved, TRANSPORTS};
 pub use calls::blocking_transfers::StartedCall;
-pub use default_deadline::default_deadline;
 pub use endpoint::{Endpoint, EndpointConfig, EndpointStatus};
 pub use failure::Failure;
 pub use incoming_notifications::Notice;
@@ -37,4 +35,4 @@ pub use link::transport_switch::{Facts, LinkStatus};
 pub use link::{FastTransport, Link};
 pub use piece::{Direction, Part};
 pub use registered_buffers::{ADVERTS_MAX, Memory, MemoryCounts, REGISTRATIONS_MAX, Reachable, Withdraw};
-pub use transfer_handle::{Notifier, Status, Transfer};
+pub use transfer_handle::{Notifier, Status, Transfer, default_deadline};

@@ -46,8 +46,11 @@ pub struct Pool {
     released: u64,
     taken: u64,
     received: u64,
-    /// The position at which each slot ends in the stream.
-    slots: Slots<u64>,
+    /// The position at which each slot in use ends in the stream, oldest first.
+    slots: VecDeque<u64>,
+    /// The number of the oldest slot in use, or of the next one if there is none.
+    oldest: u64,
+    slots_max: usize,
 }
 
 impl Pool {
@@ -70,7 +73,15 @@ impl Pool {
                 pages.swap(last, usize::try_from(state % (last as u64 + 1)).expect("an index"));
             }
         }
-        Self { pages, released: 0, taken: 0, received: 0, slots: Slots::new(slots_max) }
+        Self {
+            pages,
+            released: 0,
+            taken: 0,
+            received: 0,
+            slots: VecDeque::with_capacity(slots_max),
+            oldest: 0,
+            slots_max,
+        }
     }
 
     /// The size of the bounce buffer.
@@ -113,9 +124,12 @@ impl Pool {
     /// If fewer bytes are waiting.
     pub fn take(&mut self, bytes: u64) -> Option<Slot> {
         assert!(bytes <= self.waiting(), "more was taken than waits");
-        let slot = self.slots.take(self.taken + bytes)?;
+        if self.slots.len() == self.slots_max {
+            return None;
+        }
         self.taken += bytes;
-        Some(slot)
+        self.slots.push_back(self.taken);
+        Some(Slot(self.oldest + self.slots.len() as u64 - 1))
     }
 
     /// Drops the first waiting `bytes`. They are free once everything before them is.
@@ -125,7 +139,7 @@ impl Pool {
     pub fn skip(&mut self, bytes: u64) {
         assert!(bytes <= self.waiting(), "more was skipped than waits");
         self.taken += bytes;
-        match self.slots.youngest() {
+        match self.slots.back_mut() {
             Some(end) => *end = self.taken,
             None => self.released = self.taken,
         }
@@ -136,7 +150,18 @@ impl Pool {
     /// # Errors
     /// It is not the oldest slot in use; nothing changes then.
     pub fn give_back(&mut self, slot: Slot) -> Result<(), SlotError> {
-        self.released = self.slots.give_back(slot)?;
+        let (given, oldest) = (slot.0, self.oldest);
+        if given < oldest {
+            return Err(SlotError::Twice(given));
+        }
+        if given - oldest >= self.slots.len() as u64 {
+            return Err(SlotError::Never(given));
+        }
+        if given > oldest {
+            return Err(SlotError::OutOfOrder { given, oldest });
+        }
+        self.oldest += 1;
+        self.released = self.slots.pop_front().expect("at least one is held");
         Ok(())
     }
 
@@ -210,52 +235,3 @@ impl fmt::Display for SlotError {
 }
 
 impl std::error::Error for SlotError {}
-
-/// The slots in use, each with data for its owner.
-#[derive(Debug)]
-pub struct Slots<T> {
-    held: VecDeque<T>,
-    /// The number of the oldest slot in use, or of the next one if there is none.
-    oldest: u64,
-    max: usize,
-}
-
-impl<T> Slots<T> {
-    /// Slots of which at most `max` are in use at a time.
-    pub fn new(max: usize) -> Self {
-        Self { held: VecDeque::with_capacity(max), oldest: 0, max }
-    }
-
-    /// Takes a slot that holds `what`. `None` if all are in use; the caller then has to wait.
-    pub fn take(&mut self, what: T) -> Option<Slot> {
-        if self.held.len() == self.max {
-            return None;
-        }
-        self.held.push_back(what);
-        Some(Slot(self.oldest + self.held.len() as u64 - 1))
-    }
-
-    /// Takes a slot back and returns what it held.
-    ///
-    /// # Errors
-    /// It is not the oldest slot in use.
-    pub fn give_back(&mut self, slot: Slot) -> Result<T, SlotError> {
-        let (given, oldest) = (slot.0, self.oldest);
-        if given < oldest {
-            return Err(SlotError::Twice(given));
-        }
-        if given - oldest >= self.held.len() as u64 {
-            return Err(SlotError::Never(given));
-        }
-        if given > oldest {
-            return Err(SlotError::OutOfOrder { given, oldest });
-        }
-        self.oldest += 1;
-        Ok(self.held.pop_front().expect("at least one is held"))
-    }
-
-    /// The data of the newest slot.
-    pub fn youngest(&mut self) -> Option<&mut T> {
-        self.held.back_mut()
-    }
-}

@@ -16,7 +16,7 @@ mod carve;
 mod cpu;
 mod fragment_list;
 
-pub use bounce_pages::{Order, PAGE_BYTES, Piece, Pool, Slot, SlotError, Slots};
+pub use bounce_pages::{Order, PAGE_BYTES, Piece, Pool, Slot, SlotError};
 pub use carve::{Carved, carve, lay_out};
 pub use cpu::unpack;
 pub use fragment_list::{

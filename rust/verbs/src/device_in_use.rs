@@ -1,12 +1,17 @@
 //! The RDMA device of a process, with its protection domain, counters and log.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use weft_sys::lock::MutexExt;
 
 use crate::VerbsError;
-use crate::device_log::DeviceLog;
 use crate::ffi::{Device, DeviceEvent, Domain, Library, Remote};
+
+/// Most log messages kept; the oldest are dropped first.
+const SENTENCES_MAX: usize = 64;
 
 /// Which library and device to use.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +41,8 @@ pub struct Rail {
     lost: AtomicBool,
     /// Its entry in sysfs, if that can be seen here.
     entry: Option<PathBuf>,
-    log: DeviceLog,
+    /// The latest messages, until the program fetches them.
+    log: Mutex<VecDeque<String>>,
     /// Its counters.
     pub counters: RailCounters,
 }
@@ -60,7 +66,7 @@ impl Rail {
             entry: sysfs_entry(domain.device().name()),
             domain,
             lost: AtomicBool::new(false),
-            log: DeviceLog::default(),
+            log: Mutex::default(),
             counters: RailCounters::default(),
         }))
     }
@@ -123,12 +129,16 @@ impl Rail {
 
     /// Keeps a message for the log.
     pub fn log(&self, sentence: String) {
-        self.log.add(sentence);
+        let mut log = self.log.lock_unpoisoned();
+        if log.len() == SENTENCES_MAX {
+            log.pop_front();
+        }
+        log.push_back(sentence);
     }
 
     /// The messages since the last call.
     pub fn take_log(&self) -> Vec<String> {
-        self.log.take()
+        self.log.lock_unpoisoned().drain(..).collect()
     }
 }
 

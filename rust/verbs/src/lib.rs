@@ -11,7 +11,6 @@
 mod borrower_session;
 mod connection_messages;
 mod device_in_use;
-mod device_log;
 mod driven;
 mod endpoint_record;
 #[expect(unsafe_code, reason = "the library is C; every block says what it rests on")]

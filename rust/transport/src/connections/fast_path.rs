@@ -18,6 +18,16 @@ use crate::connections::pending_requests::check_outstanding;
 use crate::connections::spans::{gather, spans_bytes, zero};
 use crate::{Lane, PeerIdentity, Reply, Request, TransportError};
 
+/// A faster transport that two peers may agree on over a new connection.
+pub trait Upgrade: Send + Sync {
+    /// Tries to upgrade `lane`, on which nothing is outstanding. Returns the lane to use instead, or the same one if no
+    /// faster transport is available.
+    ///
+    /// # Errors
+    /// Only errors that broke the connection itself.
+    fn upgrade(&self, lane: Box<dyn Lane>, deadline: Instant) -> Result<Box<dyn Lane>, TransportError>;
+}
+
 /// Why an operation on a fast path failed.
 #[derive(Debug)]
 pub enum PathError<F> {

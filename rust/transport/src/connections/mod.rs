@@ -1,7 +1,7 @@
 //! The client's side of the wire: connections to one peer, from the socket up.
 //!
 //! ```text
-//! peer                reconnects, remembers opened grants      upgrade, fast_path: a faster way beside TCP
+//! peer                reconnects, remembers opened grants      fast_path: a faster way beside TCP
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
 //! nonblocking_tcp     frames and replies; pending_requests     tls, tcpx: other ways to move the bytes
 //! tcp_connect,
@@ -26,5 +26,4 @@ pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;
 pub(crate) mod tcpx;
 pub(crate) mod tls;
-pub(crate) mod upgrade;
 pub(crate) mod waiting_for_answers;

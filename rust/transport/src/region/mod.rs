@@ -4,7 +4,6 @@
 //! reach them with `lender_connections` and `thread_channel`. `keep_old_content` tells lenders which writes may still
 //! have to be undone.
 
-pub(crate) mod asking_second_replica;
 pub(crate) mod attached_region;
 pub(crate) mod flush_writes;
 pub(crate) mod heat;

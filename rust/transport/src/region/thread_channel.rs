@@ -16,9 +16,15 @@ use weft_sys::memory::Span;
 use weft_wire::{Flags, Header, Kind, PAGE_BYTES};
 
 use crate::connections::retry::Retry;
-use crate::region::asking_second_replica::{PATIENCE_MIN, patience_after};
 use crate::region::lender_connections::{Links, fetch_error};
 use crate::{Lane, Reply, Request, TransportError};
+
+/// How long to wait at least for a page's first lender before asking another one that has the page. Each further try may
+/// take twice as long.
+const PATIENCE_MIN: Duration = Duration::from_millis(50);
+/// The same for lenders at the end of a slow path: a few times what the last answer took, and at most this.
+const PATIENCE_MAX: Duration = Duration::from_secs(1);
+const ANSWERS: u32 = 4;
 
 /// Where pages are stored: an extent, by its index in [`crate::region::lender_connections::Homes::extents`], and the
 /// offset in it.
@@ -376,4 +382,9 @@ fn check_size(lane: &mut dyn Lane, reply: &Reply, count: u32) -> Result<(), Tran
         peer: lane.peer().name.clone(),
         cause: weft_wire::WireError::Payload("the size of the reply does not match the pages it announced"),
     })
+}
+
+/// The patience with a lender whose last answer took so long.
+fn patience_after(took: Duration) -> Duration {
+    (ANSWERS * took).clamp(PATIENCE_MIN, PATIENCE_MAX)
 }
