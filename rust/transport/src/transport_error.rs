@@ -7,6 +7,11 @@ use weft_wire::{Code, WireError};
 
 use crate::TlsFault;
 
+/// The code of [`TransportError::Unreachable`]. The errors of the pager and of the engine keep only such codes.
+pub(crate) const UNREACHABLE: &str = "unreachable";
+/// The code of a refusal that a renewal of the grant ends.
+pub(crate) const GRANT_EXPIRED: &str = Code::GrantExpired.name();
+
 /// Why an operation failed. `code()` is the stable code, the display text explains it.
 #[derive(Debug)]
 pub enum TransportError {
@@ -90,7 +95,7 @@ impl TransportError {
             Self::Refused { code, .. } => code.name(),
             Self::TimedOut { .. } => "timed_out",
             Self::Disconnected { .. } => "disconnected",
-            Self::Unreachable { .. } => "unreachable",
+            Self::Unreachable { .. } => UNREACHABLE,
             Self::Garbage { cause: WireError::Version(_), .. } => "unsupported_version",
             Self::Garbage { .. } => "bad_frame",
             Self::WrongSecret { .. } => "wrong_secret",

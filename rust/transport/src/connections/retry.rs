@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 
+use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
+
 /// First pause between two attempts; each next one is twice as long.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 /// Longest pause, and so the longest delay until a restored path is noticed.
@@ -32,10 +34,12 @@ impl Retry {
     }
 
     /// Waits before the next attempt after an error with this code. Returns `false` if there is none.
+    ///
+    /// The code is all that the errors of connections, of the pager and of the engine have in common.
     pub fn wait(&mut self, code: &str) -> bool {
         let end = match code {
-            "unreachable" => self.deadline.min(self.started + UNREACHABLE_MAX),
-            "grant_expired" => self.deadline.min(self.started + RENEWAL_MAX),
+            UNREACHABLE => self.deadline.min(self.started + UNREACHABLE_MAX),
+            GRANT_EXPIRED => self.deadline.min(self.started + RENEWAL_MAX),
             _ => self.deadline,
         };
         if clock::now() + self.pause >= end {

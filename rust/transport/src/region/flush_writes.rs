@@ -16,6 +16,7 @@ use crate::region::keep_old_content::UnflushedWrites;
 use crate::region::lender_connections::{Links, fetch_error};
 use crate::region::replicas::{InUse, Placement, Placements};
 use crate::region::thread_channel::Router;
+use crate::transport_error::GRANT_EXPIRED;
 
 /// Most bytes of one write frame: large enough to hide the round trip, small enough that a lender's other readers wait
 /// little.
@@ -248,7 +249,7 @@ impl RegionSink {
         for lender in (0..queues.len()).filter(|lender| *lender != slowest) {
             failed.extend(self.send_alone(&queues[lender], halfway(deadline)).err());
         }
-        let is_final = !error.temporary && error.code != "grant_expired";
+        let is_final = !error.temporary && error.code != GRANT_EXPIRED;
         failed.extend(if is_final { Some(error) } else { self.send_alone(&queues[slowest], deadline).err() });
         if failed.is_empty() { Ok(()) } else { Err(failed) }
     }

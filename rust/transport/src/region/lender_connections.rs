@@ -16,6 +16,7 @@ use weft_wire::Code;
 
 use crate::connections::peer::{Opened, Peer, PeerAddress};
 use crate::connections::tcp_connect::ConnectOptions;
+use crate::transport_error::UNREACHABLE;
 use crate::{Identity, TransportError, Upgrade};
 
 /// Time limit for connecting to all lenders of a region: for each, a connection and a few small requests.
@@ -263,7 +264,7 @@ impl Links {
         let Some(address) = address else {
             return Err(FetchError {
                 node: name.to_string(),
-                code: "unreachable",
+                code: UNREACHABLE,
                 detail: "the node has no endpoint at the coordinator; is it running?".to_owned(),
                 temporary: true,
             });

@@ -17,6 +17,7 @@ use weft_wire::{Flags, Header, Kind, PAGE_BYTES};
 
 use crate::connections::retry::Retry;
 use crate::region::lender_connections::{Links, fetch_error};
+use crate::transport_error::GRANT_EXPIRED;
 use crate::{Lane, Reply, Request, TransportError};
 
 /// How long to wait at least for a page's first lender before asking another one that has the page. Each further try may
@@ -339,7 +340,7 @@ impl<R: Router> PageChannel for Channel<R> {
 
 /// Whether the same request may succeed later. An expired grant is renewed by another thread.
 fn may_pass(error: &FetchError) -> bool {
-    error.temporary || error.code == "grant_expired"
+    error.temporary || error.code == GRANT_EXPIRED
 }
 
 fn begin_now(lane: &mut dyn Lane, into: Span, count: u32, deadline: Instant) -> Result<Reply, TransportError> {
