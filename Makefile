@@ -10,6 +10,11 @@ BUILD := .build
 INSTALL := -m pip install --quiet --disable-pip-version-check --no-compile
 MATURIN := PATH="$(CURDIR)/$(VENV)/bin:$$PATH" VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(VENV)/bin/maturin
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
+# With these, maturin refuses .venv, pip installs elsewhere, and cargo puts its results into another folder.
+unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX CARGO_BUILD_TARGET
+# `dev` compiles sooner, and `release` is what wheels have.
+PROFILE := dev
+wheel bench bench-peers bench-caches: PROFILE := release
 # Tests start hundreds of processes; each would compile Weft anew where the environment forbids to keep what it compiled.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.
@@ -27,29 +32,37 @@ LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
 
-build: $(BUILD)/installed  ## makes .venv with Weft installed, its Rust core built
+build: $(BUILD)/installed  ## makes .venv with Weft installed; PROFILE=release builds its Rust core as for a wheel
 
-$(BUILD)/venv: constraints.txt
+# .venv names this folder, and holds the core of one profile. So it is installed again when either changes.
+$(BUILD)/settings: FORCE
+	@mkdir -p $(BUILD); echo "$(CURDIR) $(PROFILE)" | cmp -s - $@ || echo "$(CURDIR) $(PROFILE)" >$@
+
+# A rule without a recipe: where .venv or its Python is gone, the next one runs again.
+FORCE $(PYTHON):
+
+$(BUILD)/venv: constraints.txt $(PYTHON)
 	@echo "weft: making .venv"
 	@mkdir -p $(BUILD)
 	@python3 -c 'import sys; sys.exit("weft needs Python 3.11 or newer, this is " + sys.version.split()[0] if sys.version_info < (3, 11) else 0)'
 	@command -v cargo >/dev/null || { echo "weft needs a Rust toolchain: install rustup or your system's cargo"; exit 1; }
 	@command -v cc >/dev/null || { echo "weft needs a C compiler: install gcc or clang"; exit 1; }
-	@test -x $(PYTHON) || python3 -m venv $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
+	@$(PYTHON) -c 'import pip' 2>/dev/null || python3 -m venv --clear $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin
 	@touch $@
 
 # pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it writes the
 # core's types to _native.pyi, and installs Weft.
-$(BUILD)/installed: $(BUILD)/venv pyproject.toml Cargo.toml Cargo.lock $(shell find rust -name '*.rs' -o -name 'Cargo.toml')
+$(BUILD)/installed: $(BUILD)/venv $(BUILD)/settings pyproject.toml Cargo.toml Cargo.lock .cargo/config.toml $(shell find rust -type f)
+	@test $(words $(CARGO_TARGET_DIR)) = 1 || { echo "weft: jemalloc cannot be built in a path with spaces; export CARGO_TARGET_DIR=/a/path/without"; exit 1; }
 	@echo "weft: building the Rust core (a few minutes the first time)"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
 	    'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"])') & packages=$$!; \
-	  $(MATURIN) develop --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
+	  $(MATURIN) develop --profile $(PROFILE) --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
 	  wait $$packages
-	@cargo build --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
-	@install -m 755 $(CARGO_TARGET_DIR)/debug/libweft_preload.so $(PRELOAD)
-	@$(MATURIN) develop --generate-stubs >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+	@cargo build --profile $(PROFILE) --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+	@install -m 755 $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libweft_preload.so $(PRELOAD)
+	@$(MATURIN) develop --profile $(PROFILE) --generate-stubs >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
 	@touch $@
 
 # What `make check`, `make test` and the benchmarks need besides Weft.
@@ -153,7 +166,7 @@ lint: build $(BUILD)/tools
 	@cargo fmt --all --check
 	@$(VENV)/bin/ruff format --quiet --check python tests benches examples
 	@$(VENV)/bin/ruff check --quiet python tests benches examples
-	@$(VENV)/bin/mypy
+	@$(PYTHON) -m mypy
 
 QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
 
@@ -235,7 +248,7 @@ $(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pypro
 	@touch $@
 
 test-engines: build $(MODELS)/made  ## two vLLM engines on CPUs share a cache through LMCache; SGLang's host pool; NIXL, after `make nixl`
-	@NIXL_PLUGIN_DIR=$(CURDIR)/$(NIXL)/plugins $(MODELS)/bin/python -m tests.engines $(ENGINES)
+	@NIXL_PLUGIN_DIR="$(CURDIR)/$(NIXL)/plugins" $(MODELS)/bin/python -m tests.engines $(ENGINES)
 
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)
@@ -279,7 +292,7 @@ bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made $(BUIL
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
 bench-peers: build $(BUILD)/tools floors  ## Weft beside NIXL, Mooncake, redis and memcached, round after round, in one table
-	@WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS=$(CURDIR)/$(NIXL)/plugins $(PYTHON) -m benches.peers
+	@WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers
 
 bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
 	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(MODELS)/bin/lmcache
