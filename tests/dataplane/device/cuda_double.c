@@ -261,11 +261,6 @@ int cuCtxPopCurrent_v2(struct context **context) {
     if (context) *context = top;
     return OK;
 }
-int cuMemGetInfo_v2(size_t *left, size_t *total) {
-    if (!current()) return wrong(INVALID_CONTEXT, "cuMemGetInfo: no context is current in this thread");
-    *left = TOTAL - used[current()->device], *total = TOTAL;
-    return OK;
-}
 
 static int keep(uint64_t base, uint64_t size, int device) {
     if (allocation_count == ALLOCATIONS_MAX) return OUT_OF_MEMORY;

@@ -23,7 +23,7 @@ const TIMEOUT_EXPONENT: u8 = 14;
 /// four seconds, less than the shortest deadline. Seven must not be used: the kernel's software RoCE treats it as
 /// infinite.
 const RETRIES: u8 = 6;
-/// How often a send is retried if the peer has no receive posted. Seven would mean infinite.
+/// How often a request is retried if the peer says that it is not ready. Seven would mean infinite.
 const NOT_READY_RETRIES: u8 = 6;
 /// How long such a peer asks to wait before a retry: 0.64 ms.
 const NOT_READY_TIMER: u8 = 12;
@@ -37,7 +37,7 @@ const NUMBER_MASK: u32 = 0xff_ffff;
 pub enum QueuePairState {
     /// Newly created.
     Reset,
-    /// Accepts receives.
+    /// Has a port, and no peer yet.
     Init,
     /// Answers its peer.
     ReadyToReceive,

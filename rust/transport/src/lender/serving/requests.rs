@@ -252,7 +252,7 @@ impl Session {
     }
 
     fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Result<Answer, Refusal> {
-        let Stage::Known(peer) = &self.stage else { unreachable!("judge lets only known peers send messages") };
+        let Stage::Known(peer) = &self.stage else { unreachable!("only known peers may send messages") };
         Counters::add(&shared.counters.messages, 1);
         if let Some(operation) = CacheOperation::of_topic(header.tag) {
             return self.cache.answer(shared.store.caches(), operation, header.request, &payload);
