@@ -96,7 +96,8 @@ class Routing(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def lead(self) -> Role | None:
         """The layer that takes new batches: the active one, but a fallback while the primary catches up."""
-        return self.fallback or Role.PRIMARY if self.active is Role.PRIMARY and self.lag else self.active
+        is_catching_up = self.active is Role.PRIMARY and self.lag > 0
+        return (self.fallback or Role.PRIMARY) if is_catching_up else self.active
 
     @property
     def lag(self) -> int:

@@ -1,4 +1,5 @@
-//! Also detects a new working set: a block of 64 pages in which several recent faults lie is fetched as a whole.
+//! Reads ahead of walks as [`StridedReadahead`] does, and detects a new working set: a block of 64 pages in which
+//! several recent faults lie is fetched as a whole.
 //!
 //! A program that turns to another part of its data faults all over it, in no order, and each page would cost a fault
 //! of its own. Faults that are spread evenly over much memory do not meet in one block so soon, and stay single.
