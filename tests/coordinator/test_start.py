@@ -34,11 +34,11 @@ print(len(layers), "httpx" in sys.modules)
         (("USE_MOCK_DA=true",), "1 False"),
         (
             ("USE_MOCK_DA=true", "ENABLE_FALLBACK=true", "FALLBACK_DA_TYPE=emergency", "EMERGENCY_DA_URL=http://a:1"),
-            "2 True",
+            "2 False",
         ),
     ],
 )
-def test_http_client_is_imported_only_for_network_layers(env: tuple[str, ...], output: str) -> None:
+def test_http_client_is_not_imported_before_a_request(env: tuple[str, ...], output: str) -> None:
     ran = subprocess.run([sys.executable, "-c", PROGRAM, *env], capture_output=True, text=True, timeout=60, check=False)
     assert (ran.returncode, ran.stdout.strip()) == (0, output), ran.stderr
 
