@@ -24,6 +24,9 @@ from weft.receipts import Domain, SigningKey
 key = SigningKey.from_secret(b"s" * 32, Domain.PUBLISHER)
 layers = open_layers(read_layer_settings(dict(pair.split("=") for pair in sys.argv[1:])), None, None, key, Path("."))
 print(len(layers), "httpx" in sys.modules)
+from weft.runtime.http import HttpxHttp
+HttpxHttp()._pool_of("http://a:1")
+assert "httpx" in sys.modules, "the first request no longer imports httpx, so this test watches the wrong module"
 """
 
 
