@@ -98,7 +98,6 @@ def test_failed_seed_prints_command_to_repeat_it(
     assert "failed: 17" in printed
 
 
-@pytest.mark.long
 def test_parallel_jobs_print_same_results(capsys: pytest.CaptureFixture[str]) -> None:
     outputs = []
     for jobs in ("1", "2"):
