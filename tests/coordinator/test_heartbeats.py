@@ -148,6 +148,31 @@ async def test_disconnect_drops_waiting_heartbeat(client: ApiClient, lender: Fak
     assert client.coordinator._beats.waiting_count == 0
 
 
+@pytest.mark.parametrize("ended_by", ["node", "coordinator"])
+async def test_silence_begins_when_heartbeat_stops_waiting(
+    client: ApiClient, lender: FakeLender, ended_by: str
+) -> None:
+    beats = client.coordinator._beats
+    await lender.send_heartbeat()
+    disconnected = asyncio.Event()
+    heartbeat = await _raw_heartbeat(client, lender, disconnected)
+    await client.settle()
+    client.clock.advance(20_000)
+
+    if ended_by == "node":
+        # A node with news closes the connection, and sends the next heartbeat on a new one.
+        disconnected.set()
+        await asyncio.wait_for(heartbeat, 5)
+    else:
+        # Other requests may be answered before the task of this heartbeat runs again.
+        beats.answer(NodeId("a"))
+    assert (beats.silence_ms(NodeId("a")), beats.late()) == (0, [])
+
+    await asyncio.wait_for(heartbeat, 5)
+    client.clock.advance(10_001)
+    assert beats.silent() == {"a"}
+
+
 async def _raw_heartbeat(client: ApiClient, lender: FakeLender, disconnected: asyncio.Event) -> "asyncio.Task[None]":
     """Send a waiting heartbeat over a connection that the test can close."""
     raw = json.dumps(lender.heartbeat_body(wait_ms=30_000)).encode()

@@ -184,8 +184,6 @@ def test_put_fails_without_majority() -> None:
         assert refused.value.nodes == ["a"]
         assert refused.value.reasons.keys() == {"b", "c"}
         assert "weft object remove" in str(refused.value)
-        # On a busy machine, the coordinator may have taken the last node for offline too.
-        wait_until(lambda: cluster.cluster.ask(cluster.cluster.coordinator.objects(limit=1)).stores == 1)
         assert cluster.cluster.get(cluster.cluster.put(b"once", replicas=1)) == b"once"
         cluster.start("b")
         assert cluster.cluster.get(cluster.cluster.put(b"three times", replicas=3)) == b"three times"

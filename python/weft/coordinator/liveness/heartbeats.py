@@ -4,6 +4,9 @@ Heartbeats are kept in memory only. One becomes a command only if it changes the
 an extent is backed or lost, a region was released. The coordinator answers a heartbeat at once if what the node holds
 differs from what it should hold. Otherwise it holds the request open until that changes (long polling).
 
+A node's silence begins when its heartbeat stops waiting, whoever ends the wait. A node with news closes the connection
+and sends a new heartbeat; if the wait counted as silence then, the node would be suspect just when it is busy.
+
 What if the node of a waiting heartbeat dies? Its connection closes and the heartbeat is dropped. A machine that loses
 power closes nothing, and counts as alive until the wait it asked for ends. What if a node sends two? The older one is
 answered, so a node never has more than one waiting.
@@ -194,16 +197,9 @@ class Heartbeats:
         return [node_id for node_id in self._silences_ms(longest_ms) if node_id in self._offline]
 
     def discount(self, duration_ms: int) -> None:
-        """Subtract the time for which this process was stopped from every node's silence and every region's age.
-
-        A node whose heartbeat waits here counts as heard now.
-        """
+        """Subtract the time for which this process was stopped from every node's silence and every region's age."""
         now_ms = self._clock.monotonic_ms()
-        heard_at_ms = {node_id: min(now_ms, at_ms + duration_ms) for node_id, at_ms in self._heard_at_ms.items()}
-        for node_id in self._waiting:
-            if heard_at_ms.pop(node_id, None) is not None:
-                heard_at_ms[node_id] = now_ms
-        self._heard_at_ms = heard_at_ms
+        self._heard_at_ms = {node_id: min(now_ms, at_ms + duration_ms) for node_id, at_ms in self._heard_at_ms.items()}
         self._known_at_ms = {
             region_id: min(now_ms, at_ms + duration_ms) for region_id, at_ms in self._known_at_ms.items()
         }
@@ -305,8 +301,6 @@ class Heartbeats:
             if ended is Ended.LEFT:
                 self._check_incarnation(node_id, incarnation)
                 return
-            if node_id in self._heard:
-                self._mark_heard(node_id)
         self._check_incarnation(node_id, incarnation)
         if existing_node(writer.state, node_id).status is NodeStatus.OFFLINE:
             command = AdmitBeat(node_id=node_id, incarnation=incarnation)
@@ -342,7 +336,7 @@ class Heartbeats:
             timer.cancel()
             leaving.cancel()
             if self._waiting.get(node_id) is future:
-                del self._waiting[node_id]
+                self._release(node_id, Ended.LEFT)
 
     def _check_incarnation(self, node_id: NodeId, incarnation: Incarnation) -> None:
         if existing_node(self._writer.state, node_id).incarnation != incarnation:
@@ -431,8 +425,10 @@ class Heartbeats:
         self._release(node_id, Ended.CHANGED)
 
     def _release(self, node_id: NodeId, why: Ended) -> None:
+        """End the wait of a node's heartbeat, if one waits. The node's silence begins now."""
         future = self._waiting.pop(node_id, None)
         if future is not None:
+            self.notice(node_id)
             _end(future, why)
 
 
