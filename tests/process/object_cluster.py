@@ -9,17 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 import weft
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Child, Crew
+from weft.core.silent_nodes import NODE_LOST_MS
 
-T = TypeVar("T")
 # Every condition of these tests holds in a second or two; exceeding this means a defect.
 DEADLINE_S = 40.0
-# A silent node is offline after this time, which lets heartbeats through on a busy machine.
+# The node timeout of tests that wait for a dead node to be offline.
 OFFLINE_MS = 2_000
 
 
@@ -75,6 +74,10 @@ class ObjectCluster:
     def holders(self, object_hash: str) -> list[str]:
         return self.cluster.objects.locate(object_hash).replicas
 
+    def all_holders(self) -> list[list[str]]:
+        """Return the holders of each object."""
+        return [one.replicas for one in self.cluster.ask(self.cluster.coordinator.objects(limit=1_000)).objects]
+
     def is_at_rest(self, object_hash: str) -> bool:
         """Return whether every node holds an object and none is receiving it again.
 
@@ -83,10 +86,6 @@ class ObjectCluster:
         """
         incoming = [path for name in self.nodes for path in (self.store_of(name) / "incoming").iterdir()]
         return self.holders(object_hash) == sorted(self.nodes) and not incoming
-
-    def short_count(self) -> int:
-        """Return how many objects have fewer copies than possible."""
-        return self.cluster.ask(self.cluster.coordinator.objects(limit=1)).under_replicated
 
 
 def start_coordinator(crew: Crew, port: str = "0") -> tuple[Child, str]:
@@ -97,10 +96,10 @@ def start_coordinator(crew: Crew, port: str = "0") -> tuple[Child, str]:
 
 
 @contextmanager
-def object_cluster(*names: str, flags: tuple[str, ...] = ()) -> Iterator[ObjectCluster]:
-    """A coordinator that soon takes silent nodes for offline, and these nodes."""
+def object_cluster(*names: str, flags: tuple[str, ...] = (), offline_ms: int = NODE_LOST_MS) -> Iterator[ObjectCluster]:
+    """A coordinator that takes a node for offline after a silence of `offline_ms`, and these nodes."""
     secret = secrets.token_hex(32)
-    environment = {"WEFT_SECRET": secret, "ORCHESTRATORD_NODE_TIMEOUT_MS": str(OFFLINE_MS)}
+    environment = {"WEFT_SECRET": secret, "ORCHESTRATORD_NODE_TIMEOUT_MS": str(offline_ms)}
     with Crew(environment, without=OWN_SETTINGS) as crew:
         coordinator, url = start_coordinator(crew)
         with weft.connect(url, secret=secret, holder="tests") as cluster:

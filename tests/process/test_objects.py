@@ -19,7 +19,7 @@ import numpy
 import pytest
 
 import weft
-from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster, sha256_of
+from tests.process.object_cluster import DEADLINE_S, OFFLINE_MS, ObjectCluster, object_cluster, sha256_of
 from tests.waiting import wait_until
 from weft.model.errors import BadArgument, ObjectNotFound, ObjectNotStored, ObjectUnavailable, StoreFull
 from weft.model.object import CHUNK_BYTES
@@ -73,7 +73,7 @@ def test_file_roundtrip_with_two_replicas(two_nodes: ObjectCluster, tmp_path: Pa
 
 @pytest.mark.parametrize("count", [40, pytest.param(200, marks=pytest.mark.long)])
 def test_replication_heals_after_two_node_failures(capsys: pytest.CaptureFixture[str], count: int) -> None:
-    with object_cluster("a", "b", "c", "d", "e") as cluster:
+    with object_cluster("a", "b", "c", "d", "e", offline_ms=OFFLINE_MS) as cluster:
         many = [content_of(number, 2_000 + 37 * number) for number in range(count)]
         with ThreadPoolExecutor(8) as threads:
             contents = dict(zip(threads.map(cluster.cluster.put, many), many, strict=True))
@@ -81,13 +81,12 @@ def test_replication_heals_after_two_node_failures(capsys: pytest.CaptureFixture
 
         cluster.kill("a", "b")
         killed_at = time.monotonic()
-        wait_until(lambda: cluster.short_count() > 0)
+        wait_until(lambda: all({"a", "b"}.isdisjoint(holders) for holders in cluster.all_holders()))
         noticed_at = time.monotonic()
-        wait_until(lambda: cluster.short_count() == 0)
+        wait_until(lambda: cluster.all_holders() == [["c", "d", "e"]] * count)
         healed_at = time.monotonic()
 
         for object_hash, content in contents.items():
-            assert cluster.holders(object_hash) == ["c", "d", "e"]
             for name in "cde":
                 assert cluster.file_of(name, object_hash).read_bytes() == content
             assert cluster.cluster.get(object_hash) == content
@@ -147,7 +146,7 @@ def test_scrubbing_restores_deleted_file() -> None:
 
 def test_put_survives_node_failure() -> None:
     content = content_of(3, 2 * CHUNK_BYTES + 1_000)
-    with object_cluster("a", "b", "c", "d") as cluster:
+    with object_cluster("a", "b", "c", "d", offline_ms=OFFLINE_MS) as cluster:
         cluster.cluster.put(b"warm", replicas=4)
         incoming = [cluster.store_of(name) / "incoming" for name in "abcd"]
         killed: list[str] = []
@@ -174,7 +173,7 @@ def test_put_survives_node_failure() -> None:
 
 
 def test_put_fails_without_majority() -> None:
-    with object_cluster("a", "b", "c") as cluster:
+    with object_cluster("a", "b", "c", offline_ms=OFFLINE_MS) as cluster:
         cluster.kill("b", "c")
         wait_until(lambda: cluster.cluster.ask(cluster.cluster.coordinator.objects(limit=1)).stores == 1)
 
@@ -218,19 +217,14 @@ def test_get_skips_replica_with_wrong_content(two_nodes: ObjectCluster) -> None:
 
 
 def test_excess_copies_are_deleted_when_node_returns() -> None:
-    with object_cluster("a", "b", "c", "d") as cluster:
+    with object_cluster("a", "b", "c", "d", offline_ms=OFFLINE_MS) as cluster:
         hashes = [cluster.cluster.put(content_of(n, 5_000)) for n in range(20)]
         cluster.kill("a")
-        wait_until(lambda: cluster.short_count() > 0)
-        wait_until(lambda: cluster.short_count() == 0)
+        wait_until(lambda: cluster.all_holders() == [["b", "c", "d"]] * len(hashes))
 
         cluster.start("a")
 
-        def all_have_three_copies() -> bool:
-            listed = cluster.cluster.ask(cluster.cluster.coordinator.objects()).objects
-            return all(len(one.replicas) == 3 for one in listed)
-
-        wait_until(all_have_three_copies)
+        wait_until(lambda: all(len(holders) == 3 for holders in cluster.all_holders()))
         for object_hash in hashes:
             held = [name for name in "abcd" if cluster.file_of(name, object_hash).exists()]
             assert held == cluster.holders(object_hash)
@@ -249,7 +243,7 @@ def test_objects_survive_restart_of_all_processes() -> None:
 
 
 def test_object_on_offline_node_is_unavailable() -> None:
-    with object_cluster("a", "b") as cluster:
+    with object_cluster("a", "b", offline_ms=OFFLINE_MS) as cluster:
         cluster.cluster.put(b"elsewhere", replicas=2)
         object_hash = cluster.cluster.put(b"only here", replicas=1)
         (holder,) = cluster.holders(object_hash)
@@ -396,7 +390,7 @@ def test_object_commands(two_nodes: ObjectCluster, tmp_path: Path) -> None:
 
 
 def test_removal_reaches_node_that_left_on_sigterm() -> None:
-    with object_cluster("a", "b", "c") as cluster:
+    with object_cluster("a", "b", "c", offline_ms=OFFLINE_MS) as cluster:
         removed = cluster.cluster.put(b"removed" * 1_000, replicas=3)
         wait_until(lambda: cluster.holders(removed) == ["a", "b", "c"])
         cluster.nodes.pop("c").end()
@@ -412,7 +406,7 @@ def test_removal_reaches_node_that_left_on_sigterm() -> None:
 
 
 def test_removal_reaches_killed_node_after_restart() -> None:
-    with object_cluster("a", "b") as cluster:
+    with object_cluster("a", "b", offline_ms=OFFLINE_MS) as cluster:
         kept, removed = (cluster.cluster.put(content, replicas=2) for content in (b"kept", b"removed" * 1_000))
         for object_hash in (kept, removed):
             wait_until(lambda: cluster.holders(object_hash) == ["a", "b"])  # noqa: B023 — settled at once.
