@@ -198,6 +198,19 @@ def test_extents_move_off_drained_node(lending: Callable[..., CoreHarness]) -> N
     assert drained.reserved_bytes == 0
 
 
+def test_drain_waits_for_region_that_is_being_created(lending: Callable[..., CoreHarness]) -> None:
+    core = lending(4, 4, 4)
+    core.execute(PlanRegion(name=NAME, size_bytes=4 * STRIPE_BYTES, replicas=1))
+    core.execute(DrainNode(node_id=NodeId("a")))
+    planned = held_memory(core.state, NodeId("a"), frozenset())
+    assert planned.movable == planned.extents == len(region_of(core).held_by(NodeId("a"))) > 0
+    assert planned.alone == {}, "nothing is written yet"
+
+    core.execute(ConfirmRegion(region_id=region_of(core).region_id))
+    settle(core)
+    assert held_memory(core.state, NodeId("a"), frozenset()).extents == 0
+
+
 def test_extents_move_off_node_that_stops_lending(lending: Callable[..., CoreHarness]) -> None:
     core = core_with_region(lending, 4, 1, 4, 4, 4)
     core.execute(AdmitBeat(node_id=NodeId("b"), incarnation=Incarnation(1), lend_bytes=0))

@@ -91,7 +91,7 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
             assert page.evaluate("document.getElementById('detail-log').textContent").endswith("region planned scratch")
             picture(page, "region")
             page.evaluate("document.querySelector('#machine-rows button').click()")
-            page.wait_for("document.getElementById('detail-text').textContent.startsWith('Holds 0 extents')")
+            page.wait_for("document.getElementById('detail-text').textContent.startsWith('Holds 1 extent, 342 MiB')")
             page.evaluate("document.getElementById('close').click()")
 
             # With the keyboard alone: focus the search field and use it.

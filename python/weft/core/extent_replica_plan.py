@@ -143,10 +143,14 @@ def held_memory(view: View, node_id: NodeId, silent: frozenset[NodeId]) -> HeldM
     extents = size_bytes = movable = copied = 0
     alone: Counter[str] = Counter()
     for held in target_extents(view, node_id):
-        if held.copy is not None or held.region.state not in USABLE_STATES:
+        if held.copy is not None:
             continue
         extents += 1
         size_bytes += held.extent.size_bytes
+        if held.region.state not in USABLE_STATES:
+            # The region is being created. A drain waits until it has failed, or is ready and can move.
+            movable += 1
+            continue
         others = [one for one in held.extent.replicas if one.node_id != node_id and _is_good(view, one)]
         if not others:
             alone[held.region.name] += 1
