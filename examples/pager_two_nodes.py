@@ -26,7 +26,7 @@ nodes = [
     {"node_id": node, "hostname": f"node{node}", "ip_address": "127.0.0.1", "cpu_count": 1, "memory_mb": 1}
     for node in (0, 1)
 ]
-httpx.post(f"{URL}/cluster", json={"name": "example", "nodes": nodes}).raise_for_status()
+httpx.post(f"{URL}/cluster", json={"name": "example", "nodes": nodes}, trust_env=False).raise_for_status()
 
 here, here_base = fresh_memory()
 there, there_base = fresh_memory()

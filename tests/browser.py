@@ -117,6 +117,8 @@ def open_browser() -> Iterator[BrowserPage]:
                 *("bash", "-c", f'exec 3<&{to_browser} 4>&{from_browser} "$@"', "bash", program, "--headless=new"),
                 *("--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run", "--hide-scrollbars"),
                 *("--disable-background-networking", "--disable-component-update", "--disable-sync"),
+                # Through a proxy, it would reach its maker's servers without resolving their names.
+                "--no-proxy-server",
                 *("--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1", "--remote-debugging-pipe"),
                 f"--user-data-dir={profile}",
             ],

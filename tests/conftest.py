@@ -13,14 +13,26 @@ from tests.availability.lab import Lab
 from tests.dataplane.gpus import VARIABLE, Driver, build_double
 from tests.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.markers import settings_of
+from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.dataplane import gpu_memory
 
-# What tests start must not talk to the network of this machine. Those of discovery turn it on in networks of their own.
-os.environ["WEFT_DISCOVERY"] = "off"
+# With these, programs print colours into pipes, none on terminals, or lines of another width.
+OUTPUT_SETTINGS = ("COLUMNS", "FORCE_COLOR", "LINES", "NO_COLOR", "TTY_COMPATIBLE")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="store current results as the expected ones")
+
+
+def pytest_sessionstart() -> None:
+    """Keep the settings of the caller's shell from the tests. pytest has chosen its own colours by now."""
+    for name in (*OWN_SETTINGS, *OUTPUT_SETTINGS):
+        os.environ.pop(name, None)
+    # A proxy stays set for the tests that install packages.
+    direct = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+    os.environ["no_proxy"] = ",".join(filter(None, (direct, "127.0.0.1", "localhost")))
+    # Tests must not talk to the network of this machine. Those of discovery turn it on in networks of their own.
+    os.environ["WEFT_DISCOVERY"] = "off"
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

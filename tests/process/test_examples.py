@@ -87,7 +87,7 @@ def test_http_tour() -> None:
     if not shutil.which("curl"):
         pytest.skip("curl is not installed")
     with Crew({"USE_MOCK_DA": "true", "ORCHESTRATORD_CLOUD_PROFILE": "true"}, without=OWN_SETTINGS) as crew:
-        environment = {**os.environ, COORDINATOR: start_coordinator(crew), "no_proxy": "127.0.0.1"}
+        environment = {**os.environ, COORDINATOR: start_coordinator(crew)}
         tour = subprocess.run(
             ["sh", EXAMPLES / "http_tour.sh"], env=environment, capture_output=True, text=True, timeout=2 * DEADLINE_S
         )
