@@ -10,8 +10,8 @@ BUILD := .build
 INSTALL := -m pip install --quiet --disable-pip-version-check --no-compile
 MATURIN := PATH="$(CURDIR)/$(VENV)/bin:$$PATH" VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(VENV)/bin/maturin
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
-# With these, maturin refuses .venv, pip installs elsewhere, and cargo puts its results into another folder.
-unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX CARGO_BUILD_TARGET
+# With these, maturin refuses .venv, pip installs elsewhere or not at all, and cargo puts its results into another folder.
+unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
 # `dev` compiles sooner, and `release` is what wheels have.
 PROFILE := dev
 wheel bench bench-peers bench-caches: PROFILE := release
@@ -34,26 +34,27 @@ help:  ## lists the targets
 
 build: $(BUILD)/installed  ## makes .venv with Weft installed; PROFILE=release builds its Rust core as for a wheel
 
-# .venv names this folder, and holds the core of one profile. So it is installed again when either changes.
-$(BUILD)/settings: FORCE
-	@mkdir -p $(BUILD); echo "$(CURDIR) $(PROFILE)" | cmp -s - $@ || echo "$(CURDIR) $(PROFILE)" >$@
+# The file .build/CURDIR changes when that variable does, and so does .build/PROFILE. The scripts in .venv name this
+# folder, and its core has one profile.
+$(BUILD)/CURDIR $(BUILD)/PROFILE: FORCE
+	@mkdir -p $(BUILD); echo "$($(@F))" | cmp -s - $@ || echo "$($(@F))" >$@
 
-# A rule without a recipe: where .venv or its Python is gone, the next one runs again.
-FORCE $(PYTHON):
+# A rule without a recipe: where .venv or its Python is gone, or somebody made .venv anew, the next one runs again.
+FORCE $(PYTHON) $(VENV)/pyvenv.cfg:
 
-$(BUILD)/venv: constraints.txt $(PYTHON)
+$(BUILD)/venv: constraints.txt $(BUILD)/CURDIR $(PYTHON) $(VENV)/pyvenv.cfg
 	@echo "weft: making .venv"
-	@mkdir -p $(BUILD)
 	@python3 -c 'import sys; sys.exit("weft needs Python 3.11 or newer, this is " + sys.version.split()[0] if sys.version_info < (3, 11) else 0)'
 	@command -v cargo >/dev/null || { echo "weft needs a Rust toolchain: install rustup or your system's cargo"; exit 1; }
 	@command -v cc >/dev/null || { echo "weft needs a C compiler: install gcc or clang"; exit 1; }
-	@$(PYTHON) -c 'import pip' 2>/dev/null || python3 -m venv --clear $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
+	@grep -qsF "$(CURDIR)/$(VENV)" $(VENV)/bin/activate && $(PYTHON) -c 'import pip' 2>/dev/null || \
+	  python3 -m venv --clear $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin
 	@touch $@
 
 # pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it writes the
 # core's types to _native.pyi, and installs Weft.
-$(BUILD)/installed: $(BUILD)/venv $(BUILD)/settings pyproject.toml Cargo.toml Cargo.lock .cargo/config.toml $(shell find rust -type f)
+$(BUILD)/installed: $(BUILD)/venv $(BUILD)/PROFILE pyproject.toml Cargo.toml Cargo.lock .cargo/config.toml $(shell find rust -type f)
 	@test $(words $(CARGO_TARGET_DIR)) = 1 || { echo "weft: jemalloc cannot be built in a path with spaces; export CARGO_TARGET_DIR=/a/path/without"; exit 1; }
 	@echo "weft: building the Rust core (a few minutes the first time)"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
@@ -238,7 +239,7 @@ MODELS := $(BUILD)/models
 UV := UV_NATIVE_TLS=1 $(VENV)/bin/uv --quiet
 
 # 7 GB of packages. pip cannot override what a package asks for, and uv can. Of SGLang, only the host pool is imported.
-$(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pyproject.toml | $(BUILD)/installed
+$(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pyproject.toml $(BUILD)/CURDIR | $(BUILD)/installed
 	@echo "weft: making $(MODELS) with vLLM, LMCache and SGLang"
 	@$(PYTHON) $(INSTALL) uv
 	@$(UV) venv --allow-existing --python $(PYTHON) $(MODELS)
