@@ -5,6 +5,7 @@ and goes. The rates count only what came from the lenders, or went back to them.
 """
 
 import json
+import os
 import statistics
 import sys
 import time
@@ -23,6 +24,8 @@ WALKS = 8
 
 def main() -> None:
     name, mib, *options = sys.argv[1:]
+    # The compressed tier would hold all of this content, and no page would come from a lender.
+    os.environ["WEFT_COMPRESSED_TIER"] = "off"
     print(json.dumps(measured_in(name, int(mib) << 20, 0.25, measure, options)))
 
 
