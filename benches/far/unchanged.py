@@ -28,8 +28,8 @@ from typing import NamedTuple
 from benches.far.suite import TRIES_MAX, Environment, ended_by_signals, two_lenders
 from benches.far.swap import file_area, swapped_to
 from benches.far.swap_path import show_page_times
+from benches.rounds import OUT, Row, figure, meanwhile
 from benches.rounds import ROUNDS as ROUNDS_OF_ALL
-from benches.rounds import Row, figure, meanwhile
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.cli.run.swap import find_swap_obstacle
 
@@ -104,7 +104,8 @@ def run(names: Collection[str] = PROGRAMS, chosen: Collection[str] = (FILE, *FAR
 @contextmanager
 def workplace() -> Iterator[Path]:
     """A folder on a disk with what the programs need. Signals end the block in order."""
-    with ended_by_signals(), tempfile.TemporaryDirectory(dir=os.environ.get("WEFT_BENCH_OUT", "benches")) as name:
+    OUT.mkdir(parents=True, exist_ok=True)
+    with ended_by_signals(), tempfile.TemporaryDirectory(dir=OUT) as name:
         prepare(Path(name))
         yield Path(name).absolute()
 
