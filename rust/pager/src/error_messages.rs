@@ -1,5 +1,5 @@
 //! Why a page or an operation on a window failed, in the words that people read. (A touch cannot return an error and
-//! raises SIGBUS instead; see [`crate::faults::lost_pages`].)
+//! raises SIGBUS instead; see [`crate::lost_pages`].)
 
 use std::fmt;
 use std::io;

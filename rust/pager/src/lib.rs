@@ -18,39 +18,41 @@
 #![deny(unsafe_code)]
 
 mod calls;
+mod children;
 mod compressed;
 mod counters;
+mod engine;
 mod error_messages;
 mod eviction;
 mod faults;
 mod flushing;
-mod forked_child;
+mod lost_pages;
 mod mapped_lender_memory;
 mod options;
+mod page_bits;
 mod page_hash;
 mod page_operations;
 pub mod page_source;
-mod pager;
 mod private_pages;
 mod refusing_lenders;
+mod residency;
 mod setup;
-mod taken_over;
 mod threads;
-mod window_state;
+mod window;
 
+pub use calls::pager::{Compressed, Pager};
+pub use children::forked_child::{ChildWatch, NotInherited, end_child};
 pub use counters::{Counter, Counters};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};
-pub use eviction::share_of_free_memory::fitting_limit;
 pub use faults::wait::{Doorbell, Waiter, Woken};
 pub use flushing::writes_past_memory::PlaceSink;
-pub use forked_child::{ChildWatch, NotInherited, end_child};
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};
 pub use page_hash::checksum;
 pub use page_operations::{Installer, SameProcess};
-pub use pager::{Compressed, Pager};
 pub use private_pages::fetching::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
 pub use refusing_lenders::RefusingLenders;
+pub use residency::share_of_free_memory::fitting_limit;
 pub use threads::spawn;

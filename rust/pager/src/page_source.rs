@@ -16,6 +16,8 @@ use weft_sys::memory::Span;
 
 use crate::FetchError;
 
+/// The page size as a length of memory.
+pub(crate) const PAGE: usize = weft_paging::PAGE_BYTES as usize;
 /// Most pages that one request may ask for: one bit each in [`ReplyHead::zero_map`].
 pub const RUN_PAGES_MAX: u32 = 64;
 

@@ -11,7 +11,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
-use crate::faults::lost_pages::warn;
+use crate::lost_pages::warn;
 
 /// How long a home node may refuse pages before the program is told. When an extent has moved, the new home node is known
 /// within a few seconds.

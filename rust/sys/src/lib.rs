@@ -25,6 +25,7 @@ pub mod scratch_file;
 pub mod secret_files;
 pub mod signal;
 pub mod socket;
+pub mod spin;
 pub mod uffd;
 pub mod view;
 pub mod watched;

@@ -8,9 +8,10 @@ use weft_sys::memory::{Mapping, Span};
 
 use crate::FetchError;
 use crate::error_messages::PagerError;
-use crate::faults::arrived_pages::Content;
+use crate::page_source::PAGE;
 use crate::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
-use crate::window_state::{PAGE, WindowState};
+use crate::window::arrived_pages::Content;
+use crate::window::window_state::WindowState;
 
 /// How many idle lanes are kept open. More concurrent callers open their own and close them afterwards.
 const LANES_KEPT_MAX: usize = 2;
@@ -62,15 +63,6 @@ pub(crate) fn warm_landing() -> io::Result<Mapping> {
 /// Turns a home node's error for a requested page into the caller's error.
 pub(crate) fn unavailable(target: &WindowState, page: u64, error: &FetchError) -> PagerError {
     PagerError::Unavailable(Box::new(target.lost().describe(page, error)))
-}
-
-/// The span at an address of the window.
-#[expect(unsafe_code, reason = "the one place where an address of a window becomes memory")]
-pub(crate) fn span_at(address: u64, len: u64) -> Span {
-    // SAFETY: the address belongs to the window. Either the pager mapped it or the caller of `claim` vouched for it,
-    // and it is not released while an operation is inside the gate. A program that unmaps parts of a window during a
-    // call breaks its own memory, as it would by touching them.
-    unsafe { Span::from_raw(address as *mut u8, len as usize) }
 }
 
 /// The content of a batch's pages, zeros or received bytes, for callers that install on their own thread.

@@ -12,14 +12,15 @@ use weft_paging::inflight::{Slot, low_bits};
 
 use crate::FetchError;
 use crate::calls::idle_channels::{Lane, content_of, unavailable};
-use crate::compressed::restoring::Restorer;
+use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
-use crate::faults::arrived_pages::RunPart;
 use crate::faults::requested_batches::check;
 use crate::options::CALLER_SLOTS;
+use crate::page_source::PAGE;
 use crate::page_source::RUN_PAGES_MAX;
-use crate::pager::Pager;
-use crate::window_state::{Origin, PAGE, Role, WindowState};
+use crate::window::arrived_pages::RunPart;
+use crate::window::restoring::Restorer;
+use crate::window::window_state::{Origin, Role, WindowState};
 use weft_sys::clock;
 
 /// Batches that one call has in flight: enough to keep a connection busy while one is installed.

@@ -13,12 +13,14 @@ use weft_paging::PAGE_BYTES;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
-use crate::calls::idle_channels::{span_at, warm_landing};
+use crate::calls::idle_channels::warm_landing;
+use crate::calls::pager::Pager;
 use crate::calls::prefetch::SECTION_PAGES;
 use crate::error_messages::PagerError;
 use crate::options::RegionMode;
-use crate::pager::Pager;
-use crate::window_state::{PAGE, Role};
+use crate::page_operations::span_at;
+use crate::page_source::PAGE;
+use crate::window::window_state::Role;
 
 impl Pager {
     /// Copies the region's bytes from `offset` on into `into`, fetching missing pages.

@@ -13,7 +13,7 @@ use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::compressed::heirs::Inheritance;
 use crate::compressed::tier::Tier;
 use crate::page_source::ForkedPages;
-use crate::window_state::PAGE;
+use crate::page_source::PAGE;
 
 /// The pages of a forked child: those of the tier, and beneath them those of the lenders.
 pub(crate) struct InheritedPages {

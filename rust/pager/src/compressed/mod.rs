@@ -12,7 +12,7 @@
 //!
 //! The awkward questions:
 //! * What if read-ahead fetches a page that is in the tier? The lender's content may be old, so it is not installed; see
-//!   [`WindowState::begin_fetch`](crate::window_state::WindowState::begin_fetch).
+//!   [`WindowState::begin_fetch`](crate::window::window_state::WindowState::begin_fetch).
 //! * What does a flush do? It first sends the changed pages of the tier, which keeps them as unchanged ones. Until it ends,
 //!   changed pages pass the tier by. A changed page that comes back counts as written, so the flush finds it in the window.
 //! * What if the program drops or unmaps a page? The tier forgets it. What if it moves one? The tier knows no addresses.
@@ -23,13 +23,10 @@
 //!   After that, pages stay in the window, which exceeds its budget.
 
 pub(crate) mod codec;
-pub(crate) mod entering;
 mod heirs;
 mod incompressible;
 pub(crate) mod inherited;
 mod records;
 mod refaults;
-pub(crate) mod restoring;
 mod size_classes;
 pub(crate) mod tier;
-pub(crate) mod write_back;

@@ -2,13 +2,13 @@
 //!
 //! The awkward questions:
 //! * What if a thread writes to a page while it leaves? The page leaves the window in one step (see
-//!   [`crate::eviction::pages_in_transit`]). A write before that step is sent home with the page; a write after it
+//!   [`crate::residency::pages_in_transit`]). A write before that step is sent home with the page; a write after it
 //!   faults.
 //! * What if the page is touched again before its home node has it? The fault thread copies it back from staging.
 //! * What if an answer with the old content is under way meanwhile? It is not installed (see
 //!   [`weft_paging::inflight`]).
 //! * How is a page known to be unchanged, so that it need not be sent? By its content. Most pages have a checksum since
-//!   they arrived ([`crate::flushing::lender_checksums`]). For the others, one is taken while the kernel counts them as
+//!   they arrived ([`crate::residency::lender_checksums`]). For the others, one is taken while the kernel counts them as
 //!   unwritten. That alone does not prove it, because moving a page drops its mark, so a write between the check and
 //!   the move would be missed.
 //! * What if that page is due to leave again at once? Not in the same round: a page is in staging once.
@@ -35,17 +35,19 @@ use weft_sys::pins;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
-use crate::calls::idle_channels::span_at;
-use crate::compressed::entering::{Entering, Staged};
+use crate::eviction::entering::{Entering, Staged};
 use crate::eviction::overflow::Overflow;
-use crate::eviction::pages_in_transit::{STAGED_BLOCKS, Staging, bits_between, bits_of, runs_of};
-use crate::eviction::window_eviction::{Exempt, LocalMemory};
-use crate::faults::lost_pages::warn;
-use crate::flushing::pace::Pace;
+use crate::eviction::pace::Pace;
+use crate::lost_pages::warn;
 use crate::options::RegionMode;
+use crate::page_bits::{bits_between, bits_of, runs_of};
+use crate::page_operations::span_at;
+use crate::page_source::PAGE;
 use crate::page_source::PageSink;
 use crate::refusing_lenders::Refusals;
-use crate::window_state::{PAGE, Role, WindowState, pages_of};
+use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
+use crate::window::local_memory::{Exempt, LocalMemory};
+use crate::window::window_state::{Role, WindowState, pages_of};
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;

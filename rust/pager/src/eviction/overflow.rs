@@ -6,8 +6,8 @@ use std::time::Instant;
 use weft_paging::PAGE_BYTES;
 use weft_sys::{clock, memory_left_for_others};
 
-use crate::faults::lost_pages::warn;
-use crate::window_state::WindowState;
+use crate::lost_pages::warn;
+use crate::window::window_state::WindowState;
 
 /// With fewer spare pages than this, a program waits at nearly every fault.
 const SPARE_PAGES_MIN: u64 = 256;

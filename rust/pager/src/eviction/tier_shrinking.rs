@@ -11,11 +11,11 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
 use crate::compressed::tier::Tier;
-use crate::compressed::write_back::{Outgoing, WRITTEN_PAGES_MAX};
 use crate::eviction::evictor::Evictor;
-use crate::eviction::pages_in_transit::STAGED_BLOCKS;
-use crate::eviction::window_eviction::LocalMemory;
 use crate::page_source::PageSink;
+use crate::residency::pages_in_transit::STAGED_BLOCKS;
+use crate::window::local_memory::LocalMemory;
+use crate::window::write_back::{Outgoing, WRITTEN_PAGES_MAX};
 
 /// How long the compressed tier keeps its changed pages after a home node refused some. Each try may take a fault's deadline,
 /// in which no page is compressed.

@@ -6,7 +6,7 @@ use weft_paging::readahead::Run;
 
 use crate::faults::dispatch::Fault;
 use crate::faults::fault_thread::{FaultThread, elapsed_us};
-use crate::window_state::Role;
+use crate::window::window_state::Role;
 
 impl FaultThread {
     /// Resolves a fault from the tier, and brings the pages that are likely to be touched next. Returns `false` if the page

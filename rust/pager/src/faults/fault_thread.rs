@@ -7,7 +7,7 @@
 //! * What if a page faults twice? The second fault joins the fetch of the first.
 //! * What if the page arrived while this thread was descheduled? The waiting thread is woken, and nothing is requested.
 //! * What if the program drops the content, or moves or unmaps the window meanwhile? See
-//!   [`crate::faults::kernel_messages`].
+//!   [`crate::window::kernel_messages`].
 //! * What if this thread is stuck all the same? See [`crate::faults::watchdog`].
 //! * What if this thread panics? The process aborts: that is better than faults that never end.
 
@@ -25,17 +25,17 @@ use weft_sys::cpu::Cpus;
 use weft_sys::memory::Mapping;
 
 use crate::FetchError;
-use crate::compressed::restoring::Restorer;
-use crate::faults::arrived_pages::{Content, RunPart};
-use crate::faults::cpu_follower::CpuFollower;
+use crate::engine::cpu_follower::CpuFollower;
 use crate::faults::dispatch::Fault;
-use crate::faults::kernel_messages::Look;
 use crate::faults::standby::Standby;
 use crate::faults::wait::{Spin, Waiter, Woken};
 use crate::faults::watchdog::Watch;
 use crate::options::{BATCHES_MAX, Options};
 use crate::page_source::PageChannel;
-use crate::window_state::{Origin, Role, WindowState};
+use crate::window::arrived_pages::{Content, RunPart};
+use crate::window::kernel_messages::Look;
+use crate::window::restoring::Restorer;
+use crate::window::window_state::{Origin, Role, WindowState};
 
 /// Pages that were requested together.
 #[derive(Clone, Copy, Debug)]

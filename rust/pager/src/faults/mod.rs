@@ -1,15 +1,10 @@
 //! Page faults: reads them from the kernel, fetches the missing pages, and installs them.
 
-pub(crate) mod arrived_pages;
 mod compressed_faults;
-pub(crate) mod cpu_follower;
 pub(crate) mod dispatch;
 pub(crate) mod distance;
 pub(crate) mod fault_thread;
 pub(crate) mod inline_faults;
-pub(crate) mod keeper;
-pub(crate) mod kernel_messages;
-pub(crate) mod lost_pages;
 pub(crate) mod requested_batches;
 pub(crate) mod standby;
 pub(crate) mod timed_out_lenders;

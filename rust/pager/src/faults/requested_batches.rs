@@ -12,13 +12,14 @@ use weft_sys::clock;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
-use crate::eviction::pages_in_transit::Landing;
-use crate::faults::arrived_pages::{Content, RunPart};
 use crate::faults::dispatch::Fault;
 use crate::faults::fault_thread::{Batch, FaultThread, elapsed_us};
 use crate::options::{BATCHES_MAX, RegionMode};
+use crate::page_source::PAGE;
 use crate::page_source::{PageChannel, RUN_PAGES_MAX, ReplyHead};
-use crate::window_state::{PAGE, Role};
+use crate::residency::pages_in_transit::Landing;
+use crate::window::arrived_pages::{Content, RunPart};
+use crate::window::window_state::Role;
 
 /// Batches in flight besides those ahead of a walk: the one that a thread waits for.
 const BATCHES_BESIDE: usize = 1;

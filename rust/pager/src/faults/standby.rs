@@ -14,7 +14,7 @@
 use std::time::Duration;
 
 use crate::faults::wait::{Waiter, Woken};
-use crate::window_state::WindowState;
+use crate::window::window_state::WindowState;
 
 /// Faults in a row that did not need a thread, after which it stands by.
 const UNNEEDED_MAX: u32 = 8;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use crate::FetchError;
 use crate::faults::dispatch::Fault;
-use crate::window_state::{Role, WindowState};
+use crate::window::window_state::{Role, WindowState};
 use weft_sys::clock;
 
 /// Checks in the time of one deadline.

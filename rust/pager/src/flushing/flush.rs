@@ -19,9 +19,9 @@
 //!   [`crate::eviction::evictor`].
 //! * What if it is in the compressed tier? See [`crate::compressed`].
 //! * What if a page is written through a pin, which the kernel does not track? See
-//!   [`crate::flushing::pinned_page_checksums`].
+//!   [`crate::residency::pinned_page_checksums`].
 //! * What if the kernel counts a page as written that was only moved into the window? Its checksum tells, and it is not
-//!   sent; see [`crate::flushing::lender_checksums`].
+//!   sent; see [`crate::residency::lender_checksums`].
 
 use std::time::{Duration, Instant};
 
@@ -33,17 +33,18 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
-use crate::calls::idle_channels::span_at;
-use crate::compressed::write_back::WRITTEN_PAGES_MAX;
+use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
-use crate::eviction::pages_in_transit::bits_between;
-use crate::eviction::window_eviction::{Exempt, LocalMemory};
-use crate::flushing::pace::Pace;
+use crate::eviction::pace::Pace;
 use crate::options::RegionMode;
+use crate::page_bits::bits_between;
 use crate::page_hash::checksum_of;
+use crate::page_operations::span_at;
+use crate::page_source::PAGE;
 use crate::page_source::PageSink;
-use crate::pager::Pager;
-use crate::window_state::{PAGE, WindowState, pages_of};
+use crate::window::local_memory::{Exempt, LocalMemory};
+use crate::window::window_state::{WindowState, pages_of};
+use crate::window::write_back::WRITTEN_PAGES_MAX;
 
 /// Most ranges given to the sink at once. Bounds the list, and how much is sent again when one write fails.
 const WRITES_MAX: usize = 256;

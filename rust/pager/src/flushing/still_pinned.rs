@@ -14,10 +14,10 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 
+use crate::calls::pager::Pager;
 use crate::eviction::evictor::Evictor;
-use crate::eviction::window_eviction::Exempt;
-use crate::pager::Pager;
-use crate::window_state::PAGE;
+use crate::page_source::PAGE;
+use crate::window::local_memory::Exempt;
 
 impl Pager {
     /// Forgets the checksums of sent pages that no device and no other process can write to. Pages that changed since they

@@ -9,12 +9,12 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
-use crate::forked_child::Snapshot;
+use crate::children::forked_child::Snapshot;
+use crate::page_source::PAGE;
 use crate::page_source::{ForkedPages, PageChannel, PageSource, ReplyHead};
 use crate::private_pages::packed_slots::unpack;
 use crate::private_pages::slots::{Packing, Part};
 use crate::private_pages::space_on_lenders::PrivatePages;
-use crate::window_state::PAGE;
 
 /// Fetches each page from where it is.
 pub struct PrivateSource(pub Arc<PrivatePages>);

@@ -7,7 +7,7 @@
 //! ```
 
 use crate::compressed::codec::decompress;
-use crate::window_state::PAGE;
+use crate::page_source::PAGE;
 
 const HEADER_BYTES: usize = size_of::<u64>();
 const LENGTH_BITS: u32 = 16;

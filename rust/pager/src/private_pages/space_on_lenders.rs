@@ -24,9 +24,9 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
-use crate::eviction::pages_in_transit::STAGED_BLOCKS;
 use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::slots::{Part, Place, Slots};
+use crate::residency::pages_in_transit::STAGED_BLOCKS;
 
 /// Pages that may leave in one round of the evictor.
 const ROUND_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;

@@ -8,10 +8,10 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
+use crate::page_source::PAGE;
 use crate::page_source::PageSink;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::space_on_lenders::PrivatePages;
-use crate::window_state::PAGE;
 
 /// Stores changed pages in places, for the window's evictor.
 pub struct PrivateSink(pub Arc<PrivatePages>);

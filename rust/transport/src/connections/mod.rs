@@ -5,7 +5,7 @@
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
 //! nonblocking_tcp     frames and replies; pending_requests     tls, tcpx: other ways to move the bytes
 //! tcp_connect,
-//! tcp_answers         the socket; spin: how long to poll it    compression: fewer bytes on slow links
+//! tcp_answers         the socket                               compression: fewer bytes on slow links
 //! ```
 
 pub(crate) mod batch;
@@ -21,7 +21,6 @@ pub(crate) mod record_buffers;
 pub(crate) mod retry;
 pub(crate) mod round_trip_tiers;
 pub(crate) mod spans;
-pub(crate) mod spin;
 pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;
 pub(crate) mod tcpx;

@@ -17,8 +17,8 @@ use crate::connections::compression::LinkWatch;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::plain_tls_or_compressed::Stream;
-use crate::connections::spin::SLEEP_SLICE;
 use crate::{PeerIdentity, TransportError};
+use weft_sys::spin::SLEEP_SLICE;
 
 /// Most bytes one turn moves in each direction, because other lanes of the same driver wait meanwhile.
 const TURN_BYTES_MAX: usize = 4 << 20;

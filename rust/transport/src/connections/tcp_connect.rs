@@ -10,10 +10,10 @@ use weft_wire::{ClientHello, ClientProof, FEATURE_COMPRESSION, Header, Hello, Ki
 
 use crate::connections::compression::LinkWatch;
 use crate::connections::plain_tls_or_compressed::Stream;
-use crate::connections::spin::SLEEP_SLICE;
 use crate::connections::tcp_answers::InputBuffer;
 use crate::connections::waiting_for_answers::BlockingLane;
 use crate::{Identity, Lane, PeerIdentity, Spin, TcpDriven, TransportError};
+use weft_sys::spin::SLEEP_SLICE;
 
 /// How a lane connects.
 #[derive(Clone, Debug)]

@@ -17,8 +17,8 @@ use crate::connections::nonblocking_lane::{Driven, Finished, Outcome, Payload};
 use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
 use crate::connections::pending_requests::check_outstanding;
 use crate::connections::pending_requests::{Body, Recipient};
-use crate::connections::spin::Step;
 use crate::{Lane, PeerIdentity, Reply, Request, Spin, TransportError};
+use weft_sys::spin::Step;
 
 /// A connection with a thread that waits for its answers.
 pub struct BlockingLane<R: Receiver> {

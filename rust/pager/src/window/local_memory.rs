@@ -16,12 +16,12 @@ use weft_sys::memory_left_for_others::{self};
 
 use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
-use crate::eviction::free_room::Budget;
-use crate::eviction::pages_in_transit::Staging;
-use crate::eviction::share_of_free_memory::{Share, fitting_limit, limit_of};
-use crate::eviction::write_forecast::WriteForecast;
-use crate::flushing::lender_checksums::HomeChecksums;
 use crate::options::{LocalBudget, Options};
+use crate::residency::free_room::Budget;
+use crate::residency::lender_checksums::HomeChecksums;
+use crate::residency::pages_in_transit::Staging;
+use crate::residency::share_of_free_memory::{Share, fitting_limit, limit_of};
+use crate::residency::write_forecast::WriteForecast;
 
 /// How often the free memory is looked at: at least once a second, and at most a hundred times.
 const LOOK_MIN: Duration = Duration::from_millis(10);
@@ -207,8 +207,8 @@ mod tests {
     use weft_sys::memory::Mapping;
 
     use super::*;
-    use crate::pager::Pager;
-    use crate::window_state::PAGE;
+    use crate::calls::pager::Pager;
+    use crate::page_source::PAGE;
 
     #[test]
     fn held_bytes_follow_every_change() {

@@ -13,10 +13,11 @@ use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
-use crate::eviction::pages_in_transit::Landing;
-use crate::flushing::lender_checksums::Checksums;
 use crate::page_hash::checksum_of;
-use crate::window_state::{PAGE, Role, WindowState};
+use crate::page_source::PAGE;
+use crate::residency::lender_checksums::Checksums;
+use crate::residency::pages_in_transit::Landing;
+use crate::window::window_state::{Role, WindowState};
 
 /// The content to install in pages.
 #[derive(Clone, Copy)]

@@ -29,28 +29,26 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
 use crate::FetchError;
+use crate::children::forked_child::Children;
 use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
 use crate::error_messages::PagerError;
-use crate::eviction::share_of_free_memory::{Share, limit_of};
-use crate::eviction::window_eviction::LocalMemory;
 use crate::faults::dispatch::{Dispatch, Fault};
 use crate::faults::distance::Distance;
-use crate::faults::keeper::Keeper;
-use crate::faults::lost_pages::{LostPages, announce};
 use crate::faults::timed_out_lenders::Suspects;
-use crate::flushing::pinned_page_checksums::PinnedWrites;
-use crate::forked_child::Children;
+use crate::lost_pages::{LostPages, announce};
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{BATCHES_MAX, CALLER_SLOTS, LocalBudget, Options, RegionMode, SERVERS};
 use crate::page_hash::checksum;
 use crate::page_operations::{Installer, SameProcess};
-use crate::page_source::PageSource;
+use crate::page_source::{PAGE, PageSource};
 use crate::refusing_lenders::RefusingLenders;
+use crate::residency::pinned_page_checksums::PinnedWrites;
+use crate::residency::share_of_free_memory::{Share, limit_of};
 use crate::setup::{check_options, open_pagemap, open_uffd};
+use crate::window::keeper::Keeper;
+use crate::window::local_memory::LocalMemory;
 
-/// The page size as a length of memory.
-pub(crate) const PAGE: usize = PAGE_BYTES as usize;
 /// How many times to yield while the address space changes, before sleeping between tries.
 const YIELDS_MAX: u32 = 64;
 /// How long to sleep between tries: the thread that makes the change only has to be scheduled.

@@ -20,6 +20,7 @@ use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Features, Uffd, Why};
 
+use crate::page_bits::bits_between;
 use crate::page_hash::checksum;
 
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
@@ -203,38 +204,6 @@ fn moves_zeros(uffd: &Uffd, memory: Span) -> io::Result<bool> {
     Ok(moves)
 }
 
-/// The first page of a block.
-pub(crate) fn first_of(block: u32) -> u64 {
-    u64::from(block) * BLOCK_PAGES
-}
-
-/// Bits `from..to`.
-pub(crate) fn bits_between(from: u64, to: u64) -> u64 {
-    let below = |count: u64| if count >= 64 { u64::MAX } else { (1 << count) - 1 };
-    below(to) & !below(from)
-}
-
-/// The runs of set bits, as first bit and count.
-pub(crate) fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
-    let mut base = 0;
-    std::iter::from_fn(move || {
-        if bits == 0 {
-            return None;
-        }
-        let skip = bits.trailing_zeros();
-        let count = (bits >> skip).trailing_ones();
-        let first = base + skip;
-        bits = (bits >> skip).checked_shr(count).unwrap_or(0);
-        base = first + count;
-        Some((first, count))
-    })
-}
-
-/// The indices of the set bits.
-pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
-    runs_of(bits).flat_map(|(first, count)| first..first + count)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -258,14 +227,5 @@ mod tests {
         let (from, into) = (staging.page(0, 5), staging.page(1, 5));
         staging.uffd.zero(from.base() as u64, PAGE).expect("a missing page");
         assert_eq!(staging.uffd.shift(into.base() as u64, from.base() as u64, PAGE).is_ok(), staging.moves_zeros);
-    }
-
-    #[test]
-    fn runs_cover_the_set_bits() {
-        let runs = |bits| runs_of(bits).collect::<Vec<_>>();
-        assert_eq!(runs(0), []);
-        assert_eq!(runs(u64::MAX), [(0, 64)]);
-        assert_eq!(runs(0b0110_1000 | 1 << 63), [(3, 1), (5, 2), (63, 1)]);
-        assert_eq!((bits_between(3, 5), bits_between(0, 64), bits_between(7, 7)), (0b11000, u64::MAX, 0));
     }
 }

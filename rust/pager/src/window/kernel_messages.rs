@@ -11,13 +11,14 @@ use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
-use crate::calls::idle_channels::span_at;
+use crate::children::forked_child::Child;
 use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
 use crate::faults::dispatch::Fault;
-use crate::faults::lost_pages::announce;
-use crate::forked_child::Child;
-use crate::window_state::{PAGE, Role, WindowState};
+use crate::lost_pages::announce;
+use crate::page_operations::span_at;
+use crate::page_source::PAGE;
+use crate::window::window_state::{Role, WindowState};
 
 /// What a look for a fault found.
 pub(crate) enum Look {

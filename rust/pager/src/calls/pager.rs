@@ -15,7 +15,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
 
-use crate::calls::idle_channels::{Lanes, span_at, warm_landing};
+use crate::calls::idle_channels::{Lanes, warm_landing};
 use crate::calls::running_calls::Gate;
 use crate::compressed::tier::Tier;
 use crate::counters::Counters;
@@ -27,9 +27,11 @@ use crate::faults::wait::Waiter;
 use crate::faults::watchdog::{Wake, Watch, watch};
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
 use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
+use crate::page_operations::span_at;
+use crate::page_source::PAGE;
 use crate::page_source::{PageSink, PageSource};
 use crate::threads::spawn;
-use crate::window_state::{Origin, PAGE, WindowState};
+use crate::window::window_state::{Origin, WindowState};
 
 /// How long `Drop` waits for the threads to end: longer than it takes to give a fault up. `close` may allow more.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);

@@ -7,9 +7,10 @@ use weft_paging::PAGE_BYTES;
 use weft_sys::memory::{Mapping, Span};
 
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
-use crate::eviction::pages_in_transit::{bits_of, first_of};
 use crate::options::RegionMode;
-use crate::window_state::{PAGE, WindowState, pages_of};
+use crate::page_bits::{bits_of, first_of};
+use crate::page_source::PAGE;
+use crate::window::window_state::{WindowState, pages_of};
 
 /// Most pages that are written at a time: 4 MiB, so that the round trip hardly counts.
 pub(crate) const WRITTEN_PAGES_MAX: u64 = 1024;

@@ -28,7 +28,7 @@ use weft_sys::memory_left_for_others;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::FetchError;
-use crate::faults::lost_pages::announce;
+use crate::lost_pages::announce;
 use crate::page_source::{ForkedPages, PageChannel, PageSource};
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::threads::spawn;

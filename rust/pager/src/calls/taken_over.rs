@@ -14,16 +14,16 @@ use weft_sys::memory::Span;
 use weft_sys::uffd::Features;
 
 use crate::FetchError;
+use crate::calls::pager::{Memory, Pager, check_len};
+use crate::children::forked_child::{ChildWatch, Children};
 use crate::error_messages::PagerError;
-use crate::forked_child::{ChildWatch, Children};
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
 use crate::page_source::{PageChannel, PageSource, RUN_PAGES_MAX, ReplyHead};
-use crate::pager::{Memory, Pager, check_len};
 use crate::private_pages::fetching::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
-use crate::window_state::{Origin, WindowState};
+use crate::window::window_state::{Origin, WindowState};
 
 impl Pager {
     /// Serves private memory that the program uses already, once [`take_over`](Self::take_over) is called. What is missing

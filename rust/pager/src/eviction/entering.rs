@@ -3,10 +3,12 @@
 use weft_paging::PAGE_BYTES;
 
 use crate::compressed::codec::Compressor;
-use crate::eviction::pages_in_transit::{Staging, bits_of, first_of, runs_of};
-use crate::eviction::window_eviction::LocalMemory;
 use crate::options::RegionMode;
-use crate::window_state::{PAGE, WindowState};
+use crate::page_bits::{bits_of, first_of, runs_of};
+use crate::page_source::PAGE;
+use crate::residency::pages_in_transit::Staging;
+use crate::window::local_memory::LocalMemory;
+use crate::window::window_state::WindowState;
 
 /// The compressed pages of one block, before they enter the tier.
 #[derive(Default)]

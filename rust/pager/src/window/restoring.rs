@@ -7,8 +7,9 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
-use crate::faults::arrived_pages::Content;
-use crate::window_state::{PAGE, Role, WindowState};
+use crate::page_source::PAGE;
+use crate::window::arrived_pages::Content;
+use crate::window::window_state::{Role, WindowState};
 
 /// Pages that are installed with one system call. They stay in the CPU's cache until then.
 const RESTORED_PAGES: usize = 16;

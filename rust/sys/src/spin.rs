@@ -24,7 +24,7 @@
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
 
-use weft_sys::clock;
+use crate::clock;
 
 /// How often the set of allowed CPUs is read again: a process can be pinned at any time.
 const AFFINITY_AGE_MAX: Duration = Duration::from_millis(250);
@@ -96,7 +96,7 @@ impl Crowding {
             return false;
         }
         let read = self.read.replace((now, thread::current().id()));
-        let without_cpu = weft_sys::cpu::time_without_cpu().unwrap_or(self.without_cpu);
+        let without_cpu = crate::cpu::time_without_cpu().unwrap_or(self.without_cpu);
         let before = std::mem::replace(&mut self.without_cpu, without_cpu);
         // A sum over a long time says nothing about now.
         let is_recent = since < 10 * CROWDING_AGE && read.map(|(_, thread)| thread) == Some(thread::current().id());
@@ -204,7 +204,7 @@ impl Spin {
     /// How long the wait that starts at `now` may spin.
     pub fn allowance(&mut self, now: Instant) -> Duration {
         if self.affinity_read_at.is_none_or(|read_at| now.duration_since(read_at) > AFFINITY_AGE_MAX) {
-            self.one_cpu = weft_sys::cpu::allowed_count() < 2;
+            self.one_cpu = crate::cpu::allowed_count() < 2;
             self.affinity_read_at = Some(now);
         }
         let may_be_crowded = self.mid_transfer || !self.takes_turns;
@@ -300,26 +300,26 @@ mod tests {
         for _ in 0..CREDIT_MAX {
             spin.waited(Duration::from_micros(60));
         }
-        if weft_sys::cpu::allowed_count() >= 2 {
+        if crate::cpu::allowed_count() >= 2 {
             assert_eq!(spin.allowance(clock::now()), BUDGET);
         }
     }
 
     #[test]
     fn thread_that_waits_for_a_cpu_does_not_spin() {
-        let Ok(allowed) = weft_sys::cpu::Cpus::allowed() else { return };
+        let Ok(allowed) = crate::cpu::Cpus::allowed() else { return };
         let cpu = (0..1024).find(|cpu| allowed.has(*cpu)).expect("this thread has a CPU");
         let is_found = AtomicBool::new(false);
         thread::scope(|scope| {
             // Two threads want one CPU.
             scope.spawn(|| {
-                weft_sys::cpu::pin_to(cpu).expect("it is allowed");
+                crate::cpu::pin_to(cpu).expect("it is allowed");
                 while !is_found.load(Ordering::Relaxed) {
                     std::hint::spin_loop();
                 }
             });
             scope.spawn(|| {
-                weft_sys::cpu::pin_to(cpu).expect("it is allowed");
+                crate::cpu::pin_to(cpu).expect("it is allowed");
                 let (mut spin, deadline) = (Spin::new(BUDGET), clock::now() + Duration::from_secs(30));
                 let mut found = false;
                 while !found && clock::now() < deadline {

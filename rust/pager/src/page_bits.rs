@@ -1,0 +1,49 @@
+//! Sets of pages in one block, as the bits of a word.
+
+use weft_paging::residency::BLOCK_PAGES;
+
+/// The first page of a block.
+pub(crate) fn first_of(block: u32) -> u64 {
+    u64::from(block) * BLOCK_PAGES
+}
+
+/// Bits `from..to`.
+pub(crate) fn bits_between(from: u64, to: u64) -> u64 {
+    let below = |count: u64| if count >= 64 { u64::MAX } else { (1 << count) - 1 };
+    below(to) & !below(from)
+}
+
+/// The runs of set bits, as first bit and count.
+pub(crate) fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
+    let mut base = 0;
+    std::iter::from_fn(move || {
+        if bits == 0 {
+            return None;
+        }
+        let skip = bits.trailing_zeros();
+        let count = (bits >> skip).trailing_ones();
+        let first = base + skip;
+        bits = (bits >> skip).checked_shr(count).unwrap_or(0);
+        base = first + count;
+        Some((first, count))
+    })
+}
+
+/// The indices of the set bits.
+pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
+    runs_of(bits).flat_map(|(first, count)| first..first + count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runs_cover_the_set_bits() {
+        let runs = |bits| runs_of(bits).collect::<Vec<_>>();
+        assert_eq!(runs(0), []);
+        assert_eq!(runs(u64::MAX), [(0, 64)]);
+        assert_eq!(runs(0b0110_1000 | 1 << 63), [(3, 1), (5, 2), (63, 1)]);
+        assert_eq!((bits_between(3, 5), bits_between(0, 64), bits_between(7, 7)), (0b11000, u64::MAX, 0));
+    }
+}

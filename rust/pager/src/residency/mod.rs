@@ -1,0 +1,8 @@
+//! Bookkeeping for the pages in local memory: the budget, checksums, and staging memory for evicted pages.
+
+pub(crate) mod free_room;
+pub(crate) mod lender_checksums;
+pub(crate) mod pages_in_transit;
+pub(crate) mod pinned_page_checksums;
+pub(crate) mod share_of_free_memory;
+pub(crate) mod write_forecast;
