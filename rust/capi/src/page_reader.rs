@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::PageChannel;
+use weft_pager::BlockingReader;
 use weft_paging::directory::PageDirectory;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
@@ -23,7 +23,7 @@ pub struct PageReader {
     peers: Peers,
     coordinator: Option<Coordinator>,
     /// For each peer, the channels that no thread uses now.
-    idle: Mutex<HashMap<u32, Vec<Box<dyn PageChannel>>>>,
+    idle: Mutex<HashMap<u32, Vec<BlockingReader>>>,
 }
 
 impl PageReader {
@@ -70,14 +70,11 @@ impl PageReader {
     /// The content of a page, by its number in the peer's memory.
     pub fn read(&self, node_id: u32, page: u64) -> Result<Vec<u8>, String> {
         let idle = self.idle.lock_unpoisoned().get_mut(&node_id).ok_or("it is no peer yet; connect to it first")?.pop();
-        let mut channel = idle.unwrap_or_else(|| self.peers.source.channel_to(node_id));
+        let opened = idle.map_or_else(|| BlockingReader::new(self.peers.source.channel_to(node_id)), Ok);
+        let mut channel = opened.map_err(|error| error.to_string())?;
         let mut content = vec![0; PAGE_BYTES];
         let (into, deadline) = (Span::of(&mut content), Instant::now() + DEADLINE);
-        channel
-            .post(page, 1, deadline)
-            .and_then(|()| channel.begin(into, deadline))
-            .and_then(|head| channel.fill(into, head.filled, head.bytes, deadline))
-            .map_err(|error| error.detail)?;
+        channel.read(page, into, deadline).map_err(|error| error.detail)?;
         self.idle.lock_unpoisoned().entry(node_id).or_default().push(channel);
         Ok(content)
     }

@@ -4,18 +4,21 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 
-use weft_pager::{Doorbell, LocalBudget, PagerError, Waiter, fitting_limit, spawn};
+use weft_pager::{FaultLoop, LocalBudget, LoopOptions, Options, PagerError, fitting_limit, spawn};
+use weft_paging::faults::Limits;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
 use weft_sys::memory_left_for_others;
+use weft_sys::readiness::Waker;
 
 use crate::counts::{Counters, Counts};
-use crate::fault_threads::thread_count;
+use crate::guest_faults::GuestFaults;
 use crate::guest_memory::{Content, GuestMemory, Part};
 use crate::home::Home;
+use crate::lender_deadline::{ATTEMPT_PAUSE, HOME_DEADLINE};
 use crate::page_installation::{Outgoing, Served};
 use crate::page_states::Table;
 
@@ -45,28 +48,42 @@ impl Guest {
     ) -> io::Result<Self> {
         let memory = GuestMemory::take(uffd, memfd, parts, home_bytes, content)?;
         let limit = local_bytes.max(LOCAL_BYTES_MIN) / PAGE_BYTES as u64;
-        let threads = thread_count();
+        let (options, waker) = (Options::default(), Arc::new(Waker::new()?));
+        options.check().map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         let served = Arc::new(Served {
-            table: Mutex::new(Table::new(memory.end(), content != Content::Zeros, limit)),
+            table: Mutex::new(Table::new(memory.end(), content != Content::Zeros)),
             memory,
             home,
             leaving: Mutex::new(Outgoing::new()),
             wanted_bytes: AtomicU64::new(limit * PAGE_BYTES as u64),
             limit: AtomicU64::new(limit),
             counters: Counters::default(),
-            doorbells: (0..threads).map(|_| Doorbell::new()).collect::<io::Result<_>>()?,
+            waker: Arc::clone(&waker),
+            short: Condvar::new(),
+            is_stuck: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             trouble: Mutex::default(),
         });
+        let limits = Limits { deadline: HOME_DEADLINE, retry_pause: Some(ATTEMPT_PAUSE), ..options.limits() };
+        let options = LoopOptions { limits, spin: options.spin, follows: false, waker, dialers: None };
+        let mut engine = FaultLoop::new(GuestFaults::new(Arc::clone(&served)), served.home.channel(), options)?;
+        let (resolving, evicting) = (Arc::clone(&served), Arc::clone(&served));
+        let resolve = move || {
+            while !resolving.stopped() {
+                if let Err(error) = engine.turn(None) {
+                    return resolving.fail(format!("its faults cannot be read: {error}"));
+                }
+            }
+        };
         let guest = Self { served, threads: Mutex::default() };
-        for index in 0..threads {
-            let waiter = Waiter::new(&guest.served.memory, &guest.served.doorbells[index])?;
-            let served = Arc::clone(&guest.served);
-            let serve = move || served.resolve_faults(&waiter, &served.doorbells[index]);
-            let thread = spawn(&format!("weft-guest-{index}"), serve).map_err(io::Error::other)?;
-            guest.threads.lock_unpoisoned().push(thread);
-        }
+        guest.start("weft-guest", resolve)?;
+        guest.start("weft-guest-evict", move || evicting.evict())?;
         Ok(guest)
+    }
+
+    fn start(&self, name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        self.threads.lock_unpoisoned().push(spawn(name, body).map_err(io::Error::other)?);
+        Ok(())
     }
 
     /// Changes how much of the guest's memory may be here, and returns once no more is, or nothing more can leave.
@@ -85,6 +102,8 @@ impl Guest {
             .and_then(|memory| fitting_limit(LocalBudget::Bytes(wanted), u64::MAX, here, 0, memory));
         served.limit.store(fitting.unwrap_or(wanted) / PAGE_BYTES as u64, Ordering::Release);
         served.make_room();
+        served.evict_if_short(&served.table.lock_unpoisoned());
+        served.waker.wake();
     }
 
     /// Sends home what the guest has changed, while it goes on. Returns the number of bytes. After a call while the guest
@@ -115,7 +134,11 @@ impl Guest {
     /// the VMM holds its userfaultfd.
     pub fn stop(&self) {
         self.served.stopping.store(true, Ordering::Release);
-        self.served.doorbells.iter().for_each(Doorbell::ring);
+        self.served.waker.wake();
+        // Under the lock, so that the evictor is not between its check and its wait.
+        let table = self.served.table.lock_unpoisoned();
+        self.served.short.notify_all();
+        drop(table);
         for thread in std::mem::take(&mut *self.threads.lock_unpoisoned()) {
             // A panicking thread has already aborted the process.
             let _ = thread.join();

@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_pager::page_source::PageChannel;
 use weft_pager::{Pager, PagerError};
 
 /// Keeps the pages that are not in the guest's memory.
 pub trait Home: Send + Sync {
-    /// Reads whole pages.
-    ///
-    /// # Errors
-    /// They could not be had by the deadline.
-    fn read(&self, offset: u64, into: &mut [u8], deadline: Instant) -> Result<(), PagerError>;
+    /// Opens a channel that reads any run of pages.
+    fn channel(&self) -> Box<dyn PageChannel>;
 
     /// Writes whole pages.
     ///
@@ -21,8 +19,8 @@ pub trait Home: Send + Sync {
 }
 
 impl Home for Arc<Pager> {
-    fn read(&self, offset: u64, into: &mut [u8], deadline: Instant) -> Result<(), PagerError> {
-        Pager::read(self, offset, into, deadline)
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Pager::channel(self)
     }
 
     fn write(&self, offset: u64, pages: &[u8], deadline: Instant) -> Result<(), PagerError> {

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use weft_pager::{PagerError, checksum};
+use weft_paging::faults::Need;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
@@ -17,10 +18,16 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::counts::add;
 use crate::lender_deadline::insist;
 use crate::page_installation::{Outgoing, Served};
-use crate::page_states::{Place, runs};
+use crate::page_states::{Place, Table, runs};
 
 /// How long pages stay after the home refused some: every fault would wait for it otherwise.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// The evictor keeps this part of the limit free, so that a fault seldom waits, and at most 4 MiB.
+const FREE_PART: u64 = 16;
+const FREE_PAGES_MAX: u64 = 1024;
+/// How long the evictor waits after no page could leave.
+const RETRY: Duration = Duration::from_millis(50);
 
 impl Outgoing {
     pub fn new() -> Self {
@@ -29,6 +36,51 @@ impl Outgoing {
 }
 
 impl Served {
+    /// Evicts ahead of need until the guest is no longer served.
+    pub fn evict(&self) {
+        loop {
+            let has_enough = |table: &mut Table| !self.stopped() && !self.is_short(table);
+            drop(self.short.wait_while(self.table.lock_unpoisoned(), has_enough));
+            if self.stopped() {
+                return;
+            }
+            let has_left = self.send_some_away();
+            self.is_stuck.store(!has_left, Ordering::Release);
+            self.waker.wake();
+            if !has_left {
+                drop(self.short.wait_timeout_while(self.table.lock_unpoisoned(), RETRY, |_| !self.stopped()));
+            }
+        }
+    }
+
+    /// How many more pages may be here.
+    pub fn room(&self, table: &Table) -> u64 {
+        if self.memory.can_leave() { self.limit.load(Ordering::Acquire).saturating_sub(table.here()) } else { u64::MAX }
+    }
+
+    fn is_short(&self, table: &Table) -> bool {
+        self.room(table) < (self.limit.load(Ordering::Acquire) / FREE_PART).min(FREE_PAGES_MAX)
+    }
+
+    /// Wakes the evictor if less is free than it aims at.
+    pub fn evict_if_short(&self, table: &Table) {
+        if self.is_short(table) {
+            self.short.notify_one();
+        }
+    }
+
+    /// Whether `pages` more may arrive. If not, the evictor wakes the fault loop when it has made room.
+    pub fn has_room(&self, pages: u64, need: Need) -> bool {
+        let table = self.table.lock_unpoisoned();
+        self.evict_if_short(&table);
+        match need {
+            _ if self.room(&table) >= pages => true,
+            Need::Optional => false,
+            Need::Fault(_) => self.is_stuck.load(Ordering::Acquire),
+            Need::Forced => true,
+        }
+    }
+
     /// Sends pages home until no more are here than may be.
     pub fn make_room(&self) {
         while self.memory.can_leave()

@@ -7,10 +7,10 @@ use weft_sys::clock;
 
 /// How long the home may take to return or to take pages: long enough for the coordinator to replace a lender that has
 /// died. The guest's processor waits meanwhile.
-const HOME_DEADLINE: Duration = Duration::from_secs(60);
+pub(crate) const HOME_DEADLINE: Duration = Duration::from_secs(60);
 /// How long one attempt may take.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(5);
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ATTEMPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Tries an operation of the home until it succeeds, its time is over, or `gives_up` says so.
 pub(crate) fn insist(

@@ -9,14 +9,14 @@
 //!                       ── leaves: copied out ─►      ── write ─►
 //! ```
 //!
-//! Where to start reading: `fault_threads` resolves faults, `leaving` sends pages home, `page_states` knows where each
+//! Where to start reading: `guest_faults` connects it to the pager's fault engine, `leaving` sends pages home, `page_states` knows where each
 //! page is.
 
 #![forbid(unsafe_code)]
 
 mod counts;
-mod fault_threads;
 mod guest;
+mod guest_faults;
 mod guest_memory;
 mod home;
 mod leaving;

@@ -4,19 +4,25 @@
 //! thread is between the check "this content is still valid" and the installation, while another one reads that the
 //! guest has given the page back. Nothing waits for the region under this lock.
 
-use std::sync::Mutex;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
-use weft_pager::Doorbell;
+use weft_paging::faults::Fault;
+use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
+use weft_sys::readiness::Waker;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::counts::{Counters, add};
 use crate::guest_memory::GuestMemory;
 use crate::home::Home;
 use crate::page_states::{Place, Table};
+
+/// Most messages that one system call reads.
+const MESSAGES_MAX: usize = 64;
 
 /// What sending pages home needs.
 pub(crate) struct Outgoing {
@@ -37,7 +43,12 @@ pub(crate) struct Served {
     /// How many pages may be here now.
     pub limit: AtomicU64,
     pub counters: Counters,
-    pub doorbells: Vec<Doorbell>,
+    /// Ends the wait of the fault loop.
+    pub waker: Arc<Waker>,
+    /// With the table's lock: room runs short, or the guest is no longer served.
+    pub short: Condvar,
+    /// Whether the evictor's last attempt failed. Faults then exceed the limit instead of waiting.
+    pub is_stuck: AtomicBool,
     pub stopping: AtomicBool,
     /// Why the guest cannot go on.
     pub trouble: Mutex<Option<String>>,
@@ -53,44 +64,39 @@ impl Served {
         self.trouble.lock_unpoisoned().get_or_insert(reason);
     }
 
-    /// The page of the next fault to resolve; `None` if there is none. The others are left to the other threads.
-    pub fn next_fault(&self, table: &mut Table) -> Option<u64> {
-        if table.faults.is_empty() {
-            self.read_messages(table, 1);
-        }
-        table.faults.pop_front()
-    }
-
-    /// Reads messages of the kernel until there are `most` faults to resolve or no more messages, and follows what the
-    /// guest gives back.
-    fn read_messages(&self, table: &mut Table, most: usize) {
-        while table.faults.len() < most {
-            match self.memory.uffd.next() {
-                Ok(None) => return,
-                Ok(Some(Message::Fault { address, .. })) => match self.memory.page_at(address) {
-                    Some(page) => table.faults.push_back(page),
-                    None => self.fail(format!("the VMM registered {address:#x}, which is not in the memory it named")),
-                },
-                Ok(Some(Message::Remove { start, end } | Message::Unmap { start, end })) => {
-                    for pages in self.memory.pages_in(start, end) {
-                        add(&self.counters.pages_returned, table.returned(pages));
-                    }
+    /// Reads all messages of the kernel: keeps the faults in the table, and follows what the guest gives back.
+    ///
+    /// # Errors
+    /// The userfaultfd cannot be read.
+    pub fn read_messages(&self, table: &mut Table) -> io::Result<()> {
+        let since = clock::now();
+        let mut each = |message| match message {
+            Message::Fault { address, write, thread } => match self.memory.page_at(address) {
+                Some(page) => table.faults.push(Fault { page, write, thread, since }),
+                None => self.fail(format!("the VMM registered {address:#x}, which is not in the memory it named")),
+            },
+            Message::Remove { start, end } | Message::Unmap { start, end } => {
+                for pages in self.memory.pages_in(start, end) {
+                    add(&self.counters.pages_returned, table.returned(pages));
                 }
-                Ok(Some(Message::Fork { descriptor })) => {
-                    drop(Uffd::of_child(descriptor, &self.memory.uffd));
-                    self.fail("the VMM forked with its guest's memory".to_owned());
-                }
-                Ok(Some(Message::Remap { .. })) => self.fail("the VMM moved its guest's memory".to_owned()),
-                Err(error) => return self.fail(format!("the userfaultfd cannot be read: {error}")),
             }
-        }
+            Message::Fork { descriptor } => {
+                drop(Uffd::of_child(descriptor, &self.memory.uffd));
+                self.fail("the VMM forked with its guest's memory".to_owned());
+            }
+            Message::Remap { .. } => self.fail("the VMM moved its guest's memory".to_owned()),
+        };
+        while self.memory.uffd.read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {}
+        Ok(())
     }
 
     /// The kernel changes nothing while an event waits to be read, or the thread that caused it has not gone on yet.
     /// Events come after faults, so all of those are read too.
     fn follow_change(&self, table: &mut Table) {
-        self.read_messages(table, usize::MAX);
-        self.doorbells.iter().for_each(|doorbell| doorbell.ring());
+        if let Err(error) = self.read_messages(table) {
+            self.fail(format!("the userfaultfd cannot be read: {error}"));
+        }
+        self.waker.wake();
         std::thread::yield_now();
     }
 

@@ -1,11 +1,12 @@
 //! Where each page of a guest is. Decides nothing about the kernel or the network, and waits for nothing.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use weft_pager::checksum;
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
-use weft_paging::readahead::{DenseReadahead, Prefetcher};
+use weft_paging::faults::Fault;
+use weft_paging::inflight::{InFlight, Slot};
+use weft_paging::readahead::Run;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::memory::PAGE_BYTES;
 
@@ -35,14 +36,15 @@ pub(crate) struct Table {
     /// Pages that take up memory here.
     here: u64,
     policy: Box<dyn EvictionPolicy>,
-    pub prefetcher: Box<dyn Prefetcher>,
-    /// Pages whose faults were read and not yet resolved: at most one for each thread of the VMM.
-    pub faults: VecDeque<u64>,
+    /// Which pages of the reads in flight are stale: those that have been anywhere but arriving since.
+    pub in_flight: InFlight,
+    /// Faults that were read and not handed to the loop yet: at most one for each thread of the VMM.
+    pub faults: Vec<Fault>,
 }
 
 impl Table {
     /// A guest of `pages` pages, which are all at home, or all zeros there and in the guest.
-    pub fn new(pages: u64, is_at_home: bool, room: u64) -> Self {
+    pub fn new(pages: u64, is_at_home: bool) -> Self {
         let zeros = checksum(&[0; PAGE_BYTES]);
         let count = usize::try_from(pages).expect("a guest fits an address space");
         let (place, sum) = if is_at_home { (Place::Away, 0) } else { (Place::Zeros, zeros) };
@@ -52,8 +54,8 @@ impl Table {
             zeros,
             here: 0,
             policy: Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES))),
-            prefetcher: Box::new(DenseReadahead::new(room)),
-            faults: VecDeque::new(),
+            in_flight: InFlight::default(),
+            faults: Vec::new(),
         }
     }
 
@@ -87,12 +89,37 @@ impl Table {
 
     /// Moves pages to another place, and counts those that take up memory here.
     pub fn set(&mut self, pages: Range<u64>, place: Place) {
+        if place != Place::Arriving {
+            self.in_flight.drop_range(pages.start, pages.end);
+        }
         let is_here = |place| !matches!(place, Place::Zeros | Place::Away);
         for old in &mut self.places[pages.start as usize..pages.end as usize] {
             self.here += u64::from(is_here(place));
             self.here -= u64::from(is_here(*old));
             *old = place;
         }
+    }
+
+    /// Records that a run is read from home. Pages that are not at home will not be installed.
+    pub fn begin(&mut self, run: Run) -> Slot {
+        let slot = self.in_flight.begin(run.first, run.count);
+        for (index, page) in run.pages().enumerate() {
+            match self.place(page) {
+                Place::Away | Place::Arriving => self.set(page..page + 1, Place::Arriving),
+                _ => self.in_flight.drop_pages(slot, 1 << index),
+            }
+        }
+        slot
+    }
+
+    /// Ends that read. Pages that it has not installed are at home again.
+    pub fn end(&mut self, slot: Slot, run: Run) {
+        for page in run.pages() {
+            if !self.in_flight.is_stale(slot, page) {
+                self.set(page..page + 1, Place::Away);
+            }
+        }
+        self.in_flight.end(slot);
     }
 
     /// Records that pages have arrived in the guest's memory.
@@ -151,7 +178,7 @@ mod tests {
 
     #[test]
     fn room_is_counted_through_every_place() {
-        let mut table = Table::new(200, false, 100);
+        let mut table = Table::new(200, false);
         table.set(10..30, Place::Arriving);
         assert_eq!(table.here(), 20);
         table.arrived(10..30);
@@ -164,7 +191,7 @@ mod tests {
 
     #[test]
     fn returned_page_is_stale_at_home_until_zeros_are_sent() {
-        let mut table = Table::new(10, false, 10);
+        let mut table = Table::new(10, false);
         assert!(!table.is_stale_at_home(3), "a new region has zeros");
         table.arrived(3..4);
         table.set_sum(3, 77);

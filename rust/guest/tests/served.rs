@@ -1,14 +1,15 @@
 //! Guests whose "VMM" is this process: memory of a memfd, a userfaultfd over it, and threads that use it.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{MemfdFlags, ftruncate, memfd_create};
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap, mmap_anonymous};
 use weft_guest::{Content, Guest, Home, LOCAL_BYTES_MIN, Part};
-use weft_pager::PagerError;
+use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply};
+use weft_pager::{PagerError, Reactor};
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::uffd::{Features, Uffd};
 
@@ -17,17 +18,39 @@ const PAGES: usize = 4098;
 const BYTES: usize = PAGES * PAGE_BYTES;
 
 /// Keeps pages in this process, and counts those that were written.
+#[derive(Default)]
 struct Kept {
     bytes: Mutex<Vec<u8>>,
     is_away: AtomicBool,
+    is_stalled: AtomicBool,
+    stalled_reads: AtomicUsize,
 }
 
 struct Shared(Arc<Kept>);
 
+/// Reads are carried out when they are submitted, and end while the home is not stalled.
+struct Channel(Arc<Kept>, Vec<Completion>);
+
+impl PageChannel for Channel {
+    fn submit(&mut self, read: PageRead) {
+        let PageRead { id, page, into, .. } = read;
+        into.copy_from(&self.0.bytes.lock().expect("lock")[page as usize * PAGE_BYTES..][..into.len()]);
+        self.1.push((id, Ok(PageReply { pages: into, zero_map: 0, bytes: into.len(), home: "home".into() })));
+    }
+
+    fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>) {
+        if self.0.is_stalled.load(Ordering::Relaxed) {
+            self.0.stalled_reads.store(self.1.len(), Ordering::Relaxed);
+            reactor.wake_at(reactor.now() + Duration::from_millis(1));
+        } else {
+            done.append(&mut self.1);
+        }
+    }
+}
+
 impl Home for Shared {
-    fn read(&self, offset: u64, into: &mut [u8], _: Instant) -> Result<(), PagerError> {
-        into.copy_from_slice(&self.0.bytes.lock().expect("lock")[offset as usize..][..into.len()]);
-        Ok(())
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Box::new(Channel(Arc::clone(&self.0), Vec::new()))
     }
 
     fn write(&self, offset: u64, pages: &[u8], _: Instant) -> Result<(), PagerError> {
@@ -96,7 +119,7 @@ impl Vmm {
 }
 
 fn home() -> Arc<Kept> {
-    Arc::new(Kept { bytes: Mutex::new(vec![0; BYTES]), is_away: AtomicBool::new(false) })
+    Arc::new(Kept { bytes: Mutex::new(vec![0; BYTES]), ..Kept::default() })
 }
 
 /// Each thread adds to the numbers in its own pages, in an order of its own.

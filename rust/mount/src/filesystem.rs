@@ -246,16 +246,10 @@ impl Filesystem for Shown {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let mut reply = Some(reply);
-        let read = self.file(handle).and_then(|file| {
-            file.read(offset, size as usize, &mut |data| {
-                if let Some(reply) = reply.take() {
-                    reply.data(data);
-                }
-            })
-        });
-        if let (Err(error), Some(reply)) = (read, reply) {
-            reply.error(Errno::from(error));
+        let done = move |read: io::Result<&[u8]>| answer!(reply, read, data => reply.data(data));
+        match self.file(handle) {
+            Ok(file) => file.read(offset, size as usize, Box::new(done)),
+            Err(error) => done(Err(error)),
         }
     }
 

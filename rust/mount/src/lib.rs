@@ -11,6 +11,7 @@
 mod filesystem;
 mod inodes;
 mod mounted;
+mod read_pipeline;
 mod region_file;
 mod shown;
 mod tree;
@@ -18,7 +19,7 @@ mod write_queue;
 
 pub use mounted::{MountOptions, Mounted, mount};
 pub use region_file::{RegionFile, RegionFileCounts};
-pub use tree::{Changes, Created, Entry, OpenFile, Space, Tree, Written};
+pub use tree::{Changes, Created, Delivered, Entry, OpenFile, Space, Tree, Written};
 
 /// The number that a program gets for a failure that has no number of its own.
 pub const OTHER_ERROR: i32 = libc::EIO;

@@ -7,18 +7,19 @@
 //! taken the dead lender out of the region, and is then repeated. Without replicas the program gets an error, never zeros.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use weft_pager::FetchError;
-use weft_pager::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
+use weft_pager::page_source::{PageRead, PageSink, PageSource};
+use weft_pager::{BlockingReader, FetchError};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 
-use crate::tree::Written;
+use crate::read_pipeline::ReadPipeline;
+use crate::tree::{Delivered, Written};
 use crate::write_queue::{Write, WriteQueue};
 
 /// How long a read may take. A lender that restarts or a cable that is changed should not end a program.
@@ -33,14 +34,16 @@ const LAST_DEADLINE: Duration = Duration::from_millis(50);
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(100);
 /// Idle channels that are kept. Each has a connection to every lender that it was used for.
 const CHANNELS_MAX: usize = 8;
-/// Requests that are on their way at once, for one read.
-const RUNS_IN_FLIGHT: usize = 8;
+/// Reads that wait in the threads that call, which saves a wake-up. Further ones go to the pipeline.
+const WAITING_READS_MAX: usize = 2;
 
 const _: () = assert!(ATTEMPT_DEADLINE.as_secs() < WRITE_DEADLINE.as_secs());
 
-/// A region that is read and written like a file. Reads run in the threads that call; writes in one of its own, in order.
+/// A region that is read and written like a file. Writes run in a thread of its own, in order.
 pub struct RegionFile {
     pages: Arc<RegionPages>,
+    waiting_reads: AtomicUsize,
+    pipeline: ReadPipeline,
     queue: Arc<WriteQueue>,
     /// `None` if the file can only be read.
     writer: Option<JoinHandle<()>>,
@@ -59,24 +62,27 @@ impl RegionFile {
     ) -> io::Result<Self> {
         let is_writable = sink.is_some();
         let pages = Arc::new(RegionPages::new(region, bytes, source, sink));
-        let queue = Arc::<WriteQueue>::default();
+        let (pipeline, queue) = (ReadPipeline::start(Arc::clone(&pages))?, Arc::<WriteQueue>::default());
         let writer = is_writable.then(|| {
             let (pages, queue) = (Arc::clone(&pages), Arc::clone(&queue));
             thread::Builder::new().name("weft-file".to_owned()).spawn(move || write_queued(&pages, &queue))
         });
-        Ok(Self { pages, queue, writer: writer.transpose()? })
+        Ok(Self { pages, waiting_reads: AtomicUsize::new(0), pipeline, queue, writer: writer.transpose()? })
     }
 
-    /// Passes the bytes from `offset` on to `give`: `size` of them, fewer at the end. Calls it exactly once.
-    ///
-    /// # Errors
-    /// No lender has the pages, or none answers.
-    pub fn read(&self, offset: u64, size: usize, give: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-        match self.end_of(offset, size) {
-            0 => give(&[]),
-            size => self.pages.read(offset, size, give)?,
+    /// Passes the bytes from `offset` on to `done`: `size` of them, fewer at the end. That may happen later and in another
+    /// thread. It is an error if no lender has the pages, or none responds.
+    pub fn read(&self, offset: u64, size: usize, done: Delivered) {
+        let size = self.end_of(offset, size);
+        let has_turn = |waiting| (waiting < WAITING_READS_MAX).then_some(waiting + 1);
+        if size == 0 {
+            done(Ok(&[]));
+        } else if self.waiting_reads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, has_turn).is_ok() {
+            self.pages.read(offset, size, done);
+            self.waiting_reads.fetch_sub(1, Ordering::Relaxed);
+        } else {
+            self.pipeline.push(offset, size, done);
         }
-        Ok(())
     }
 
     /// Writes all of `data`, and passes the result to `done`, later and in another thread.
@@ -175,7 +181,7 @@ struct Counters {
 
 /// One thread's connections, and the memory into which it reads.
 struct Lane {
-    channel: Box<dyn PageChannel>,
+    reader: BlockingReader,
     buffer: Vec<u8>,
 }
 
@@ -238,64 +244,67 @@ impl RegionPages {
         self.bytes
     }
 
-    /// Passes a range on to `give`.
-    pub fn read(&self, offset: u64, size: usize, give: &mut dyn FnMut(&[u8])) -> io::Result<()> {
-        let began = clock::now();
-        self.with_pages(offset, size, |pages, within| give(&pages[within..within + size]))?;
+    /// Passes a range on to `done`, in this thread.
+    fn read(&self, offset: u64, size: usize, done: Delivered) {
+        let (began, mut done) = (clock::now(), Some(done));
+        let read = self.with_pages(offset, size, |pages, within| {
+            self.count_read(size, began);
+            done.take().into_iter().for_each(|done| done(Ok(&pages[within..within + size])));
+        });
+        if let (Err(error), Some(done)) = (read, done) {
+            done(Err(error));
+        }
+    }
+
+    /// Counts a read that has succeeded.
+    pub fn count_read(&self, size: usize, began: Instant) {
         let took = u64::try_from(clock::since(began).as_micros()).unwrap_or(u64::MAX);
         self.counters.reads.fetch_add(1, Ordering::Relaxed);
         self.counters.pages_read.fetch_add(size.div_ceil(PAGE_BYTES) as u64, Ordering::Relaxed);
         self.counters.read_us.fetch_add(took, Ordering::Relaxed);
-        Ok(())
     }
 
-    /// Fills `lane.buffer` with whole pages from `first` on.
-    fn fetch(&self, lane: &mut Lane, first: u64, pages: usize, deadline: Instant) -> Result<(), FetchError> {
-        let bytes = pages * PAGE_BYTES;
-        if lane.buffer.len() < bytes {
-            lane.buffer.resize(bytes, 0);
+    /// New connections for one thread.
+    pub fn reader(&self) -> io::Result<BlockingReader> {
+        BlockingReader::new(self.source.channel())
+    }
+
+    /// Submits the runs that fill `into` with whole pages, from the one that holds `offset` on. Their ids count from
+    /// `first_id`. Returns how many there are.
+    pub fn submit(&self, reader: &mut BlockingReader, first_id: u64, offset: u64, into: Span) -> usize {
+        let (deadline, mut done, mut runs) = (self.deadline(READ_DEADLINE), 0, 0);
+        while done < into.len() {
+            let page = (offset + done as u64) / PAGE_BYTES as u64;
+            let count = (self.source.run_at(page) as usize).min((into.len() - done) / PAGE_BYTES);
+            let into = into.part(done, count * PAGE_BYTES).expect("within the buffer");
+            reader.submit(PageRead {
+                id: first_id + runs as u64,
+                page,
+                count: count as u32,
+                into,
+                deadline,
+                is_optional: false,
+            });
+            (done, runs) = (done + into.len(), runs + 1);
         }
-        let into = Span::of(&mut lane.buffer[..bytes]);
-        // The runs in flight: their first page within the buffer, and their length.
-        let mut runs = std::collections::VecDeque::with_capacity(RUNS_IN_FLIGHT);
-        let mut next = 0;
-        while next < pages || !runs.is_empty() {
-            while next < pages && runs.len() < RUNS_IN_FLIGHT {
-                let at = first + next as u64;
-                let most = u32::try_from(pages - next).unwrap_or(RUN_PAGES_MAX);
-                let count = self.source.run_at(at).min(most);
-                lane.channel.post(at, count, deadline)?;
-                runs.push_back((next, count as usize));
-                next += count as usize;
-            }
-            let (start, count) = runs.pop_front().expect("a run was posted");
-            let part = into.part(start * PAGE_BYTES, count * PAGE_BYTES).expect("within the buffer");
-            let head = lane.channel.begin(part, deadline)?;
-            if head.filled < head.bytes {
-                lane.channel.fill(part, head.filled, head.bytes, deadline)?;
-            }
-            spread(&mut lane.buffer[start * PAGE_BYTES..][..count * PAGE_BYTES], head.zero_map, head.bytes);
-        }
-        Ok(())
+        runs
     }
 
     /// Runs `use_pages` on the whole pages that hold a range.
     fn with_pages<T>(&self, offset: u64, size: usize, use_pages: impl FnOnce(&mut [u8], usize) -> T) -> io::Result<T> {
-        let first = offset / PAGE_BYTES as u64;
         let within = (offset % PAGE_BYTES as u64) as usize;
-        let pages = (within + size).div_ceil(PAGE_BYTES);
+        let bytes = (within + size).next_multiple_of(PAGE_BYTES);
         let idle = self.lanes.lock_unpoisoned().pop();
         let mut lane = match idle {
             Some(lane) => lane,
-            None => Lane {
-                channel: self.source.channel().map_err(|error| self.failed("read", &error))?,
-                buffer: Vec::new(),
-            },
+            None => Lane { reader: self.reader()?, buffer: Vec::new() },
         };
-        // A channel with requests that nobody will collect is dropped.
-        self.fetch(&mut lane, first, pages, self.deadline(READ_DEADLINE))
-            .map_err(|error| self.failed("read", &error))?;
-        let result = use_pages(&mut lane.buffer[..pages * PAGE_BYTES], within);
+        lane.buffer.resize(bytes.max(lane.buffer.len()), 0);
+        for _ in 0..self.submit(&mut lane.reader, 0, offset, Span::of(&mut lane.buffer[..bytes])) {
+            // After an error the lane is dropped, which cancels its other runs.
+            lane.reader.wait().1.map_err(|error| self.failed("read", &error))?.fill_zeros();
+        }
+        let result = use_pages(&mut lane.buffer[..bytes], within);
         let mut lanes = self.lanes.lock_unpoisoned();
         if lanes.len() < CHANNELS_MAX {
             lanes.push(lane);
@@ -363,7 +372,7 @@ impl RegionPages {
     }
 
     /// Says once on standard error what failed, because the kernel passes on only a number.
-    fn failed(&self, done: &str, error: &FetchError) -> io::Error {
+    pub fn failed(&self, done: &str, error: &FetchError) -> io::Error {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
             eprintln!(
                 "weft: region {} cannot be {done}: {error}. Its pages are lost with one machine unless it has --replicas 2",
@@ -371,36 +380,5 @@ impl RegionPages {
             );
         }
         io::Error::from_raw_os_error(libc::EIO)
-    }
-}
-
-/// Moves the pages of a reply to their places: it has only those that are not zero, in order.
-fn spread(run: &mut [u8], zero_map: u64, bytes: usize) {
-    if zero_map == 0 {
-        return;
-    }
-    let mut end = bytes;
-    for (index, at) in (0..run.len()).step_by(PAGE_BYTES).enumerate().rev() {
-        if zero_map >> index & 1 == 1 {
-            run[at..at + PAGE_BYTES].fill(0);
-        } else {
-            end -= PAGE_BYTES;
-            run.copy_within(end..end + PAGE_BYTES, at);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_of_a_sparse_reply_move_to_their_places() {
-        let mut run = vec![9; 4 * PAGE_BYTES];
-        run[..PAGE_BYTES].fill(1);
-        run[PAGE_BYTES..2 * PAGE_BYTES].fill(3);
-        spread(&mut run, 0b0101, 2 * PAGE_BYTES);
-        let first_of = |page: usize| run[page * PAGE_BYTES];
-        assert_eq!([first_of(0), first_of(1), first_of(2), first_of(3)], [0, 1, 0, 3]);
     }
 }

@@ -102,6 +102,9 @@ pub trait Tree: Send + Sync + 'static {
     fn space(&self, path: &str) -> io::Result<Space>;
 }
 
+/// Called once with the bytes of a read, by any thread.
+pub type Delivered = Box<dyn FnOnce(io::Result<&[u8]>) + Send>;
+
 /// Called once with the result of a write, by any thread.
 pub type Written = Box<dyn FnOnce(io::Result<()>) + Send>;
 
@@ -113,8 +116,8 @@ pub trait OpenFile: Send + Sync {
     /// The identity that the tree gives to the stored content once no program has the file open.
     fn stored_identity(&self) -> io::Result<u64>;
 
-    /// Passes the bytes from `offset` on to `give`: `size` of them, fewer at the file's end. Calls it exactly once.
-    fn read(&self, offset: u64, size: usize, give: &mut dyn FnMut(&[u8])) -> io::Result<()>;
+    /// Passes the bytes from `offset` on to `done`: `size` of them, fewer at the file's end. May return before that.
+    fn read(&self, offset: u64, size: usize, done: Delivered);
 
     /// Writes all of `data`. May return before that is done.
     fn write(&self, offset: u64, data: &[u8], done: Written);

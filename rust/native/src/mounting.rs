@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use weft_mount::{Changes, Created, Entry, MountOptions, Mounted, OpenFile, Space, Tree, Written};
+use weft_mount::{Changes, Created, Delivered, Entry, MountOptions, Mounted, OpenFile, Space, Tree, Written};
 use weft_sys::lock::MutexExt;
 
 use crate::errors;
@@ -198,15 +198,20 @@ impl OpenFile for PythonFile {
         call(|py| self.file.call_method1(py, "change", (changed(changes),)).map(drop))
     }
 
-    fn read(&self, offset: u64, size: usize, give: &mut dyn FnMut(&[u8])) -> io::Result<()> {
+    fn read(&self, offset: u64, size: usize, done: Delivered) {
         if let Some(region) = &self.region {
-            return region.read(offset, size, give);
+            return region.read(offset, size, done);
         }
-        call(|py| {
+        let mut done = Some(done);
+        let read = call(|py| {
             let data = self.file.call_method1(py, "read", (offset, size))?;
-            give(data.bind(py).cast::<PyBytes>()?.as_bytes());
+            let bytes = data.bind(py).cast::<PyBytes>()?.as_bytes();
+            done.take().into_iter().for_each(|done| done(Ok(bytes)));
             Ok(())
-        })
+        });
+        if let (Err(error), Some(done)) = (read, done) {
+            done(Err(error));
+        }
     }
 
     fn write(&self, offset: u64, data: &[u8], done: Written) {

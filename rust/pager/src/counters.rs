@@ -61,7 +61,7 @@ counters! {
     pages_ahead,
     /// Pages given up and poisoned.
     pages_lost,
-    /// Pages given up by the watchdog because their fault thread was stuck.
+    /// Pages given up because their read outlived its deadline without a reply or an error.
     watchdog_rescues,
     /// Pages that left the window to make room, for the compressed tier or their home nodes.
     pages_evicted,
@@ -77,7 +77,7 @@ counters! {
     pages_brought_back,
     /// Times that a home node refused pages that were to leave.
     evictions_refused,
-    /// Microseconds that faults waited for room.
+    /// Microseconds that faults waited for room or for a transport buffer.
     room_wait_us,
     /// Bytes fetched from home nodes.
     bytes_fetched,

@@ -191,6 +191,16 @@ impl std::error::Error for PagerError {
 }
 
 impl FetchError {
+    /// A read has not ended by its deadline, although its channel should have ended it.
+    pub(crate) fn overdue(node: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            code: "timed_out",
+            detail: "no reply by the deadline".to_owned(),
+            temporary: true,
+        }
+    }
+
     /// The kernel did not take a page that has arrived.
     pub(crate) fn not_installed(error: &io::Error) -> Self {
         Self {

@@ -5,9 +5,9 @@
 //! [`Pager::region`] maps the window of a region; [`Pager::claim`] serves memory that the caller has already mapped,
 //! with a page directory.
 //!
-//! Where to start reading: [`page_source`] has the traits through which the pager reaches other nodes. `fault_thread`
-//! resolves faults. `kernel_messages` and `window_state` keep the result correct while the program moves, drops and
-//! unmaps its memory.
+//! Where to start reading: [`page_source`] has the traits through which the pager reaches other nodes. `engine` has the
+//! event loop that resolves faults, and `window` keeps the result correct while the program moves, drops and unmaps its
+//! memory. The files at the top level import no folder, and `tests/house/imports.toml` gives the order of the folders.
 //!
 //! The pager lives in the process it serves, so it cannot die without that process, and no spare descriptor is needed.
 //! (A pager for another process would leave a duplicate of the userfaultfd in that process, so that faults wait instead
@@ -17,10 +17,12 @@
 
 #![deny(unsafe_code)]
 
+mod blocking_reader;
 mod calls;
 mod children;
 mod compressed;
 mod counters;
+mod dialers;
 mod engine;
 mod error_messages;
 mod eviction;
@@ -34,17 +36,20 @@ mod page_hash;
 mod page_operations;
 pub mod page_source;
 mod private_pages;
+mod reactor;
 mod refusing_lenders;
 mod residency;
 mod setup;
+mod split_reads;
 mod threads;
 mod window;
 
+pub use blocking_reader::BlockingReader;
 pub use calls::pager::{Compressed, Pager};
 pub use children::forked_child::{ChildWatch, NotInherited, end_child};
 pub use counters::{Counter, Counters};
+pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};
-pub use faults::wait::{Doorbell, Waiter, Woken};
 pub use flushing::writes_past_memory::PlaceSink;
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};
@@ -53,6 +58,7 @@ pub use page_operations::{Installer, SameProcess};
 pub use private_pages::fetching::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
+pub use reactor::{Reactor, Watch};
 pub use refusing_lenders::RefusingLenders;
 pub use residency::share_of_free_memory::fitting_limit;
 pub use threads::spawn;

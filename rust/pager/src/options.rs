@@ -1,26 +1,32 @@
 //! The pager's options and limits, each with its reason.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_paging::PAGE_BYTES;
+use weft_paging::faults::{BUFFER_PAGES_MIN, Limits};
 use weft_paging::readahead::{
-    DenseReadahead, NoReadahead, Prefetcher, RecordedReadahead, Run, SINGLES_AHEAD_MAX, SequentialReadahead,
-    StridedReadahead,
+    DenseReadahead, NoReadahead, Prefetcher, RecordedReadahead, Run, SequentialReadahead, StridedReadahead,
 };
 use weft_sys::cpu;
 
-/// The largest default number of fault threads. Each thread may be waiting for one home node, so this many home nodes
-/// may be slow before faults on the others wait. More threads than CPUs bring nothing else.
-const THREADS_MAX: usize = 4;
-/// Most batches of one thread in flight: two rounds of the single pages of a strided walk, and one for a fault
-/// elsewhere.
-pub(crate) const BATCHES_MAX: usize = 2 * SINGLES_AHEAD_MAX as usize + 1;
-/// Slots in the table of fetches for all calls together. A call that finds none free waits for one.
-pub(crate) const CALLER_SLOTS: usize = 64;
+use crate::error_messages::PagerError;
+
+/// The default is one fault loop for this many CPUs: the program's threads and the kernel's network stack need the others.
+const CPUS_PER_LOOP: usize = 4;
+/// The largest default number of fault loops. One of them reads all faults, and they share the window's locks.
+const LOOPS_MAX: usize = 4;
+/// How long readahead waits in its buffer for its first touch: a scan of 5 MB/s still keeps its next batch in flight.
+const PARKED_MAX: Duration = Duration::from_millis(50);
+/// The default and the limits of [`Options::buffer_bytes`].
+const BUFFER_BYTES: u64 = 4 << 20;
+const BUFFER_BYTES_RANGE: RangeInclusive<u64> = BUFFER_PAGES_MIN as u64 * PAGE_BYTES..=1 << 30;
+const BUFFERS_VARIABLE: &str = "WEFT_TRANSPORT_BUFFERS_MIB";
 /// Threads of a program that are served inline at the same time.
 pub(crate) const SERVERS: usize = 8;
 
-/// The smallest budget of local memory: several times what all fault threads together may have under way.
+/// The smallest budget of local memory: twice what a fault loop has in flight by default.
 pub const LOCAL_BYTES_MIN: u64 = 8 << 20;
 
 /// How much of a window may be in local memory.
@@ -77,12 +83,14 @@ impl Readahead {
 /// Options of a pager.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Number of fault threads; at least one.
+    /// Most fault loops; at least one. The others sleep until the first is CPU-bound.
     pub threads: usize,
+    /// The memory of each loop for reads in flight: 4 MiB, or as many MiB as `WEFT_TRANSPORT_BUFFERS_MIB` says.
+    pub buffer_bytes: u64,
     /// How long a fault may take before its page is given up.
     pub fault_deadline: Duration,
-    /// How long a fault thread polls for the next fault before it sleeps, as long as recent waits were shorter than
-    /// this. Zero sleeps at once. Capped at 50 µs, the cost of a wake-up, and ignored on one CPU.
+    /// How long a fault loop polls for a fault or a reply before it sleeps, as long as recent waits were that short. Zero
+    /// sleeps at once. Ignored on one CPU.
     pub spin: Duration,
     /// What is fetched ahead.
     pub readahead: Readahead,
@@ -106,11 +114,40 @@ pub struct Options {
     pub outgrows_machine: bool,
 }
 
+impl Options {
+    /// Refuses values with which no fault could be served.
+    ///
+    /// # Errors
+    /// [`PagerError::BadArgument`], which names the value.
+    pub fn check(&self) -> Result<(), PagerError> {
+        let detail = if self.threads == 0 || self.fault_deadline.is_zero() {
+            "a pager needs at least one fault thread and a fault deadline".to_owned()
+        } else if !BUFFER_BYTES_RANGE.contains(&self.buffer_bytes) {
+            let (least, most) = (BUFFER_BYTES_RANGE.start() >> 20, BUFFER_BYTES_RANGE.end() >> 20);
+            format!("{BUFFERS_VARIABLE} must be a whole number from {least} to {most}; correct it or unset it")
+        } else {
+            return Ok(());
+        };
+        Err(PagerError::BadArgument { detail })
+    }
+
+    /// The limits of a fault loop with these options, which must have passed [`check`](Self::check).
+    pub fn limits(&self) -> Limits {
+        let buffer_pages = (self.buffer_bytes / PAGE_BYTES) as u32;
+        Limits { deadline: self.fault_deadline, buffer_pages, parked_max: PARKED_MAX, retry_pause: None }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
-        let cpus = cpu::allowed_count();
+        // A value that is no number becomes 0, which `check` refuses.
+        let buffer_bytes =
+            std::env::var_os(BUFFERS_VARIABLE).filter(|value| !value.is_empty()).map_or(BUFFER_BYTES, |value| {
+                value.to_str().and_then(|mib| mib.trim().parse::<u32>().ok()).map_or(0, |mib| u64::from(mib) << 20)
+            });
         Self {
-            threads: cpus.clamp(1, THREADS_MAX),
+            threads: (cpu::allowed_count() / CPUS_PER_LOOP).clamp(1, LOOPS_MAX),
+            buffer_bytes,
             fault_deadline: Duration::from_secs(5),
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,

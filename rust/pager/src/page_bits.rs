@@ -34,9 +34,23 @@ pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
     runs_of(bits).flat_map(|(first, count)| first..first + count)
 }
 
+/// `pages`, and the runs of `gaps` that have one of them on both sides.
+pub(crate) fn bridged(pages: u64, gaps: u64) -> u64 {
+    let bridges = runs_of(gaps & !pages).map(|(first, count)| bits_between(first.into(), (first + count).into()));
+    bridges
+        .filter(|bridge| ((bridge << 1 | bridge >> 1) & pages).count_ones() == 2)
+        .fold(pages, |all, bridge| all | bridge)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_whole_gaps_between_pages_are_bridged() {
+        assert_eq!(bridged(0b0100_1010, u64::MAX), 0b0111_1110);
+        assert_eq!(bridged(0b0100_1010, 0b1001_0101), 0b0100_1110);
+    }
 
     #[test]
     fn runs_cover_the_set_bits() {

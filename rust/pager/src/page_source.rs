@@ -5,9 +5,9 @@
 //! addresses. In `weft_transport`, the folder `region` implements these traits.
 //!
 //! The pager relies on these promises of an implementation:
-//! * every wait ends by its deadline, if need be with an error;
+//! * every read and write ends by its deadline, if need be with an error;
 //! * returned bytes are the home node's bytes: lost content is an error, never zeros;
-//! * each channel belongs to one thread. Opening one may block; using one allocates nothing once it is warm.
+//! * each channel belongs to one thread. Neither opening nor using one blocks.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,30 +15,66 @@ use std::time::Instant;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
+use crate::page_bits::bits_of;
+use crate::reactor::Reactor;
 
 /// The page size as a length of memory.
 pub(crate) const PAGE: usize = weft_paging::PAGE_BYTES as usize;
-/// Most pages that one request may ask for: one bit each in [`ReplyHead::zero_map`].
+/// Most pages that one request may ask for: one bit each in [`PageReply::zero_map`].
 pub const RUN_PAGES_MAX: u32 = 64;
 
-/// The head of a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReplyHead {
-    /// If bit `i` is set, page `i` of the request is zero and its bytes are not sent.
-    pub zero_map: u64,
-    /// Payload bytes of the whole reply: the non-zero pages, in order.
-    pub bytes: usize,
-    /// Payload bytes already received into the span given to [`PageChannel::begin`].
-    pub filled: usize,
+/// A read of consecutive pages, as many as [`PageSource::run_at`] allows.
+#[derive(Clone, Copy, Debug)]
+pub struct PageRead {
+    /// Unique among the channel's outstanding reads.
+    pub id: u64,
+    /// The first page.
+    pub page: u64,
+    /// How many pages.
+    pub count: u32,
+    /// Memory for exactly these pages. The channel may write to it until the read has ended or the channel is dropped.
+    pub into: Span,
+    /// When it must have ended.
+    pub deadline: Instant,
+    /// Whether the caller can do without it. It then delays no other read, and fails early if its lender is unresponsive.
+    pub is_optional: bool,
 }
+
+/// The pages that a read has brought.
+#[derive(Clone, Debug)]
+pub struct PageReply {
+    /// The read's memory, with each page in its place.
+    pub pages: Span,
+    /// If bit `i` is set, page `i` is zero, and its place in the memory is undefined.
+    pub zero_map: u64,
+    /// How many bytes came from a lender.
+    pub bytes: usize,
+    /// That lender.
+    pub home: Arc<str>,
+}
+
+impl PageReply {
+    /// Writes the zero pages into the memory too.
+    pub fn fill_zeros(&self) {
+        for index in bits_of(self.zero_map) {
+            self.pages.part(index as usize * PAGE, PAGE).expect("a page of the read").copy_from(&[0; PAGE]);
+        }
+    }
+}
+
+/// The id of a read, and how it ended.
+pub type Completion = (u64, Result<PageReply, FetchError>);
 
 /// The home nodes of a window's pages.
 pub trait PageSource: Send + Sync {
-    /// Opens a channel for one thread. It may connect now or when first used.
-    ///
-    /// # Errors
-    /// The home node could not be reached, if it connects now.
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError>;
+    /// Opens a channel for one thread. It connects when it is first used.
+    fn channel(&self) -> Box<dyn PageChannel>;
+
+    /// Which of the `count` pages from `first` on are known to be zero without asking a lender, as bits.
+    fn zeros(&self, first: u64, count: u32) -> u64 {
+        let _ = (first, count);
+        0
+    }
 
     /// The home node of `page`, for messages to people: the one that is asked first.
     fn home(&self, page: u64) -> Arc<str>;
@@ -77,43 +113,52 @@ pub trait ForkedPages: Send {
     /// The first page from `page` on that is not zeros.
     fn next_page(&self, page: u64) -> Option<u64>;
 
-    /// Fetches a page and some that follow it, as many as `into` has room for; returns how many. Zero pages: it is zeros.
-    ///
-    /// # Errors
-    /// Its home node does not have it, or does not answer by the deadline.
-    fn fetch(&mut self, page: u64, into: Span, deadline: Instant) -> Result<usize, FetchError>;
+    /// Whether only a lender has the content of a page.
+    fn is_remote(&self, page: u64) -> bool;
+
+    /// Writes a page that is not remote to `into`. Returns `false` if it is zeros.
+    fn restore(&self, page: u64, into: Span) -> bool;
+
+    /// Opens a channel that reads any run of remote pages.
+    fn channel(&self) -> Box<dyn PageChannel>;
 }
 
-/// One thread's connection to the home nodes. Requests complete in the order in which they were posted.
-///
-/// Every posted request completes exactly once: either [`begin`](Self::begin) returns `Ok` and [`fill`](Self::fill)
-/// reaches the reply's last byte, or one of them returns `Err`. An error ends only the oldest request; later ones stay
-/// outstanding. The channel reconnects and retries by itself until the deadline, so an error is final.
+/// One thread's connections to the home nodes. Every read ends exactly once, in any order. The channel reconnects, retries
+/// and turns to other replicas by itself, so an error is final.
 pub trait PageChannel: Send {
-    /// Requests `count` pages from `page` on, a run that [`PageSource::run_at`] allows. Does not wait for the reply.
-    ///
-    /// # Errors
-    /// The request was not posted and will not complete.
-    fn post(&mut self, page: u64, count: u32, deadline: Instant) -> Result<(), FetchError>;
+    /// Accepts a read. The caller bounds how many are outstanding.
+    fn submit(&mut self, read: PageRead);
 
-    /// Waits for the head of the oldest reply. Payload that has already arrived is received into `into` with it
-    /// (usually by one `recvmsg`). `into` must be at least as long as the request; bytes of a later reply never land in
-    /// it beyond [`ReplyHead::filled`].
-    ///
-    /// # Errors
-    /// The oldest request failed and is no longer outstanding.
-    fn begin(&mut self, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError>;
+    /// Sends and receives what it can without blocking, and appends the reads that have ended. It is called after every
+    /// wait of `reactor`, always the same one, and tells that what to wait for next.
+    fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>);
 
-    /// Waits until `into` holds at least `at_least` payload bytes of the reply that was begun; it takes more if they
-    /// have arrived. `into` starts where the payload starts, and `filled` says how much it holds already. Returns the
-    /// new `filled`.
-    ///
-    /// # Errors
-    /// The reply broke off; the request is no longer outstanding.
-    fn fill(&mut self, into: Span, filled: usize, at_least: usize, deadline: Instant) -> Result<usize, FetchError>;
+    /// Whether the last reply was processed on the calling thread's CPU, so that polling for the next would delay it.
+    fn shares_cpu(&self) -> bool {
+        true
+    }
+}
 
-    /// Requests posted and not completed. A reply that was begun but not filled counts.
-    fn outstanding(&self) -> usize;
+/// A channel that fails every read.
+pub(crate) struct Refusing {
+    error: FetchError,
+    ids: Vec<u64>,
+}
+
+impl Refusing {
+    pub fn channel(error: FetchError) -> Box<dyn PageChannel> {
+        Box::new(Self { error, ids: Vec::new() })
+    }
+}
+
+impl PageChannel for Refusing {
+    fn submit(&mut self, read: PageRead) {
+        self.ids.push(read.id);
+    }
+
+    fn advance(&mut self, _: &mut Reactor, done: &mut Vec<Completion>) {
+        done.extend(self.ids.drain(..).map(|id| (id, Err(self.error.clone()))));
+    }
 }
 
 /// Writes pages back to their home nodes.

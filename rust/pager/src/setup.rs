@@ -9,11 +9,7 @@ use crate::options::{Options, RegionMode};
 
 /// Refuses options that contradict each other, and a kernel whose pages are too large.
 pub(crate) fn check_options(mode: RegionMode, options: &Options) -> Result<(), PagerError> {
-    if options.threads == 0 || options.fault_deadline.is_zero() {
-        return Err(PagerError::BadArgument {
-            detail: "a pager needs at least one fault thread and a fault deadline".to_owned(),
-        });
-    }
+    options.check()?;
     if options.inline_faults && mode != RegionMode::Read {
         let detail = "only the faults of a read-only window can be served inline".to_owned();
         return Err(PagerError::BadArgument { detail });

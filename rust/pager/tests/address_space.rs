@@ -135,8 +135,8 @@ fn memory_mapped_in_place_of_window_pages_keeps_its_content() {
         let Some(pager) = window(&home, mode, &options) else { return };
         let pager = Arc::new(pager);
         (0..8).for_each(|page| assert_eq!(touch(&pager, page), page));
-        // While the only fault thread waits for a page, it does not read that others were unmapped.
-        home.stall(true);
+        // While the fault loop is held up, it does not read that pages were unmapped.
+        home.blocks.store(true, Ordering::Relaxed);
         let toucher = begin_to_touch(&pager, 40);
         home.await_asked(9);
         let part = pager.span().part(0, 8 * PAGE).expect("inside");
@@ -145,7 +145,7 @@ fn memory_mapped_in_place_of_window_pages_keeps_its_content() {
         (0..8).for_each(|page| part.part(page * PAGE, 1).expect("inside").copy_from(&[77]));
         assert_eq!(pager.forget(0, 64 * PAGE as u64).expect("forget"), 0);
         assert!((0..8).all(|page| word(part, page) == 77), "{mode:?}");
-        home.stall(false);
+        home.blocks.store(false, Ordering::Relaxed);
         assert_eq!(toucher.join().expect("no panic"), 40);
         unmapper.join().expect("no panic");
         unmap(part);

@@ -124,6 +124,8 @@ fn invalid_window_arguments_are_refused() {
     assert!(refused(Pager::region("r", 4096, RegionMode::Exclusive, source(), None, &[], &options())));
     let sink = Box::new(Sink(Arc::clone(&home)));
     assert!(refused(Pager::region("r", 4096, RegionMode::Read, source(), Some(sink), &[], &options())));
+    let unbuffered = Options { buffer_bytes: 0, ..options() };
+    assert!(refused(Pager::region("r", 4096, RegionMode::Read, source(), None, &[], &unbuffered)));
     let idle = Options { threads: 0, ..options() };
     assert!(refused(Pager::region("r", 4096, RegionMode::Read, source(), None, &[], &idle)));
 }

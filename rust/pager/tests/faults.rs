@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use common::*;
-use weft_pager::FetchError;
 use weft_pager::page_source::{PageChannel, PageSource};
 use weft_pager::{Options, Pager, PagerError, Readahead, RegionMode};
 use weft_paging::directory::{Owner, PageDirectory};
@@ -94,8 +93,8 @@ fn read_ahead_survives_slow_walks_and_thread_changes() {
     let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 4, ..options() }) else { return };
     for page in 0..PAGES {
         if page % 1024 == 512 {
-            // Longer than pages requested ahead stay in the socket.
-            std::thread::sleep(Duration::from_millis(10));
+            // Longer than pages requested ahead stay parked.
+            std::thread::sleep(Duration::from_millis(70));
         }
         assert_eq!(touch(&pager, page), page);
     }
@@ -144,27 +143,55 @@ fn concurrent_faults_share_one_fetch() {
 }
 
 #[test]
-fn idle_fault_thread_helps_when_another_waits() {
+fn every_waiting_thread_has_its_read_in_flight() {
     let home = Home::written(1024);
-    let options = Options { threads: 2, readahead: Readahead::None, ..options() };
-    let Some(pager) = window(&home, RegionMode::Read, &options) else { return };
-    // One program thread needs one fault thread, and the other soon stands by.
-    (0..256).for_each(|page| assert_eq!(touch(&pager, page), page));
+    let options =
+        Options { threads: 1, readahead: Readahead::None, fault_deadline: Duration::from_secs(60), ..options() };
+    let Some(pager) = window(&home, RegionMode::Read, &options).map(Arc::new) else { return };
+    home.stall_pages(0..STRETCH_PAGES);
+    let threads: Vec<_> = (0..200).map(|page| begin_to_touch(&pager, page)).collect();
+    home.await_asked(200);
+    // The other lender's pages do not wait for them.
+    (STRETCH_PAGES..1024).for_each(|page| assert_eq!(touch(&pager, page), page));
+    assert!(threads.iter().all(|thread| !thread.is_finished()));
+    home.stall(false);
+    assert!(threads.into_iter().map(|thread| thread.join().expect("no panic")).eq(0..200));
+}
+
+#[test]
+fn reads_in_flight_stay_within_the_transport_buffers() {
+    let home = Home::written(1024);
+    let (buffer_bytes, fault_deadline) = (1 << 20, Duration::from_secs(60));
+    let options = Options { threads: 1, readahead: Readahead::None, buffer_bytes, fault_deadline, ..options() };
+    let Some(pager) = window(&home, RegionMode::Read, &options).map(Arc::new) else { return };
     home.stall(true);
+    let threads: Vec<_> = (0..300).map(|page| begin_to_touch(&pager, page)).collect();
+    home.await_asked(256);
+    assert_eq!(home.asked().len(), 256);
+    home.stall(false);
+    assert!(threads.into_iter().map(|thread| thread.join().expect("no panic")).eq(0..300));
+}
+
+#[test]
+fn concurrent_scans_each_get_batches() {
+    const EACH: u64 = 1024;
+    let home = Home::written(32 * EACH);
+    let Some(pager) = window(&home, RegionMode::Read, &options()) else { return };
+    let turns = std::sync::Barrier::new(32);
     std::thread::scope(|scope| {
-        let threads = [700, 800].map(|page| {
-            scope.spawn({
-                let pager = &pager;
-                move || (touch(pager, page), page)
-            })
-        });
-        home.await_asked(256 + 2);
-        home.stall(false);
-        threads.into_iter().for_each(|thread| {
-            let (found, page) = thread.join().expect("no panic");
-            assert_eq!(found, page);
-        });
+        for thread in 0..32 {
+            let (pager, turns) = (&pager, &turns);
+            scope.spawn(move || {
+                for page in thread * EACH..(thread + 1) * EACH {
+                    assert_eq!(touch(pager, page), page);
+                    if page % 64 == 0 || page % EACH < 8 {
+                        turns.wait();
+                    }
+                }
+            });
+        }
     });
+    assert!(pager.statistics().remote_faults < 32 * EACH / 8, "{}", pager.statistics().remote_faults);
 }
 
 #[test]
@@ -214,7 +241,7 @@ struct ClaimingSource {
 }
 
 impl PageSource for ClaimingSource {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
+    fn channel(&self) -> Box<dyn PageChannel> {
         self.source.channel()
     }
 
@@ -308,7 +335,7 @@ fn idle_window_uses_no_cpu() {
     let options = Options { fault_deadline: Duration::from_millis(100), ..options() };
     let Some(pager) = window(&home, RegionMode::Read, &options) else { return };
     (0..8).for_each(|page| assert_eq!(touch(&pager, page), page));
-    // After the watchdog's last checks, no thread of the window wakes any more.
+    // Once the readahead is installed, no thread of the window wakes any more.
     let switches = || {
         let tasks = std::fs::read_dir("/proc/self/task").expect("procfs");
         let mut count = 0u64;

@@ -112,14 +112,12 @@ fn failed_read_does_not_lose_the_page() {
 }
 
 #[test]
-fn all_waiting_threads_end_with_few_fault_threads() {
+fn all_waiting_threads_end_at_one_deadline() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Read, &short()) else { return };
     home.stall(true);
     let start = Instant::now();
     lose_at_once(&pager, 0..10);
-    // Two threads wait for the whole deadline, and a third perhaps for its grace period. The others used up their time
-    // while waiting for those.
     assert!(start.elapsed() < 3 * DEADLINE, "{:?}", start.elapsed());
     assert_eq!(pager.counters().pages_lost.get(), 10);
 }
@@ -130,7 +128,7 @@ fn slow_read_ahead_does_not_delay_other_faults() {
     let options = Options { threads: 1, fault_deadline: Duration::from_secs(5), ..options() };
     let Some(pager) = window(&home, RegionMode::Read, &options) else { return };
     (0..3).for_each(|page| assert_eq!(touch(&pager, page), page));
-    // Pages 6..14 are in flight by now, or here; the fault thread may be waiting for them.
+    // Pages 6..14 are in flight by now, or parked.
     home.stall(true);
     std::thread::scope(|scope| {
         let toucher = scope.spawn(|| touch(&pager, 50));
@@ -145,25 +143,19 @@ fn slow_read_ahead_does_not_delay_other_faults() {
 }
 
 #[test]
-fn watchdog_ends_faults_of_stuck_threads() {
+fn faults_end_even_if_the_channel_misses_its_deadline() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Read, &short()) else { return };
     home.stuck.store(true, Ordering::Relaxed);
     home.stall(true);
     let start = Instant::now();
-    // Two fault threads get stuck, so no thread reads the third fault.
     lose_at_once(&pager, 0..3);
     assert!(start.elapsed() < DEADLINE + Duration::from_secs(2), "{:?}", start.elapsed());
     assert_eq!(pager.counters().watchdog_rescues.get(), 3);
 
-    // The threads return with their pages, too late. (Until both are back, the watchdog keeps ending unread faults.)
+    // The replies come, too late.
     home.stuck.store(false, Ordering::Relaxed);
     home.stall(false);
-    await_that(|| {
-        let served = touch_by_system_call(&pager, 40);
-        page_of(&pager, 40).discard().expect("discard");
-        served
-    });
     assert_eq!(touch(&pager, 40), 40);
     await_that(|| touch_by_system_call(&pager, 0));
     pager.read(0, &mut [0; 8], soon()).expect("its home answers again, and was asked again");

@@ -5,15 +5,14 @@ mod common;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Instant;
 
 use common::{Home, PAGE, STRETCH_PAGES, Sink, Source, available, await_that, options, page_of, soon, touch};
-use weft_pager::FetchError;
-use weft_pager::page_source::{PageChannel, PageSource, ReplyHead};
+use weft_pager::page_source::{Completion, PageChannel, PageRead, PageSource};
+use weft_pager::{BlockingReader, Reactor};
 use weft_pager::{
     LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, PrivateSink, PrivateSource, Readahead, RegionMode,
 };
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::Mapping;
 use weft_sys::pagemap::Pagemap;
 
 const PAGES: u64 = 32768;
@@ -218,11 +217,11 @@ fn request_for_pages_that_lost_their_places_keeps_to_the_stretches_of_the_region
     let pages = PrivatePages::new(Arc::new(Source(Home::written(2 * STRETCH_PAGES))), 2 * STRETCH_PAGES);
     // In a place, these pages may have been in one stretch.
     let first = STRETCH_PAGES - 4;
-    let mut channel = PrivateSource(pages).channel().expect("channel");
-    channel.post(first, 8, soon()).expect("post");
     let landing = Mapping::anonymous(8 * PAGE, true).expect("landing");
-    let head = channel.begin(landing.span(), soon()).expect("reply");
-    assert_eq!((head.bytes, head.filled), (8 * PAGE, 8 * PAGE));
+    BlockingReader::new(PrivateSource(pages).channel())
+        .expect("reader")
+        .read(first, landing.span(), soon())
+        .expect("reply");
     for (index, page) in (first..first + 8).enumerate() {
         let mut word = [0; 8];
         landing.span().part(index * PAGE, 8).expect("inside").copy_to(&mut word);
@@ -243,8 +242,8 @@ struct GatedSource(PrivateSource, Arc<Gate>);
 struct GatedChannel(Box<dyn PageChannel>, Arc<Gate>);
 
 impl PageSource for GatedSource {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Ok(Box::new(GatedChannel(self.0.channel()?, Arc::clone(&self.1))))
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Box::new(GatedChannel(self.0.channel(), Arc::clone(&self.1)))
     }
 
     fn home(&self, page: u64) -> Arc<str> {
@@ -264,26 +263,17 @@ impl PageSource for GatedSource {
 }
 
 impl PageChannel for GatedChannel {
-    fn post(&mut self, page: u64, count: u32, deadline: Instant) -> Result<(), FetchError> {
+    fn submit(&mut self, read: PageRead) {
         if self.1.is_armed.load(Ordering::SeqCst) {
             self.1.begun.fetch_add(1, Ordering::SeqCst);
             await_that(|| self.1.is_dropping.load(Ordering::SeqCst));
         }
-        let result = self.0.post(page, count, deadline);
+        self.0.submit(read);
         self.1.posted.fetch_add(usize::from(self.1.is_armed.load(Ordering::SeqCst)), Ordering::SeqCst);
-        result
     }
 
-    fn begin(&mut self, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
-        self.0.begin(into, deadline)
-    }
-
-    fn fill(&mut self, into: Span, filled: usize, at_least: usize, deadline: Instant) -> Result<usize, FetchError> {
-        self.0.fill(into, filled, at_least, deadline)
-    }
-
-    fn outstanding(&self) -> usize {
-        self.0.outstanding()
+    fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>) {
+        self.0.advance(reactor, done);
     }
 }
 

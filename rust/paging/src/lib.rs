@@ -1,8 +1,9 @@
 //! The decisions of a pager, as pure code: no I/O, no threads, no clock except the `now` that is passed in.
 //!
-//! The crate `weft-pager` reads faults, fetches pages and installs them. This crate decides: where a page is stored
+//! The crate `weft-pager` reads faults, fetches pages and installs them. This crate decides: what happens to
+//! each fault ([`faults`]), where a page is stored
 //! ([`stripes_and_bands`]), where a window's bytes are mapped ([`mapped_addresses`]), what to fetch ahead
-//! ([`readahead`]), what is already being fetched ([`inflight`]), which pages are here ([`residency`]) and which leave
+//! ([`readahead`]), which fetched pages are stale ([`inflight`]), which pages are here ([`residency`]) and which leave
 //! first ([`eviction`]), what was written and not yet sent home ([`written_ranges`]), which node owns a page
 //! ([`directory`]), how long it all took ([`statistics`]), in which order pages were touched ([`touch_order`]), how much
 //! of local memory holds compressed pages ([`tier_size`]) and which pages are worth it ([`tier_admission`]), and
@@ -13,6 +14,7 @@
 pub mod array_space;
 pub mod directory;
 pub mod eviction;
+pub mod faults;
 pub mod holes;
 pub mod inflight;
 pub mod mapped_addresses;

@@ -46,6 +46,9 @@ pub struct Ready {
     events: Vec<epoll::Event>,
 }
 
+// SAFETY: the events hold only the numbers that descriptors were added with, never a pointer.
+unsafe impl Send for Ready {}
+
 impl Ready {
     /// Room for `count` tokens in one wait.
     pub fn with_capacity(count: usize) -> Self {

@@ -340,21 +340,31 @@ impl Uffd {
 
     /// Takes the oldest message, faults before events; `None` if there is none.
     ///
-    /// It takes one message at a time, so that several threads share a burst.
-    ///
     /// # Errors
     /// Any error of `read` except `EAGAIN` and `EINTR`; `InvalidData` if the program has closed this file, and its number
     /// now stands for another.
     pub fn next(&self) -> io::Result<Option<Message>> {
-        let mut bytes = [0u8; MESSAGE_BYTES];
-        match rustix::io::read(&self.handle, &mut bytes) {
-            Ok(got) => match Message::parse(&bytes) {
-                Some(message) if got == MESSAGE_BYTES => Ok(Some(message)),
-                _ => Err(io::ErrorKind::InvalidData.into()),
-            },
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => Ok(None),
-            Err(error) => Err(error.into()),
+        let mut oldest = None;
+        self.read::<1>(|message| oldest = Some(message))?;
+        Ok(oldest)
+    }
+
+    /// Takes up to `N` messages with one system call, and passes them to `each` in order. Returns how many there were.
+    ///
+    /// # Errors
+    /// As [`Uffd::next`].
+    pub fn read<const N: usize>(&self, mut each: impl FnMut(Message)) -> io::Result<usize> {
+        let mut messages = [[0u8; MESSAGE_BYTES]; N];
+        let count = match rustix::io::read(&self.handle, messages.as_flattened_mut()) {
+            Ok(got) if got > 0 && got.is_multiple_of(MESSAGE_BYTES) => got / MESSAGE_BYTES,
+            Ok(_) => return Err(io::ErrorKind::InvalidData.into()),
+            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => 0,
+            Err(error) => return Err(error.into()),
+        };
+        for bytes in &messages[..count] {
+            each(Message::parse(bytes).ok_or(io::ErrorKind::InvalidData)?);
         }
+        Ok(count)
     }
 
     /// Copies `source` to `address` and wakes the threads that wait there. With `protect` the pages are

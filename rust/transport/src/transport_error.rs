@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 
-use weft_wire::{Code, WireError};
+use weft_wire::{Code, Refusal, WireError};
 
 use crate::TlsFault;
 
@@ -82,6 +82,11 @@ impl TransportError {
             Some(fault) => Self::Tls { peer, fault: fault.clone() },
             None => Self::Disconnected { peer, doing, cause },
         }
+    }
+
+    /// The error for a refusal by `peer`.
+    pub(crate) fn refused(peer: &str, refusal: Refusal) -> Self {
+        Self::Refused { peer: peer.to_owned(), code: refusal.code, detail: refusal.detail }
     }
 
     /// The error for an answer with fewer bytes than a read asked for.

@@ -78,27 +78,7 @@ impl RdmaDialer {
                 error
             }
         })?;
-        let tcp = TcpDriven::over(tcp);
-        let poller = Poller::new().map_err(|cause| TransportError::Unreachable { peer: name.clone(), cause })?;
-        let watched = poller.add(session.path.as_fd(), 0, Interest::READ).and_then(|()| match tcp.readiness() {
-            Some((descriptor, interest)) => poller.add(descriptor, 1, interest),
-            None => Ok(()),
-        });
-        watched.map_err(|cause| TransportError::Unreachable { peer: name.clone(), cause })?;
-        Ok(Box::new(RdmaDriven {
-            session: Some(Box::new(session)),
-            tcp,
-            connector: Arc::clone(&self.connector),
-            peer: self.peer.clone(),
-            poller,
-            progress: VecDeque::new(),
-            keys: Keys::new(&self.connector.rail, name, Pinning::Whole, USES_MIN),
-            opening: HashMap::new(),
-            own: HashMap::new(),
-            own_next: OWN,
-            detours: HashSet::new(),
-            answers: Vec::new(),
-        }))
+        drive(tcp, session, Keys::new(&self.connector.rail, name, Pinning::Whole, USES_MIN), &self.connector)
     }
 
     /// Connects to the peer over TCP.
@@ -110,6 +90,37 @@ impl RdmaDialer {
         }
         Ok(tcp)
     }
+}
+
+/// Makes a lane of a session and the connection over which it was agreed.
+pub(crate) fn drive(
+    tcp: TcpLane,
+    session: Session,
+    keys: Keys,
+    connector: &Arc<Connector>,
+) -> Result<Box<dyn Driven>, TransportError> {
+    let tcp = TcpDriven::over(tcp);
+    let peer = tcp.peer().clone();
+    let poller = Poller::new().map_err(|cause| TransportError::Unreachable { peer: peer.name.clone(), cause })?;
+    let watched = poller.add(session.path.as_fd(), 0, Interest::READ).and_then(|()| match tcp.readiness() {
+        Some((descriptor, interest)) => poller.add(descriptor, 1, interest),
+        None => Ok(()),
+    });
+    watched.map_err(|cause| TransportError::Unreachable { peer: peer.name.clone(), cause })?;
+    Ok(Box::new(RdmaDriven {
+        session: Some(Box::new(session)),
+        tcp,
+        connector: Arc::clone(connector),
+        peer,
+        poller,
+        progress: VecDeque::new(),
+        keys,
+        opening: HashMap::new(),
+        own: HashMap::new(),
+        own_next: OWN,
+        detours: HashSet::new(),
+        answers: Vec::new(),
+    }))
 }
 
 fn unreachable(peer: &str, why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> TransportError {

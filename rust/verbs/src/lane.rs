@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::memory::Span;
+use weft_transport::{Driven, TcpDriven, TcpLane};
 use weft_transport::{FastLane, FastPath, Lane, PathError, Posted, Reply, Request, TransportError, Upgrade, question};
 use weft_wire::{Code, Header, Kind, WireError};
 
@@ -26,6 +27,7 @@ use crate::VerbsError;
 use crate::borrower_session::{Connector, Keys, Pinning, Session, ask_lender};
 use crate::connection_messages;
 use crate::device_in_use::Rail;
+use crate::driven::drive;
 use crate::endpoint_record::EndpointRecord;
 use crate::request_progress::Progress;
 
@@ -75,6 +77,26 @@ impl RdmaUpgrade {
 impl Upgrade for RdmaUpgrade {
     fn upgrade(&self, lane: Box<dyn Lane>, deadline: Instant) -> Result<Box<dyn Lane>, TransportError> {
         Ok(Box::new(self.lane(lane, deadline)?))
+    }
+
+    fn drive(&self, mut lane: TcpLane, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
+        match self.0.is_ready().then(|| self.0.connect(&mut lane, deadline)) {
+            Some(Ok(session)) => {
+                let keys = Keys::new(&self.0.rail, &lane.peer().name, self.1, 1);
+                drive(lane, session, keys, &self.0)
+            }
+            Some(Err(PathError::Lane(error))) => Err(error),
+            Some(Err(PathError::Path(_))) | None => Ok(Box::new(TcpDriven::over(lane))),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.0.is_ready()
+    }
+
+    fn note_stall(&self, error: &TransportError) {
+        self.0.rail.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
+        self.0.failed(error.peer(), error);
     }
 }
 

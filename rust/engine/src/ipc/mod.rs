@@ -33,6 +33,7 @@ mod asking_for_access;
 mod buffer_lane;
 mod granting_access;
 mod mapped_buffers;
+mod mapped_lane;
 mod reading_regions;
 mod sharing_server;
 mod unmapping;

@@ -19,17 +19,19 @@ use weft_sys::memory::Span;
 use weft_sys::neighbour::{Connection, RECORD_BYTES_MAX};
 use weft_sys::view::View;
 use weft_transport::{
-    FastLane, FastPath, Identity, Lane, PathError, Posted, Reply, Request, TransportError, Upgrade, written_bytes,
+    Driven, FastLane, FastPath, Identity, Lane, PathError, PeerIdentity, Posted, Reply, Request, TcpDriven, TcpLane,
+    TransportError, Upgrade, written_bytes,
 };
 use weft_wire::{Flags, Header, Kind, PAGE_BYTES, Range, SPARSE_PAGES_MAX, encode_opening};
 
 use crate::ipc::Watch;
 use crate::ipc::asking_for_access;
 use crate::ipc::mapped_buffers::{self, MappedBuffer, Neighbour, ReadOutcome, gather};
+use crate::ipc::mapped_lane::MappedLane;
 use crate::ipc::sharing_server::AttachRequest;
 
 /// How long a lender on this host has to say hello, or to hand over an extent, before TCP is used.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+pub(super) const ANSWER_MAX: Duration = Duration::from_millis(500);
 
 /// Counters of this transport.
 #[derive(Debug, Default)]
@@ -113,6 +115,22 @@ impl IpcUpgrade {
         indices.iter().map(ask).collect()
     }
 
+    /// Connects to a lender on this host. One on another machine has no such socket here, which the kernel reports at once.
+    fn meet(&self, peer: &PeerIdentity, deadline: Instant) -> Option<MappedExtents> {
+        let socket = self.identity.ipc_socket(&peer.name, peer.incarnation);
+        let met = asking_for_access::connect_owner(&socket, peer.incarnation, deadline.min(clock::now() + ANSWER_MAX))
+            .ok()?;
+        self.counters.upgrades.fetch_add(1, Ordering::Relaxed);
+        Some(MappedExtents {
+            peer: peer.name.clone(),
+            neighbour: Some(Arc::new(Neighbour::new(met.connection, met.slate))),
+            watch: Arc::clone(&self.watch),
+            now_ms: self.now_ms,
+            extents: HashMap::new(),
+            counters: Arc::clone(&self.counters),
+        })
+    }
+
     /// The counters so far.
     pub fn counters(&self) -> &Arc<IpcCounters> {
         &self.counters
@@ -121,27 +139,27 @@ impl IpcUpgrade {
 
 impl Upgrade for IpcUpgrade {
     fn upgrade(&self, lane: Box<dyn Lane>, deadline: Instant) -> Result<Box<dyn Lane>, TransportError> {
-        let peer = lane.peer();
-        let socket = self.identity.ipc_socket(&peer.name, peer.incarnation);
-        // A lender on another machine has no such socket here, which the kernel reports at once.
-        let Ok(met) =
-            asking_for_access::connect_owner(&socket, peer.incarnation, deadline.min(clock::now() + ANSWER_MAX))
-        else {
-            return match &self.otherwise {
-                Some(otherwise) => otherwise.upgrade(lane, deadline),
-                None => Ok(lane),
-            };
-        };
-        self.counters.upgrades.fetch_add(1, Ordering::Relaxed);
-        let path = MappedExtents {
-            peer: peer.name.clone(),
-            neighbour: Some(Arc::new(Neighbour::new(met.connection, met.slate))),
-            watch: Arc::clone(&self.watch),
-            now_ms: self.now_ms,
-            extents: HashMap::new(),
-            counters: Arc::clone(&self.counters),
-        };
-        Ok(Box::new(FastLane::new(lane, path)))
+        match (self.meet(lane.peer(), deadline), &self.otherwise) {
+            (Some(path), _) => Ok(Box::new(FastLane::new(lane, path))),
+            (None, Some(otherwise)) => otherwise.upgrade(lane, deadline),
+            (None, None) => Ok(lane),
+        }
+    }
+
+    fn drive(&self, lane: TcpLane, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
+        match (self.meet(lane.peer(), deadline), &self.otherwise) {
+            (Some(extents), _) => Ok(Box::new(MappedLane::new(TcpDriven::over(lane), extents))),
+            (None, Some(otherwise)) => otherwise.drive(lane, deadline),
+            (None, None) => Ok(Box::new(TcpDriven::over(lane))),
+        }
+    }
+
+    fn is_due(&self) -> bool {
+        self.otherwise.as_ref().is_some_and(|otherwise| otherwise.is_due())
+    }
+
+    fn note_stall(&self, error: &TransportError) {
+        self.otherwise.iter().for_each(|otherwise| otherwise.note_stall(error));
     }
 }
 
@@ -153,13 +171,13 @@ struct Mapped {
 }
 
 /// An answer out of a mapping: its head, and the ranges whose bytes follow.
-struct Answer {
+pub(super) struct Answer {
     reply: Reply,
     parts: Vec<Range>,
 }
 
 /// Mapped extents of one lender, as the fast path beside its TCP connection.
-struct MappedExtents {
+pub(super) struct MappedExtents {
     peer: String,
     /// `None` after the UNIX connection failed.
     neighbour: Option<Arc<Neighbour>>,
@@ -170,6 +188,67 @@ struct MappedExtents {
 }
 
 impl MappedExtents {
+    /// Whether a request is a valid read of a mapped extent.
+    fn can_read(&self, request: &Request<'_>) -> bool {
+        let header = &request.header;
+        let Some(mapped) = self.extents.get(&header.handle).filter(|_| header.kind == Kind::Read) else {
+            return false;
+        };
+        let inside = |range: &Range| range.length > 0 && range.end().is_some_and(|end| end <= mapped.content);
+        let whole = Range { offset: header.offset, length: header.length };
+        let fits = if request.ranges.is_empty() { inside(&whole) } else { request.ranges.iter().all(inside) };
+        let sparse = header.flags.has(Flags::SPARSE);
+        let pages = request.ranges.is_empty()
+            && whole.offset.is_multiple_of(PAGE_BYTES)
+            && whole.length.is_multiple_of(PAGE_BYTES)
+            && whole.length / PAGE_BYTES <= SPARSE_PAGES_MAX;
+        fits && (pages || !sparse) && (self.now_ms)() < mapped.expires_at_ms
+    }
+
+    /// Requests an extent again that was opened over TCP, and maps it. If that fails, the extent stays on TCP.
+    pub(super) fn map(&mut self, handle: u64, header: &Header, opening: &[u8], deadline: Instant) {
+        let Some(neighbour) = &self.neighbour else { return };
+        let Ok(index) = u32::try_from(header.offset) else { return };
+        let record = AttachRequest { index, life: header.tag, opening }.encode();
+        let mut answer = [0u8; RECORD_BYTES_MAX];
+        let heard = neighbour.connection.send(&record, None).and_then(|()| {
+            asking_for_access::receive_record(
+                &neighbour.connection,
+                &mut answer,
+                deadline.min(clock::now() + ANSWER_MAX),
+            )
+        });
+        let Ok((length @ 1.., descriptor)) = heard else {
+            // A late answer could be mistaken for the next one, so stop using this connection.
+            self.neighbour = None;
+            self.extents.clear();
+            return;
+        };
+        let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
+        let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
+        let mapped =
+            descriptor.and_then(|descriptor| mapped_buffers::map(neighbour, &self.watch, &granted, descriptor, tail));
+        if let Some(shown) = mapped {
+            self.counters.extents.fetch_add(1, Ordering::Relaxed);
+            let (content, expires_at_ms) = (granted.length, granted.expires_at_ms);
+            self.extents.insert(handle, Mapped { shown, content, expires_at_ms });
+        }
+    }
+
+    /// Carries out a whole read, and returns the head of its answer. `None` if it must go over TCP.
+    pub(super) fn read_now(&mut self, header: Header, ranges: &[Range], into: &[Span]) -> Option<Header> {
+        if !self.can_read(&Request { header, ranges, payload: &[] }) {
+            return None;
+        }
+        let answer = self.read(&Posted { header, ranges: ranges.to_vec(), payload: Vec::new(), transfer: None }, into);
+        if answer.is_none() {
+            // A right that has ended does not return.
+            self.extents.remove(&header.handle);
+            self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
+        }
+        answer.map(|answer| answer.reply.header)
+    }
+
     /// Reads the answer to a request out of its mapping, or the rest of an answer that was begun. Returns `None` if the
     /// right to the extent has ended.
     fn read(&self, posted: &Posted<Option<Answer>>, into: &[Span]) -> Option<Answer> {
@@ -217,19 +296,7 @@ impl FastPath for MappedExtents {
         _: bool,
         _: Instant,
     ) -> Result<Option<Option<Answer>>, PathError<()>> {
-        let header = &request.header;
-        let Some(mapped) = self.extents.get(&header.handle).filter(|_| header.kind == Kind::Read) else {
-            return Ok(None);
-        };
-        let inside = |range: &Range| range.length > 0 && range.end().is_some_and(|end| end <= mapped.content);
-        let whole = Range { offset: header.offset, length: header.length };
-        let fits = if request.ranges.is_empty() { inside(&whole) } else { request.ranges.iter().all(inside) };
-        let sparse = header.flags.has(Flags::SPARSE);
-        let pages = request.ranges.is_empty()
-            && whole.offset.is_multiple_of(PAGE_BYTES)
-            && whole.length.is_multiple_of(PAGE_BYTES)
-            && whole.length / PAGE_BYTES <= SPARSE_PAGES_MAX;
-        Ok((fits && (pages || !sparse) && (self.now_ms)() < mapped.expires_at_ms).then_some(None))
+        Ok(self.can_read(request).then_some(None))
     }
 
     fn receive(
@@ -256,34 +323,8 @@ impl FastPath for MappedExtents {
         Err(PathError::Path(()))
     }
 
-    /// Requests the extent again, and maps it. If that fails, the extent stays on TCP.
     fn opened(&mut self, _: &mut dyn Lane, handle: u64, header: &Header, opening: Vec<u8>, deadline: Instant) {
-        let Some(neighbour) = &self.neighbour else { return };
-        let Ok(index) = u32::try_from(header.offset) else { return };
-        let record = AttachRequest { index, life: header.tag, opening: &opening }.encode();
-        let mut answer = [0u8; RECORD_BYTES_MAX];
-        let heard = neighbour.connection.send(&record, None).and_then(|()| {
-            asking_for_access::receive_record(
-                &neighbour.connection,
-                &mut answer,
-                deadline.min(clock::now() + ANSWER_MAX),
-            )
-        });
-        let Ok((length @ 1.., descriptor)) = heard else {
-            // A late answer could be mistaken for the next one, so stop using this connection.
-            self.neighbour = None;
-            self.extents.clear();
-            return;
-        };
-        let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
-        let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
-        let mapped =
-            descriptor.and_then(|descriptor| mapped_buffers::map(neighbour, &self.watch, &granted, descriptor, tail));
-        if let Some(shown) = mapped {
-            self.counters.extents.fetch_add(1, Ordering::Relaxed);
-            let (content, expires_at_ms) = (granted.length, granted.expires_at_ms);
-            self.extents.insert(handle, Mapped { shown, content, expires_at_ms });
-        }
+        self.map(handle, header, &opening, deadline);
     }
 
     fn give_up(&mut self, _: &mut dyn Lane, (): (), _: Instant) -> Result<(), TransportError> {

@@ -1,16 +1,16 @@
 //! Channels, with their receive buffers, for calls that read and write a window without touching it.
 
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 
 use crate::FetchError;
+use crate::blocking_reader::BlockingReader;
 use crate::error_messages::PagerError;
 use crate::page_source::PAGE;
-use crate::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
-use crate::window::arrived_pages::Content;
+use crate::page_source::{PageSource, RUN_PAGES_MAX};
 use crate::window::window_state::WindowState;
 
 /// How many idle lanes are kept open. More concurrent callers open their own and close them afterwards.
@@ -18,10 +18,21 @@ const LANES_KEPT_MAX: usize = 2;
 /// The size of the buffer for one reply.
 const LANDING_BYTES: usize = RUN_PAGES_MAX as usize * PAGE;
 
-/// A channel and the buffer that receives its replies.
+/// Batches that one call has in flight: enough to keep a connection busy while one is installed.
+pub(crate) const DEPTH: usize = 4;
+
+/// A channel and the buffers that receive its replies.
 pub(crate) struct Lane {
-    pub channel: Box<dyn PageChannel>,
-    pub landing: Mapping,
+    /// Dropped first, which cancels the reads into the buffers.
+    pub reader: BlockingReader,
+    landings: Mapping,
+}
+
+impl Lane {
+    /// The memory for `count` pages in one of the [`DEPTH`] buffers.
+    pub fn landing(&self, index: usize, count: u32) -> Span {
+        self.landings.span().part(index * LANDING_BYTES, count as usize * PAGE).expect("a batch fits its buffer")
+    }
 }
 
 /// The lanes that are idle.
@@ -33,19 +44,19 @@ impl Lanes {
     }
 
     /// Takes an idle lane, or opens one, for one operation.
-    pub fn take(&self, target: &WindowState, source: &dyn PageSource, page: u64) -> Result<Lane, PagerError> {
+    pub fn take(&self, target: &WindowState, source: &dyn PageSource) -> Result<Lane, PagerError> {
         if let Some(lane) = self.0.lock_unpoisoned().pop() {
             return Ok(lane);
         }
-        let landing = warm_landing().map_err(PagerError::system("map a landing"))?;
-        let channel = source.channel().map_err(|error| unavailable(target, page, &error))?;
-        Ok(Lane { channel, landing })
+        let landings = Mapping::anonymous(DEPTH * LANDING_BYTES, true).map_err(PagerError::system("map a landing"))?;
+        let reader = BlockingReader::with_dialers(source.channel(), Some(Arc::clone(target.dialers())));
+        Ok(Lane { reader: reader.map_err(PagerError::system("open a channel"))?, landings })
     }
 
     /// Keeps a lane for the next operation, unless requests are still outstanding on it.
     pub fn give_back(&self, lane: Lane) {
         let mut lanes = self.0.lock_unpoisoned();
-        if lanes.len() < LANES_KEPT_MAX && lane.channel.outstanding() == 0 {
+        if lanes.len() < LANES_KEPT_MAX && lane.reader.outstanding() == 0 {
             lanes.push(lane);
         }
     }
@@ -63,12 +74,4 @@ pub(crate) fn warm_landing() -> io::Result<Mapping> {
 /// Turns a home node's error for a requested page into the caller's error.
 pub(crate) fn unavailable(target: &WindowState, page: u64, error: &FetchError) -> PagerError {
     PagerError::Unavailable(Box::new(target.lost().describe(page, error)))
-}
-
-/// The content of a batch's pages, zeros or received bytes, for callers that install on their own thread.
-pub(crate) fn content_of(landing: Span, zero: bool, start: usize, pages: u32) -> Content {
-    if zero {
-        return Content::Zeros;
-    }
-    Content::Bytes(landing.part(start, pages as usize * PAGE).expect("a batch fits its landing"))
 }

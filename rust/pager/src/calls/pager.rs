@@ -15,16 +15,14 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
 
-use crate::calls::idle_channels::{Lanes, warm_landing};
+use crate::calls::idle_channels::Lanes;
 use crate::calls::running_calls::Gate;
 use crate::compressed::tier::Tier;
 use crate::counters::Counters;
 use crate::error_messages::PagerError;
 use crate::eviction::evictor::{Evictor, SharedSink};
-use crate::faults::fault_thread::FaultThread;
 use crate::faults::inline_faults::InlineFaults;
-use crate::faults::wait::Waiter;
-use crate::faults::watchdog::{Wake, Watch, watch};
+use crate::faults::window_faults::WindowFaults;
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
 use crate::options::{LocalBudget, Options, RegionMode, SERVERS};
 use crate::page_operations::span_at;
@@ -71,7 +69,6 @@ pub struct Pager {
     /// Serves faults in the threads that touch pages, if wanted.
     inline_faults: Mutex<Option<InlineFaults>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    wake: Arc<Wake>,
     released: AtomicBool,
     /// The process that created the pager. A forked child has neither the window nor the threads.
     process: rustix::process::Pid,
@@ -164,8 +161,7 @@ impl Pager {
             shared,
             _reservation: (!memory.grows).then(|| Reservation::of(span)),
             inline_faults: Mutex::default(),
-            threads: Mutex::new(Vec::with_capacity(options.threads + 3)),
-            wake: Arc::new(Wake::default()),
+            threads: Mutex::new(Vec::with_capacity(options.threads + 4)),
             released: AtomicBool::new(false),
             process: rustix::process::getpid(),
             target: Arc::new(target),
@@ -205,10 +201,9 @@ impl Pager {
 
     fn serve_inline(&self, options: &Options) -> Result<InlineFaults, PagerError> {
         let mut servers = Vec::with_capacity(SERVERS);
-        for index in options.threads..options.threads + SERVERS {
-            let landing = warm_landing().map_err(PagerError::system("map a landing"))?;
-            let watch = Arc::new(Watch::new(Arc::clone(&self.wake)));
-            servers.push(Box::new(FaultThread::new(index, Arc::clone(&self.target), watch, landing, options)));
+        for _ in 0..SERVERS {
+            let server = WindowFaults::new_loop(&self.target, None, options);
+            servers.push(Box::new(server.map_err(PagerError::system("make a fault loop"))?));
         }
         let servers = servers.try_into().unwrap_or_else(|_| unreachable!("as many as there are places"));
         InlineFaults::serve(self.memory.span, servers)
@@ -217,25 +212,16 @@ impl Pager {
     fn start(&mut self, options: &Options) -> Result<(), PagerError> {
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         threads.push(self.target.keeper().start(self.target.uffd())?);
-        let mut watches = Vec::with_capacity(options.threads);
-        // The kernel wakes the threads in the order in which they first waited on the userfaultfd, which is this order.
+        self.target.dialers().start(threads)?;
         for index in 0..options.threads {
-            let watch = Arc::new(Watch::new(Arc::clone(&self.wake)));
-            watches.push(Arc::clone(&watch));
-            let waiter = Waiter::new(self.target.uffd(), self.target.dispatch().doorbell(index))
-                .map_err(PagerError::system("watch the userfaultfd"))?;
-            let landing = warm_landing().map_err(PagerError::system("map a landing"))?;
-            let target = Arc::clone(&self.target);
-            let options = options.clone();
-            let body = move || FaultThread::new(index, target, watch, landing, &options).serve(&waiter);
-            threads.push(spawn(&format!("weft-fault-{index}"), body)?);
+            let engine = WindowFaults::new_loop(&self.target, Some(index), options);
+            let engine = engine.map_err(PagerError::system("make a fault loop"))?;
+            threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve())?);
         }
         if self.target.local().is_some() {
             let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
             threads.push(spawn("weft-evictor", move || evictor.serve())?);
         }
-        let (target, wake) = (Arc::clone(&self.target), Arc::clone(&self.wake));
-        threads.push(spawn("weft-watchdog", move || watch(&target, &watches, &wake))?);
         Ok(())
     }
 
@@ -402,8 +388,8 @@ impl Pager {
             local.budget.exceed(u64::MAX);
             local.budget.wake_evictor();
         }
-        self.wake.up();
         self.target.keeper().end();
+        self.target.dialers().stop();
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());

@@ -8,33 +8,19 @@ use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::Owner;
-use weft_paging::inflight::{Slot, low_bits};
+use weft_paging::inflight::Slot;
+use weft_paging::readahead::Run;
 
-use crate::FetchError;
-use crate::calls::idle_channels::{Lane, content_of, unavailable};
+use crate::calls::idle_channels::{DEPTH, Lane, unavailable};
 use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
-use crate::faults::requested_batches::check;
-use crate::options::CALLER_SLOTS;
-use crate::page_source::PAGE;
-use crate::page_source::RUN_PAGES_MAX;
-use crate::window::arrived_pages::RunPart;
+use crate::page_source::{PageRead, RUN_PAGES_MAX};
 use crate::window::restoring::Restorer;
-use crate::window::window_state::{Origin, Role, WindowState};
-use weft_sys::clock;
+use crate::window::window_state::{Origin, WindowState};
 
-/// Batches that one call has in flight: enough to keep a connection busy while one is installed.
-const DEPTH: usize = 4;
 /// Pages planned together: 32 MiB, so that batches can alternate over the home nodes of sixteen stripes while their
 /// list stays short.
 pub(crate) const SECTION_PAGES: u64 = 8192;
-
-/// The pages of one request.
-#[derive(Clone, Copy, Debug)]
-struct Batch {
-    first: u64,
-    count: u32,
-}
 
 impl Pager {
     /// Fetches the missing pages of the region's bytes `offset..offset + len` into the window, as many as fit into half
@@ -71,10 +57,10 @@ impl Pager {
             self.restore(section, section_end, deadline)?;
             let mut batches = self.missing(section, section_end)?;
             // The scan for missing pages reports poisoned pages as present, so add them here.
-            batches.extend(passing.iter().map(|page| Batch { first: *page, count: 1 }));
-            if let (Some(batch), Some(source)) = (batches.first(), self.target.origin().source()) {
-                let lane = self.lanes.take(&self.target, source.as_ref(), batch.first)?;
-                let mut fetch = Fetch { target: &self.target, lane, posted: Vec::with_capacity(DEPTH) };
+            batches.extend(passing.iter().map(|page| Run { first: *page, count: 1 }));
+            if let Some(source) = self.target.origin().source().filter(|_| !batches.is_empty()) {
+                let lane = self.lanes.take(&self.target, source.as_ref())?;
+                let mut fetch = Fetch { target: &self.target, lane, posted: [None; DEPTH] };
                 let result = fetch.run(&batches, deadline);
                 self.lanes.give_back(fetch.end());
                 result?;
@@ -98,7 +84,7 @@ impl Pager {
                 return Err(PagerError::TimedOut { what: "making room in local memory" });
             }
             let restorer = restorer.get_or_insert_with(Restorer::default);
-            let restored = restorer.restore(&self.target, start, start + count, false, Role::Caller);
+            let restored = restorer.restore(&self.target, start, start + count, false);
             self.target.give_room_back(pages);
             restored.map_err(|error| unavailable(&self.target, start, &error))?;
         }
@@ -106,10 +92,10 @@ impl Pager {
     }
 
     /// The requests for the missing pages of `first..end`, alternating over the home nodes.
-    fn missing(&self, first: u64, end: u64) -> Result<Vec<Batch>, PagerError> {
+    fn missing(&self, first: u64, end: u64) -> Result<Vec<Run>, PagerError> {
         let Some(source) = self.target.origin().source() else { return Ok(Vec::new()) };
         // One list for each home node, in order of first appearance.
-        let mut homes: Vec<(Arc<str>, Vec<Batch>)> = Vec::new();
+        let mut homes: Vec<(Arc<str>, Vec<Run>)> = Vec::new();
         for (from, to) in self.missing_runs(first, end)? {
             let mut page = from;
             while page < to {
@@ -120,7 +106,7 @@ impl Pager {
                     continue;
                 }
                 let home = source.home(page);
-                let batch = Batch { first: page, count };
+                let batch = Run { first: page, count };
                 match homes.iter_mut().find(|(name, _)| *name == home) {
                     Some((_, batches)) => batches.push(batch),
                     None => homes.push((home, vec![batch])),
@@ -172,95 +158,47 @@ impl Pager {
 struct Fetch<'a> {
     target: &'a WindowState,
     lane: Lane,
-    /// Posted and not completed, oldest first.
-    posted: Vec<(Batch, Slot)>,
+    /// The batch that each buffer receives.
+    posted: [Option<(Run, Slot)>; DEPTH],
 }
 
 impl Fetch<'_> {
-    fn run(&mut self, batches: &[Batch], deadline: Instant) -> Result<(), PagerError> {
-        let mut next = 0;
-        while next < batches.len() || !self.posted.is_empty() {
-            while next < batches.len() && self.posted.len() < DEPTH {
-                let batch = batches[next];
-                if !self.take_room(batch, deadline)? {
-                    break;
-                }
-                // Fault threads have slots of their own. Callers share theirs and may have to wait for one.
-                let owner = self.target.dispatch().threads();
-                let slot = self.target.begin_fetch(&mut self.target.in_flight(), batch.first, batch.count, |runs| {
-                    runs.begin_few(batch.first, batch.count, owner, CALLER_SLOTS)
-                });
-                let Some(slot) = slot else {
-                    self.target.give_room_back(batch.count);
-                    break;
-                };
-                if let Err(error) = self.lane.channel.post(batch.first, batch.count, deadline) {
-                    self.end_slot(batch, slot);
-                    return Err(unavailable(self.target, batch.first, &error));
-                }
-                self.posted.push((batch, slot));
-                next += 1;
+    fn run(&mut self, batches: &[Run], deadline: Instant) -> Result<(), PagerError> {
+        let mut batches = batches.iter().copied().peekable();
+        loop {
+            while let Some(index) = self.posted.iter().position(Option::is_none)
+                && let Some(&batch) = batches.peek()
+                && self.take_room(batch, deadline)?
+            {
+                self.posted[index] = Some((batch, self.target.begin_fetch(batch.first, batch.count)));
+                let (page, count, into) = (batch.first, batch.count, self.lane.landing(index, batch.count));
+                self.lane.reader.submit(PageRead { id: index as u64, page, count, into, deadline, is_optional: false });
+                batches.next();
             }
-            if self.posted.is_empty() {
-                if clock::now() >= deadline {
-                    return Err(PagerError::TimedOut { what: "waiting for a free prefetch slot" });
-                }
-                std::thread::yield_now();
-                continue;
+            if self.lane.reader.outstanding() == 0 {
+                return Ok(());
             }
-            let (batch, slot) = self.posted.remove(0);
-            let result = self.complete(batch, slot, deadline);
-            self.end_slot(batch, slot);
-            result.map_err(|error| unavailable(self.target, batch.first, &error))?;
+            let (index, result) = self.lane.reader.wait();
+            let (batch, slot) = self.posted[index as usize].take().expect("a read ends once");
+            let installed = result.and_then(|reply| self.target.install_reply(slot, batch, &reply, false, false));
+            self.target.end_fetch(slot, batch.count);
+            installed.map_err(|error| unavailable(self.target, batch.first, &error))?;
         }
-        Ok(())
     }
 
     /// Takes room in local memory for a batch. `false`: complete an earlier one first.
-    fn take_room(&self, batch: Batch, deadline: Instant) -> Result<bool, PagerError> {
+    fn take_room(&self, batch: Run, deadline: Instant) -> Result<bool, PagerError> {
         let Some(local) = self.target.local() else { return Ok(true) };
-        if self.posted.is_empty() && !local.budget.take(batch.count.into(), deadline) {
+        let is_alone = self.lane.reader.outstanding() == 0;
+        if is_alone && !local.budget.take(batch.count.into(), deadline) {
             return Err(PagerError::TimedOut { what: "making room in local memory" });
         }
-        Ok(self.posted.is_empty() || local.budget.try_take(batch.count.into()))
+        Ok(is_alone || local.budget.try_take(batch.count.into()))
     }
 
-    /// Receives one reply and installs its pages as they arrive.
-    fn complete(&mut self, batch: Batch, slot: Slot, deadline: Instant) -> Result<(), FetchError> {
-        let landing = self.lane.landing.span();
-        let head = self.lane.channel.begin(landing, deadline)?;
-        check(&head, batch.count, &self.target.home(batch.first))?;
-        let mut filled = head.filled;
-        let (mut index, mut start) = (0, 0);
-        while index < batch.count {
-            let zeros = head.zero_map >> index;
-            let zero = zeros & 1 == 1;
-            let run = if zero { zeros.trailing_ones() } else { zeros.trailing_zeros() }.min(batch.count - index);
-            let end = if zero { start } else { start + run as usize * PAGE };
-            if filled < end {
-                filled = self.lane.channel.fill(landing, filled, end, deadline)?;
-            }
-            let content = content_of(landing, zero, start, run);
-            let part = RunPart { slot, first: batch.first, index, count: run };
-            self.target.install(part, content, false, Role::Caller)?;
-            index += run;
-            start = end;
-        }
-        self.target.tally().count_fetched(&self.target.home(batch.first), head.bytes as u64);
-        Ok(())
-    }
-
-    /// Ends the batch's slot. Threads that wait for a page that did not arrive fault again.
-    fn end_slot(&self, batch: Batch, slot: Slot) {
-        let waiting = self.target.end_fetch(slot, batch.count);
-        self.target.wake_bits(batch.first, waiting & low_bits(batch.count));
-    }
-
-    /// Completes or abandons what is still in flight, and returns the lane.
-    fn end(mut self) -> Lane {
-        for (batch, slot) in std::mem::take(&mut self.posted) {
-            self.end_slot(batch, slot);
-        }
+    /// Abandons what is still in flight, and returns the lane.
+    fn end(self) -> Lane {
+        self.posted.into_iter().flatten().for_each(|(batch, slot)| self.target.end_fetch(slot, batch.count));
         self.lane
     }
 }

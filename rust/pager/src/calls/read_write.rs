@@ -20,7 +20,6 @@ use crate::error_messages::PagerError;
 use crate::options::RegionMode;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
-use crate::window::window_state::Role;
 
 impl Pager {
     /// Copies the region's bytes from `offset` on into `into`, fetching missing pages.
@@ -137,7 +136,7 @@ impl Pager {
                 }
                 Err(_) => {
                     drop(window);
-                    self.target.await_change(Role::Caller, &mut tries);
+                    self.target.await_change(&mut tries);
                 }
             }
         }
@@ -166,7 +165,7 @@ impl Pager {
     }
 
     /// The memory that shows the region's bytes from `offset` on, at most `len` of them.
-    fn mapped(&self, offset: u64, len: u64) -> Result<Span, PagerError> {
+    pub(super) fn mapped(&self, offset: u64, len: u64) -> Result<Span, PagerError> {
         if let Some(shared) = self.shared.at(offset) {
             return Ok(shared
                 .part(0, shared.len().min(usize::try_from(len).unwrap_or(usize::MAX)))

@@ -3,7 +3,6 @@
 //! Nothing watches it at first, so it costs nothing. Then it is taken over from its beginning on, part by part. The newest
 //! part stays ordinary memory, whose first touches the kernel answers by itself.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,16 +12,16 @@ use weft_paging::inflight::low_bits;
 use weft_sys::memory::Span;
 use weft_sys::uffd::Features;
 
-use crate::FetchError;
 use crate::calls::pager::{Memory, Pager, check_len};
-use crate::children::forked_child::{ChildWatch, Children};
+use crate::children::forked_child::ChildWatch;
 use crate::error_messages::PagerError;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
-use crate::page_source::{PageChannel, PageSource, RUN_PAGES_MAX, ReplyHead};
+use crate::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::fetching::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
+use crate::reactor::Reactor;
 use crate::window::window_state::{Origin, WindowState};
 
 impl Pager {
@@ -42,8 +41,9 @@ impl Pager {
         let pages = PrivatePages::new(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES);
         let source = Origin::Homes(Arc::new(PrivateSource(Arc::clone(&pages))));
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?
-            .with_children(Children::new(watch));
+        let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?;
+        target.children().watch_until(0);
+        watch.into_iter().for_each(|watch| target.children().report_to(watch));
         let sink = Box::new(PrivateSink(Arc::clone(&pages)));
         let pager = Self::serve(target, Memory { span, ours: false, grows: true }, Some(sink), shared, options)?;
         Ok((pager, pages))
@@ -112,13 +112,17 @@ impl Pager {
 /// The source of memory that begins as zeros: no node is asked for them.
 struct Zeros;
 
-/// The lengths of the requests that were not answered yet.
+/// The replies that were not collected yet.
 #[derive(Default)]
-struct ZeroChannel(VecDeque<u32>);
+struct ZeroChannel(Vec<Completion>);
 
 impl PageSource for Zeros {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Ok(Box::<ZeroChannel>::default())
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Box::<ZeroChannel>::default()
+    }
+
+    fn zeros(&self, _first: u64, count: u32) -> u64 {
+        low_bits(count)
     }
 
     fn home(&self, _page: u64) -> Arc<str> {
@@ -131,21 +135,12 @@ impl PageSource for Zeros {
 }
 
 impl PageChannel for ZeroChannel {
-    fn post(&mut self, _page: u64, count: u32, _deadline: Instant) -> Result<(), FetchError> {
-        self.0.push_back(count);
-        Ok(())
+    fn submit(&mut self, read: PageRead) {
+        let reply = PageReply { pages: read.into, zero_map: low_bits(read.count), bytes: 0, home: Zeros.home(0) };
+        self.0.push((read.id, Ok(reply)));
     }
 
-    fn begin(&mut self, _into: Span, _deadline: Instant) -> Result<ReplyHead, FetchError> {
-        let count = self.0.pop_front().expect("a request was posted");
-        Ok(ReplyHead { zero_map: low_bits(count), bytes: 0, filled: 0 })
-    }
-
-    fn fill(&mut self, _into: Span, filled: usize, _least: usize, _deadline: Instant) -> Result<usize, FetchError> {
-        Ok(filled)
-    }
-
-    fn outstanding(&self) -> usize {
-        self.0.len()
+    fn advance(&mut self, _: &mut Reactor, done: &mut Vec<Completion>) {
+        done.append(&mut self.0);
     }
 }

@@ -11,32 +11,33 @@
 //! * How does the thread learn that the child has ended, or runs another program? Only by asking: the kernel refuses to
 //!   change memory that is gone.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use weft_paging::PAGE_BYTES;
-use weft_paging::mapped_addresses::Window;
-use weft_sys::clock;
-use weft_sys::lock::MutexExt;
-use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
-use weft_sys::memory_left_for_others;
-use weft_sys::uffd::{Halt, Message, Uffd, Why};
+use weft_paging::faults::{Limits, Memory};
+use weft_paging::readahead::Run;
+use weft_sys::memory::Span;
+use weft_sys::readiness::Waker;
+use weft_sys::uffd::{Halt, Uffd, Why};
+use weft_sys::{clock, memory_left_for_others};
 
 use crate::FetchError;
-use crate::lost_pages::announce;
-use crate::page_source::{ForkedPages, PageChannel, PageSource};
-use crate::private_pages::space_on_lenders::PrivatePages;
+use crate::blocking_reader::BlockingReader;
+use crate::children::child_faults::{Child, ChildFaults};
+use crate::dialers::Dialers;
+use crate::engine::fault_loop::{FaultLoop, LoopOptions};
+use crate::lost_pages::warn;
+use crate::options::Options;
+use crate::page_source::{PageChannel, PageSource, Refusing};
 use crate::threads::spawn;
 
-/// Most pages that one fault brings.
-const AHEAD: usize = 16;
-/// How often it is checked whether a quiet child still exists.
-const CHECKED: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
+/// How often it is checked whether a child still exists.
+const CHECKED: Duration = Duration::from_millis(20);
 /// How often the process that waits for its children looks at them.
 const LOOKED: Duration = Duration::from_millis(2);
 /// How long marking the missing pages of a child may take.
@@ -51,7 +52,6 @@ pub trait ChildWatch: Send + Sync {
 }
 
 /// The children that this process serves.
-#[derive(Default)]
 pub(crate) struct Children {
     served: AtomicUsize,
     /// Whether they get all their pages now, because this process is about to end.
@@ -59,12 +59,20 @@ pub(crate) struct Children {
     next: AtomicU64,
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
-    watch: Option<Arc<dyn ChildWatch>>,
+    watch: OnceLock<Arc<dyn ChildWatch>>,
+    limits: Limits,
+    dialers: Arc<Dialers>,
 }
 
 impl Children {
-    pub fn new(watch: Option<Arc<dyn ChildWatch>>) -> Self {
-        Self { watch, ..Self::default() }
+    pub fn new(options: &Options, dialers: &Arc<Dialers>) -> Self {
+        let (served, completes, next, watched_bytes, watch) = Default::default();
+        Self { served, completes, next, watched_bytes, watch, limits: options.limits(), dialers: Arc::clone(dialers) }
+    }
+
+    /// Tells `watch` of every child from now on.
+    pub fn report_to(&self, watch: Arc<dyn ChildWatch>) {
+        self.watch.get_or_init(|| watch);
     }
 
     /// How many bytes of the window are watched, from its beginning on.
@@ -88,13 +96,16 @@ impl Children {
         self.served.fetch_add(1, Ordering::SeqCst);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let body = move || {
-            if let Some(watch) = &children.watch {
+            if let Some(watch) = children.watch.get() {
                 watch.began(number, child.uffd.as_fd(), child.span);
             }
-            let landing = Mapping::anonymous(AHEAD * PAGE, true).expect("room for a few pages");
-            let zeros = Mapping::anonymous(AHEAD * PAGE, false).expect("room for a few pages");
-            Server { child, children: &children, landing, zeros }.serve();
-            if let Some(watch) = &children.watch {
+            // If serving fails, the missing pages must not become zeros when the child's descriptor is closed.
+            let (spare, span) = (child.uffd.as_fd().try_clone_to_owned(), child.span);
+            if let Err(error) = children.serve_until_done(child) {
+                warn("a forked child", &format!("its missing pages cannot be served ({error}), and raise SIGBUS"));
+                end_child(spare.expect("a descriptor for a forked child"), span.base() as u64, span.len() as u64);
+            }
+            if let Some(watch) = children.watch.get() {
                 watch.ended(number);
             }
             children.served.fetch_sub(1, Ordering::SeqCst);
@@ -111,128 +122,55 @@ impl Children {
             std::thread::sleep(LOOKED);
         }
     }
-}
 
-/// A child that was just made.
-pub(crate) struct Child {
-    /// Where it has the window's pages.
-    pub window: Window,
-    /// The part of its memory that is watched.
-    pub span: Span,
-    pub uffd: Uffd,
-    pub memory: Box<dyn ForkedPages>,
-    /// How long a page may take.
-    pub patience: Duration,
-}
-
-/// The thread that serves one child.
-struct Server<'a> {
-    child: Child,
-    children: &'a Arc<Children>,
-    landing: Mapping,
-    zeros: Mapping,
-}
-
-impl Server<'_> {
-    /// Returns when the child needs it no more.
-    fn serve(&mut self) {
-        let first = self.child.span.base() as u64;
-        let mut faults = Vec::new();
+    /// Returns when the child needs this process no more.
+    fn serve_until_done(self: &Arc<Self>, child: Child) -> io::Result<()> {
+        let (waker, children, channel) = (Arc::new(Waker::new()?), Arc::clone(self), child.memory.channel());
+        let memory = ChildFaults::new(child, Arc::clone(&waker), Box::new(move |child| children.serve(child)))?;
+        let dialers = Some(Arc::clone(&self.dialers));
+        let options = LoopOptions { limits: self.limits, spin: Duration::ZERO, follows: false, waker, dialers };
+        let mut engine = FaultLoop::new(memory, channel, options)?;
+        let mut checked = clock::now();
         loop {
-            let ready = poll(&mut [PollFd::new(&self.child.uffd, PollFlags::IN)], Some(&CHECKED)).unwrap_or(0);
-            if ready == 0 && matches!(self.child.uffd.protect(first, PAGE, false), Err(Halt { why: Why::Gone, .. })) {
-                return;
+            engine.turn(Some(CHECKED))?;
+            if clock::since(checked) < CHECKED {
+                continue;
             }
-            self.read_messages(&mut faults);
-            faults.retain(|address| !self.resolve(*address));
-            if faults.is_empty() && self.children.completes.load(Ordering::Acquire) && self.complete() {
-                // What is still missing was never written, or was dropped: zeros are right from now on.
-                let _ = self.child.uffd.unregister(first, self.child.span.len());
-                return;
+            checked = clock::now();
+            if engine.memory().is_gone() || self.completes.load(Ordering::Acquire) && self.hand_over(engine.memory())? {
+                return Ok(());
             }
         }
     }
 
-    fn read_messages(&mut self, faults: &mut Vec<u64>) {
-        while let Ok(Some(message)) = self.child.uffd.next() {
-            match message {
-                Message::Fault { address, .. } => faults.push(address),
-                Message::Remove { start, end } => {
-                    for piece in self.child.window.shown_in(start, end) {
-                        self.child.memory.dropped(piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
-                    }
-                }
-                Message::Unmap { start, end } => self.child.window.unmap(start, end),
-                Message::Remap { from, to, len } => self.child.window.remap(from, to, len),
-                Message::Fork { descriptor } => {
-                    self.children.serve(Child {
-                        window: self.child.window.clone(),
-                        span: self.child.span,
-                        uffd: Uffd::of_child(descriptor, &self.child.uffd),
-                        memory: self.child.memory.again(),
-                        patience: self.child.patience,
-                    });
-                }
-            }
-        }
-    }
-
-    /// Brings the page at an address. Returns whether that is done, or has to be tried again.
-    fn resolve(&mut self, address: u64) -> bool {
-        let Some(offset) = self.child.window.offset_at(address) else {
-            return self.child.uffd.poison(address, PAGE).is_ok();
-        };
-        let page = offset / PAGE_BYTES;
-        let content = match self.child.memory.fetch(page, self.landing.span(), clock::now() + self.child.patience) {
-            Ok(0) => {
-                // Memory that the child fills for the first time, usually in order.
-                let until = self.child.memory.next_page(page + 1).map_or(u64::MAX, |next| next - page);
-                let here = self.child.window.address_of(offset).map_or(1, |(_, len)| len / PAGE_BYTES);
-                self.zeros.span().part(0, until.min(here).min(AHEAD as u64) as usize * PAGE)
-            }
-            Ok(count) => self.landing.span().part(0, count * PAGE),
-            Err(error) => {
-                announce("a forked child", offset, &error.node, error.code, &error.detail);
-                return self.child.uffd.poison(address, PAGE).is_ok();
-            }
-        };
-        let content = content.expect("as many pages as there is room for");
-        let mut copied = self.child.uffd.copy(address, content, false);
-        if content.len() > PAGE && matches!(copied, Err(Halt { done: 0, why: Why::Gone })) {
-            // The kernel refuses a run that leaves its mapping, as one does at the end of what is watched.
-            copied = self.child.uffd.copy(address, content.part(0, PAGE).expect("its first page"), false);
-        }
-        match copied {
-            Err(Halt { why: Why::Changing, .. }) => false,
-            Err(Halt { done: 0, why: Why::Present }) => self.child.uffd.wake(address, PAGE).is_ok(),
-            Err(Halt { done: 0, .. }) => {
-                // The child must not wait for ever. If the page is still missing, it faults again.
-                let _ = self.child.uffd.wake(address, PAGE);
-                true
-            }
-            _ => true,
-        }
-    }
-
-    /// Gives the child all its pages. Returns whether it has them.
-    fn complete(&mut self) -> bool {
-        let pages =
-            std::iter::successors(self.child.memory.next_page(0), |page| self.child.memory.next_page(page + 1)).count();
+    /// Gives a child all its pages, if this machine has the memory. Returns whether it has them.
+    fn hand_over(&self, faults: &mut ChildFaults) -> io::Result<bool> {
+        let memory = &faults.child.memory;
+        let pages = std::iter::successors(memory.next_page(0), |page| memory.next_page(page + 1)).count();
         let spare = memory_left_for_others::memory(Path::new("/")).map_or(u64::MAX, |memory| memory.spare());
         if pages as u64 * PAGE_BYTES > spare {
-            return false;
+            return Ok(false);
         }
-        let mut next = self.child.memory.next_page(0);
-        while let Some(page) = next {
-            if let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES)
-                && !self.resolve(address)
-            {
-                // The child changes its memory just now, and that message comes first.
-                return false;
+        let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
+        // After a run has failed, its pages are read one by one: it may span several lenders.
+        let (mut next, mut singles_until) = (0, 0);
+        while let Some(first) = faults.child.memory.next_page(next).filter(|_| !faults.is_gone()) {
+            let run = Run { first, count: faults.run_at(first).min(if first < singles_until { 1 } else { u32::MAX }) };
+            next = first + u64::from(run.count.max(1));
+            if run.count == 0 {
+                faults.restore_run(Run { first, count: 1 })?;
+            } else if let Err(error) = reader.read(first, faults.scratch(run), clock::now() + self.limits.deadline) {
+                match run.count {
+                    1 => faults.give_up(first, Some(&error)),
+                    _ => (next, singles_until) = (first, next),
+                }
+            } else {
+                faults.install_run(run, faults.scratch(run))?;
             }
-            next = self.child.memory.next_page(page + 1);
         }
-        true
+        // What is still missing was never written, or was dropped: zeros are right from now on.
+        let _ = faults.child.uffd.unregister(faults.child.span.base() as u64, faults.child.span.len());
+        Ok(true)
     }
 }
 
@@ -256,90 +194,6 @@ pub fn end_child(descriptor: OwnedFd, address: u64, len: u64) {
     }
 }
 
-/// What the changed pages of a private window were when the process forked. Pages without a slot are zeros here: only
-/// windows over memory that begins as zeros are passed on to children.
-pub(crate) struct Snapshot {
-    pages: Arc<PrivatePages>,
-    /// For each page its slot plus 1, or 0.
-    slots: Vec<u32>,
-    /// Pages that were on their way to a slot.
-    leaving: BTreeMap<u64, Arc<[u8]>>,
-    /// A channel to each place, opened when first used.
-    channels: Vec<Option<Box<dyn PageChannel>>>,
-}
-
-impl Snapshot {
-    pub fn of(pages: &Arc<PrivatePages>) -> Self {
-        let slots = pages.slots.lock_unpoisoned().share();
-        Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new(), channels: Vec::new() }
-    }
-
-    fn slot(&self, page: u64) -> Option<u64> {
-        self.slots.get(page as usize)?.checked_sub(1).map(u64::from)
-    }
-
-    fn channel(&mut self, place: usize) -> Result<&mut dyn PageChannel, FetchError> {
-        if self.channels.len() <= place {
-            self.channels.resize_with(place + 1, || None);
-        }
-        let channel = match self.channels[place].take() {
-            Some(channel) => channel,
-            None => self.pages.channel_to(Some(place))?,
-        };
-        Ok(self.channels[place].insert(channel).as_mut())
-    }
-}
-
-impl ForkedPages for Snapshot {
-    fn again(&self) -> Box<dyn ForkedPages> {
-        self.pages.slots.lock_unpoisoned().share_again();
-        let (slots, leaving) = (self.slots.clone(), self.leaving.clone());
-        Box::new(Self { pages: Arc::clone(&self.pages), slots, leaving, channels: Vec::new() })
-    }
-
-    fn keep(&mut self, page: u64, content: Arc<[u8]>) {
-        self.leaving.insert(page, content);
-    }
-
-    fn dropped(&mut self, first: u64, end: u64) {
-        let len = self.slots.len();
-        self.slots[(first as usize).min(len)..(end as usize).min(len)].fill(0);
-        self.leaving.retain(|page, _| !(first..end).contains(page));
-    }
-
-    fn next_page(&self, page: u64) -> Option<u64> {
-        let stored = (page..self.slots.len() as u64).find(|page| self.slot(*page).is_some());
-        let leaving = self.leaving.range(page..).next().map(|(page, _)| *page);
-        stored.into_iter().chain(leaving).min()
-    }
-
-    fn fetch(&mut self, page: u64, into: Span, deadline: Instant) -> Result<usize, FetchError> {
-        if let Some(content) = self.leaving.get(&page) {
-            into.copy_from(content);
-            return Ok(1);
-        }
-        // Those that follow in the same place, and have no newer content.
-        let slot_of = |page: u64| self.slot(page).filter(|_| !self.leaving.contains_key(&page));
-        let part = self.pages.slots.lock_unpoisoned().locate(page, (into.len() / PAGE) as u32, slot_of);
-        let Some(place) = part.place else { return Ok(0) };
-        let channel = self.channel(place)?;
-        channel.post(part.first, part.count, deadline)?;
-        let head = channel.begin(into, deadline)?;
-        if head.filled < head.bytes {
-            channel.fill(into, head.filled, head.bytes, deadline)?;
-        }
-        let head = self.pages.unpack(part, head, into)?;
-        // What follows a page of zeros is left to its own fault.
-        Ok(head.zero_map.trailing_zeros().min(part.pages) as usize)
-    }
-}
-
-impl Drop for Snapshot {
-    fn drop(&mut self) {
-        self.pages.slots.lock_unpoisoned().unshare();
-    }
-}
-
 /// The page source of a window that a forked child must not read: a touch ends with an explanation, not with stale
 /// bytes.
 #[derive(Debug)]
@@ -355,8 +209,8 @@ impl NotInherited {
 }
 
 impl PageSource for NotInherited {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Err(FetchError {
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Refusing::channel(FetchError {
             node: self.home(0).to_string(),
             code: "not_inherited",
             detail: self.sentence.clone(),

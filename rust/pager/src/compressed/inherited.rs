@@ -3,17 +3,15 @@
 //! A fork copies no page. A child reads from the parent's tier, and gets a copy of a page only when that leaves the tier.
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::FetchError;
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::compressed::heirs::Inheritance;
 use crate::compressed::tier::Tier;
-use crate::page_source::ForkedPages;
 use crate::page_source::PAGE;
+use crate::page_source::{ForkedPages, PageChannel};
 
 /// The pages of a forked child: those of the tier, and beneath them those of the lenders.
 pub(crate) struct InheritedPages {
@@ -38,7 +36,7 @@ impl InheritedPages {
     }
 
     /// Writes a page to `into`. Returns `false` if the child does not have it from the tier.
-    fn restore(&self, page: u64, into: Span) -> bool {
+    fn restore_compressed(&self, page: u64, into: Span) -> bool {
         let (mut room, mut content) = ([0; COMPRESSED_BYTES_MAX], [0; PAGE]);
         let mut tier = self.tier.lock_unpoisoned();
         if !tier.heirs().of(self.number).has(page) {
@@ -82,16 +80,17 @@ impl ForkedPages for InheritedPages {
         compressed.into_iter().chain(self.beneath.next_page(page)).min()
     }
 
-    fn fetch(&mut self, page: u64, into: Span, deadline: Instant) -> Result<usize, FetchError> {
-        let part = |index: usize, count: usize| into.part(index * PAGE, count * PAGE).expect("within the span");
-        let most = into.len() / PAGE;
-        let restored = (0..most).take_while(|index| self.restore(page + *index as u64, part(*index, 1))).count();
-        if restored > 0 {
-            return Ok(restored);
-        }
+    fn is_remote(&self, page: u64) -> bool {
         // What the lenders have of a compressed page is old.
-        let before = self.next_compressed(page).map_or(most, |next| most.min((next - page) as usize));
-        self.beneath.fetch(page, part(0, before), deadline)
+        !self.tier.lock_unpoisoned().heirs().of(self.number).has(page) && self.beneath.is_remote(page)
+    }
+
+    fn restore(&self, page: u64, into: Span) -> bool {
+        self.restore_compressed(page, into) || self.beneath.restore(page, into)
+    }
+
+    fn channel(&self) -> Box<dyn PageChannel> {
+        self.beneath.channel()
     }
 }
 

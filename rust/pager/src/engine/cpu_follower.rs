@@ -7,9 +7,8 @@
 //! single pages on two busy CPUs: 19 µs on the same CPU, 49 µs where the scheduler puts them.
 //!
 //! * What if the touching thread moves? Its CPU is read again every [`RECHECK_FAULTS`].
-//! * What if several threads fault? Each is served by whichever fault thread reads its faults. A fault thread whose
-//!   faults come from several threads stays where the scheduler puts it.
-//! * What if there are no more faults? The first sleep that ends without one frees the fault thread.
+//! * What if several threads fault? The fault thread then stays where the scheduler puts it.
+//! * What if there are no more faults? The loop frees its thread when it next wakes up.
 
 use weft_sys::cpu::{Cpus, last_cpu_of, pin_to};
 

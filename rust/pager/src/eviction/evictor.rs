@@ -40,14 +40,14 @@ use crate::eviction::overflow::Overflow;
 use crate::eviction::pace::Pace;
 use crate::lost_pages::warn;
 use crate::options::RegionMode;
-use crate::page_bits::{bits_between, bits_of, runs_of};
+use crate::page_bits::{bits_between, bits_of, bridged, runs_of};
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::page_source::PageSink;
 use crate::refusing_lenders::Refusals;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::{Exempt, LocalMemory};
-use crate::window::window_state::{Role, WindowState, pages_of};
+use crate::window::window_state::{WindowState, pages_of};
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;
@@ -218,11 +218,14 @@ impl Evictor {
                 entering.read_from_window(&self.target, local, block, pages);
             }
             let window = self.target.settled(|| self.target.addresses());
-            for (index, count) in runs_of(pages) {
+            // Each system call interrupts all CPUs that run the program, so one call also covers the missing pages in between.
+            // It would remove the marks of lost pages.
+            let missing = if self.target.lost().is_empty() { allowed & !self.target.share().bits(block) } else { 0 };
+            for (index, count) in runs_of(bridged(pages, missing)) {
                 for (address, page, count) in mapped(&window, first + u64::from(index), count) {
                     // Recorded first: a page that arrives in between counts as here although it is gone, until its block
                     // is evicted again. The other way round, a page would stay for ever.
-                    let bits = bits_between(page - first, page - first + u64::from(count));
+                    let bits = pages & bits_between(page - first, page - first + u64::from(count));
                     let gone = self.target.share().remove(block, bits);
                     if span_at(address, u64::from(count) * PAGE_BYTES).discard().is_err() {
                         // The program has locked them.
@@ -645,41 +648,7 @@ impl Evictor {
                 }
                 drop(in_flight);
                 drop(window);
-                self.target.await_change(Role::Caller, &mut tries);
-            }
-        }
-    }
-}
-
-impl WindowState {
-    /// Resolves a fault on a page that is leaving, from its content in staging. Returns `false` if it is not leaving.
-    pub(crate) fn bring_back(&self, page: u64) -> bool {
-        let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) else { return false };
-        let mut tries = 0;
-        loop {
-            let window = self.addresses();
-            let in_flight = self.in_flight();
-            let (Some((place, index)), Some((address, _))) =
-                (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
-            else {
-                return false;
-            };
-            // Counts as written: should its home refuse it, this is the only copy.
-            match self.installer().copy(address, staging.page(place, index), false) {
-                Ok(()) => {
-                    self.arrived(page, 1, None);
-                    self.counters().pages_brought_back.add(1);
-                    return true;
-                }
-                Err(Halt { why: Why::Changing, .. }) => {
-                    drop(in_flight);
-                    drop(window);
-                    self.await_change(Role::FaultThread, &mut tries);
-                }
-                Err(_) => {
-                    let _ = self.installer().wake(address, PAGE);
-                    return true;
-                }
+                self.target.await_change(&mut tries);
             }
         }
     }

@@ -13,14 +13,20 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, TryLockError};
 
+use weft_paging::PAGE_BYTES;
+use weft_paging::faults::Fault;
+use weft_sys::clock;
 use weft_sys::fork::Process;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::signal;
 
+use crate::engine::fault_loop::FaultLoop;
 use crate::error_messages::PagerError;
-use crate::faults::fault_thread::FaultThread;
+use crate::faults::window_faults::WindowFaults;
 use crate::options::SERVERS;
+
+type Server = FaultLoop<WindowFaults>;
 
 /// Windows of one process that are served this way.
 const WINDOWS_MAX: usize = 64;
@@ -32,7 +38,7 @@ struct Entry {
     end: AtomicU64,
     /// The process whose window it is. A forked child has the entry, but not the window.
     process: AtomicU64,
-    servers: [Mutex<Option<Box<FaultThread>>>; SERVERS],
+    servers: [Mutex<Option<Box<Server>>>; SERVERS],
 }
 
 static ENTRIES: [Entry; WINDOWS_MAX] = [const {
@@ -55,7 +61,7 @@ impl InlineFaults {
     ///
     /// # Errors
     /// Too many windows are served this way, or the signal's handler cannot be set.
-    pub fn serve(span: Span, servers: [Box<FaultThread>; SERVERS]) -> Result<Self, PagerError> {
+    pub fn serve(span: Span, servers: [Box<Server>; SERVERS]) -> Result<Self, PagerError> {
         let _adding = ADDING.lock_unpoisoned();
         let process = Process::this().number();
         let is_free =
@@ -97,14 +103,14 @@ fn resolve(address: u64) -> bool {
             && entry.process.load(Ordering::Acquire) == process
     };
     let Some(entry) = ENTRIES.iter().find(is_hit) else { return false };
-    // Each thread keeps to one server if it can, because that one follows its walk.
+    // Each thread keeps to one server if it can, whose connections are then warm.
     let preferred = number_of_thread();
     loop {
         for turn in 0..SERVERS {
             match entry.servers[(preferred + turn) % SERVERS].try_lock() {
                 Ok(mut server) => {
                     let Some(server) = server.as_mut() else { return false };
-                    return server.serve_here(address);
+                    return serve(server, address);
                 }
                 Err(TryLockError::WouldBlock) => {}
                 Err(TryLockError::Poisoned(_)) => return false,
@@ -112,6 +118,14 @@ fn resolve(address: u64) -> bool {
         }
         std::thread::yield_now();
     }
+}
+
+/// Returns `false` if the page is lost, or no longer part of the window.
+fn serve(server: &mut Server, address: u64) -> bool {
+    let target = &server.memory().target;
+    let Some(page) = target.addresses().offset_at(address).map(|offset| offset / PAGE_BYTES) else { return false };
+    let fault = Fault { page, write: false, thread: number_of_thread() as u32, since: clock::now() };
+    target.lost().first_in(page, page + 1).is_none() && server.resolve(fault).is_ok()
 }
 
 /// The number of this thread among those that were served, without a system call.

@@ -1,12 +1,4 @@
-//! Page faults: reads them from the kernel, fetches the missing pages, and installs them.
+//! Page faults of a window: connects it to the fault engine, in threads of the pager or in the thread that touched a page.
 
-mod compressed_faults;
-pub(crate) mod dispatch;
-pub(crate) mod distance;
-pub(crate) mod fault_thread;
 pub(crate) mod inline_faults;
-pub(crate) mod requested_batches;
-pub(crate) mod standby;
-pub(crate) mod timed_out_lenders;
-pub(crate) mod wait;
-pub(crate) mod watchdog;
+pub(crate) mod window_faults;

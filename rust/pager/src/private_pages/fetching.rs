@@ -1,27 +1,30 @@
 //! Fetches the pages of a private window: a changed page from where it is stored, any other from the region.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
 
 use weft_paging::inflight::low_bits;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
 use crate::FetchError;
-use crate::children::forked_child::Snapshot;
-use crate::page_source::PAGE;
-use crate::page_source::{ForkedPages, PageChannel, PageSource, ReplyHead};
+use crate::page_source::{Completion, ForkedPages, PAGE, PageChannel, PageRead, PageReply, PageSource};
 use crate::private_pages::packed_slots::unpack;
 use crate::private_pages::slots::{Packing, Part};
+use crate::private_pages::snapshot::{ForkedSlots, Snapshot, slot_in};
 use crate::private_pages::space_on_lenders::PrivatePages;
+use crate::reactor::Reactor;
+use crate::split_reads::SplitReads;
 
 /// Fetches each page from where it is.
 pub struct PrivateSource(pub Arc<PrivatePages>);
 
 impl PageSource for PrivateSource {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Ok(Box::new(PrivateChannel::new(Arc::clone(&self.0))?))
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Box::new(PrivateChannel::new(Arc::clone(&self.0), None))
+    }
+
+    fn zeros(&self, first: u64, count: u32) -> u64 {
+        self.0.zeros(first, count)
     }
 
     fn home(&self, page: u64) -> Arc<str> {
@@ -46,171 +49,84 @@ impl PageSource for PrivateSource {
     }
 }
 
-/// Parts that are posted at a time: half of what a connection allows. The others are posted as replies arrive.
-const POSTED_MAX: usize = 128;
-
-/// A channel, opened when first used.
-type Lazy = Option<Box<dyn PageChannel>>;
-
-/// Requests most runs of pages from the region or from one place. A run whose pages are in several places is requested
-/// in parts, which are received together.
+/// Splits each read into parts, one for each stretch of the region or of a place.
 pub(crate) struct PrivateChannel {
     pages: Arc<PrivatePages>,
-    region: Box<dyn PageChannel>,
-    places: Vec<Lazy>,
-    /// The number of parts of each request, oldest first.
-    requests: VecDeque<usize>,
-    /// The parts of all requests, each with the error of a part that could not be posted.
-    parts: VecDeque<(Part, Option<FetchError>)>,
-    /// How many of them were posted, or could not be.
-    posted: usize,
-    /// The reply that was begun and is not complete: its place, and its bytes.
-    begun: Option<(Option<usize>, usize)>,
+    /// The slots that a forked child sees; `None` for the current ones.
+    forked: Option<ForkedSlots>,
+    /// To the region, then to each place; opened when first used.
+    channels: Vec<Option<Box<dyn PageChannel>>>,
+    /// With each part, the memory of the pages that it unpacks to.
+    reads: SplitReads<(Part, Span)>,
+    here: Arc<str>,
+    done: Vec<Completion>,
+    /// The channel that was used last.
+    last: usize,
 }
 
 impl PrivateChannel {
-    pub fn new(pages: Arc<PrivatePages>) -> Result<Self, FetchError> {
-        let region = pages.channel_to(None)?;
-        Ok(Self {
-            pages,
-            region,
-            places: Vec::new(),
-            requests: VecDeque::new(),
-            parts: VecDeque::new(),
-            posted: 0,
-            begun: None,
-        })
+    pub fn new(pages: Arc<PrivatePages>, forked: Option<ForkedSlots>) -> Self {
+        // The first channel of a region takes over the connections that attaching has made.
+        let channels = vec![Some(pages.channel_to(None))];
+        Self { pages, forked, channels, reads: SplitReads::new(), here: "here".into(), done: Vec::new(), last: 0 }
     }
 
-    fn channel(&mut self, place: Option<usize>) -> Result<&mut dyn PageChannel, FetchError> {
-        let Some(index) = place else { return Ok(self.region.as_mut()) };
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
-        }
-        let channel = match self.places[index].take() {
-            Some(channel) => channel,
-            None => self.pages.channel_to(place)?,
-        };
-        Ok(self.places[index].insert(channel).as_mut())
-    }
-
-    fn post_parts(&mut self, deadline: Instant) {
-        while self.posted < self.parts.len().min(POSTED_MAX) {
-            let part = self.parts[self.posted].0;
-            let posted = self.channel(part.place).and_then(|channel| channel.post(part.first, part.count, deadline));
-            self.parts[self.posted].1 = posted.err();
-            self.posted += 1;
-        }
-    }
-
-    /// The oldest part, with its error if it could not be posted.
-    fn next_part(&mut self, deadline: Instant) -> (Part, Option<FetchError>) {
-        self.post_parts(deadline);
-        self.posted -= 1;
-        self.parts.pop_front().expect("a request has parts")
-    }
-
-    /// Receives the whole reply to one part.
-    fn receive(&mut self, part: Part, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
-        let channel = self.channel(part.place)?;
-        let mut head = channel.begin(into, deadline)?;
-        if head.filled < head.bytes {
-            head.filled = channel.fill(into, head.filled, head.bytes, deadline)?;
-        }
-        self.pages.unpack(part, head, into)
-    }
-
-    /// Receives all parts of a reply, also after an error: later replies follow on the same connections.
-    fn receive_parts(&mut self, count: usize, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
-        let mut whole = ReplyHead { zero_map: 0, bytes: 0, filled: 0 };
-        let mut pages = 0;
-        let mut failed = None;
-        for _ in 0..count {
-            let (part, unposted) = self.next_part(deadline);
-            let rest = into.part(whole.bytes, part.pages as usize * PAGE).expect("as long as the request");
-            let received = unposted.map_or_else(|| self.receive(part, rest, deadline), Err);
-            match received {
-                Ok(head) => {
-                    whole.zero_map |= head.zero_map << pages;
-                    whole.bytes += head.bytes;
-                }
-                Err(error) => failed = failed.or(Some(error)),
-            }
-            pages += part.pages;
-        }
-        whole.filled = whole.bytes;
-        failed.map_or(Ok(whole), Err)
+    fn locate(&self, page: u64, most: u32) -> Part {
+        let Some(forked) = &self.forked else { return self.pages.locate(page, most) };
+        let forked = forked.lock_unpoisoned();
+        self.pages.slots.lock_unpoisoned().locate(page, most, |page| slot_in(&forked, page))
     }
 }
 
 impl PageChannel for PrivateChannel {
-    fn post(&mut self, page: u64, count: u32, deadline: Instant) -> Result<(), FetchError> {
-        let before = self.parts.len();
-        let pages = Arc::clone(&self.pages);
-        pages.locate(page, count, |part| self.parts.push_back((part, None)));
-        self.post_parts(deadline);
-        if self.parts.len() == before + 1
-            && let Some(error) = self.parts[before].1.take()
-        {
-            // Nothing of this request is under way.
-            self.parts.truncate(before);
-            self.posted = before;
-            return Err(error);
+    fn submit(&mut self, read: PageRead) {
+        self.reads.open(&read, &self.here);
+        let mut index = 0;
+        while index < read.count {
+            let part = self.locate(read.page + u64::from(index), read.count - index);
+            let pages = read.into.part(index as usize * PAGE, part.pages as usize * PAGE).expect("a part of the read");
+            self.last = part.place.map_or(0, |place| place + 1);
+            if self.channels.len() <= self.last {
+                self.channels.resize_with(self.last + 1, || None);
+            }
+            let channel = self.channels[self.last].get_or_insert_with(|| self.pages.channel_to(part.place));
+            channel.submit(self.reads.part(&read, index, part.first, part.count, (part, pages)));
+            index += part.pages;
         }
-        self.requests.push_back(self.parts.len() - before);
-        Ok(())
+        self.reads.close(read.id);
     }
 
-    fn begin(&mut self, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
-        let count = self.requests.pop_front().expect("a request was posted");
-        if count > 1 || self.parts[0].0.packing.is_some() {
-            return self.receive_parts(count, into, deadline);
+    fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>) {
+        self.channels.iter_mut().flatten().for_each(|channel| channel.advance(reactor, &mut self.done));
+        for completion in self.done.drain(..) {
+            self.reads.complete(completion, |(part, pages), reply| self.pages.unpack(part, reply, pages));
         }
-        let (part, unposted) = self.next_part(deadline);
-        unposted.map_or(Ok(()), Err)?;
-        let head = self.channel(part.place)?.begin(into, deadline)?;
-        if head.filled < head.bytes {
-            self.begun = Some((part.place, head.bytes));
-        }
-        Ok(head)
+        self.reads.take_done(done);
     }
 
-    fn fill(&mut self, into: Span, filled: usize, at_least: usize, deadline: Instant) -> Result<usize, FetchError> {
-        let Some((place, bytes)) = self.begun else { return Ok(filled) };
-        let result = self.channel(place)?.fill(into, filled, at_least, deadline);
-        if result.as_ref().map_or(true, |filled| *filled == bytes) {
-            self.begun = None;
-        }
-        result
-    }
-
-    fn outstanding(&self) -> usize {
-        self.requests.len() + usize::from(self.begun.is_some())
+    fn shares_cpu(&self) -> bool {
+        self.channels[self.last].as_ref().is_none_or(|channel| channel.shares_cpu())
     }
 }
 
 impl PrivatePages {
-    /// Turns the whole reply to a part into its pages, if it is one of packed slots. `into` begins with the reply, and has room
-    /// for the pages.
+    /// Turns the reply to a part into its pages, if it is one of packed slots. `into` begins with the reply, and has room for
+    /// the pages.
     ///
     /// # Errors
     /// A slot does not hold what was written there.
-    pub(crate) fn unpack(&self, part: Part, head: ReplyHead, into: Span) -> Result<ReplyHead, FetchError> {
-        let Some(Packing { starts, .. }) = part.packing else { return Ok(head) };
+    fn unpack(&self, part: Part, reply: PageReply, into: Span) -> Result<PageReply, FetchError> {
+        let Some(Packing { starts, .. }) = part.packing else { return Ok(reply) };
         let page_of = |index: u32| into.part(index as usize * PAGE, PAGE).expect("as long as the request");
         let (mut slot, mut content) = ([0; PAGE], [0; PAGE]);
-        let sent_before = |number: u32| (!head.zero_map & low_bits(number)).count_ones();
-        if head.bytes != sent_before(part.count) as usize * PAGE {
-            return Err(self.damaged(part.page));
-        }
         let mut copied = None;
         // From the end, so that no page overwrites a slot that is still needed.
         for index in (0..part.pages).rev() {
             let number = (starts & low_bits(index + 1)).count_ones() - 1;
             match copied.replace(number) {
                 Some(before) if before == number => {}
-                _ if head.zero_map >> number & 1 == 1 => slot.fill(0),
-                _ => page_of(sent_before(number)).copy_to(&mut slot),
+                _ if reply.zero_map >> number & 1 == 1 => slot.fill(0),
+                _ => page_of(number).copy_to(&mut slot),
             }
             let page = part.page + u64::from(index);
             if !unpack(&slot, page, &mut content) && !self.is_stale(part, number) {
@@ -218,8 +134,7 @@ impl PrivatePages {
             }
             page_of(index).copy_from(&content);
         }
-        let bytes = part.pages as usize * PAGE;
-        Ok(ReplyHead { zero_map: 0, bytes, filled: bytes })
+        Ok(PageReply { pages: into, zero_map: 0, bytes: into.len(), home: reply.home })
     }
 
     /// Whether a slot of a part was freed after it was requested. All its pages have changed or were dropped then, and the

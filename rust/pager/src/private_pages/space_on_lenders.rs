@@ -23,7 +23,6 @@ use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
-use crate::FetchError;
 use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::slots::{Part, Place, Slots};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
@@ -176,27 +175,30 @@ impl PrivatePages {
         self.has_room()
     }
 
-    /// Where the `count` pages from `page` on are.
-    pub(crate) fn locate(&self, page: u64, count: u32, mut each: impl FnMut(Part)) {
+    /// Where `page` is, and how many of the `most` pages from it on one request can fetch from there.
+    pub(crate) fn locate(&self, page: u64, most: u32) -> Part {
         let slots = self.slots.lock_unpoisoned();
-        let mut done = 0;
-        while done < count {
-            // The request may have been planned when its pages had places, which have other stretches than the region.
-            let part = self.part_at(&slots, page + u64::from(done), count - done);
-            each(part);
-            done += part.pages;
+        // The request may have been planned when its pages had places, which have other stretches than the region.
+        let most = if slots.of(page).is_some() { most } else { self.region.run_at(page).min(most) };
+        slots.locate(page, most, |page| slots.of(page))
+    }
+
+    /// Which of the `count` pages from `first` on have no slot and are known to be zero in the region, as bits.
+    pub(crate) fn zeros(&self, first: u64, count: u32) -> u64 {
+        let zeros = self.region.zeros(first, count);
+        if zeros == 0 {
+            return 0;
         }
+        let slots = self.slots.lock_unpoisoned();
+        zeros
+            & (first..first + u64::from(count))
+                .rev()
+                .fold(0, |bits, page| bits << 1 | u64::from(slots.of(page).is_none()))
     }
 
     /// A new channel to a place, or to the region.
-    pub(crate) fn channel_to(&self, place: Option<usize>) -> Result<Box<dyn PageChannel>, FetchError> {
-        match place {
-            None => self.region.channel(),
-            Some(index) => {
-                let source = Arc::clone(&self.slots.lock_unpoisoned().place(index).source);
-                source.channel()
-            }
-        }
+    pub(crate) fn channel_to(&self, place: Option<usize>) -> Box<dyn PageChannel> {
+        place.map_or_else(|| self.region.channel(), |index| self.slots.lock_unpoisoned().place(index).source.channel())
     }
 
     /// The node that a page comes from.
@@ -217,13 +219,6 @@ impl PrivatePages {
         let slots = self.slots.lock_unpoisoned();
         let rest = (slots.window_pages() - page).min(u64::from(RUN_PAGES_MAX)) as u32;
         if slots.count_stored() == 0 { self.region.run_at(page).min(rest) } else { rest }
-    }
-
-    /// Where `page` is, and how many of the `most` pages from it on one request can fetch from there.
-    fn part_at(&self, slots: &Slots, page: u64, most: u32) -> Part {
-        slots.locate(page, if slots.of(page).is_some() { most } else { self.region.run_at(page).min(most) }, |page| {
-            slots.of(page)
-        })
     }
 
     /// Frees the slots of pages `first..end`.

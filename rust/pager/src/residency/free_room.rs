@@ -7,16 +7,13 @@
 //! [`weft_paging::eviction`] decides which pages leave.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
+use weft_sys::readiness::Waker;
 
-/// How long a fault waits for room for all pages that it should bring, before it takes what is needed for one.
-const ROOM_PATIENCE: Duration = Duration::from_millis(20);
-/// The part of its deadline that a fault may wait for room; then it exceeds the budget.
-const ROOM_DEADLINE_PART: u32 = 4;
 /// The evictor starts when less than this part of the room is free, and stops at twice as much. The free part holds no
 /// pages, so it is small: with a sixteenth, a sort in three quarters of its memory moved 1.4 times as many pages.
 const FREE_PART: u64 = 64;
@@ -27,6 +24,8 @@ const SMALL_ROOM_FREE_PART: u64 = 16;
 /// Most free pages it aims at.
 const FREE_PAGES_MAX: u64 = 8192;
 
+type Loops = Vec<Arc<Waker>>;
+
 /// The room for pages of one window.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -35,8 +34,9 @@ pub(crate) struct Budget {
     used: AtomicU64,
     /// How many pages there may be while none can leave; 0 otherwise.
     stuck_limit: AtomicU64,
-    waiting: Mutex<()>,
-    /// How many threads wait for room, so that giving it back costs nothing if there are none.
+    /// Orders waiting for room with announcing it, and holds the event loops that wait.
+    waiting: Mutex<Loops>,
+    /// How many threads and loops wait for room, so that giving it back costs nothing if there are none.
     waiters: AtomicUsize,
     /// Room was given back.
     freed: Condvar,
@@ -52,7 +52,7 @@ impl Budget {
             limit: AtomicU64::new(limit),
             used: AtomicU64::new(0),
             stuck_limit: AtomicU64::new(0),
-            waiting: Mutex::new(()),
+            waiting: Mutex::default(),
             waiters: AtomicUsize::new(0),
             freed: Condvar::new(),
             short: Condvar::new(),
@@ -68,9 +68,8 @@ impl Budget {
     /// Changes the limit. If more pages are here, the evictor begins at once.
     pub fn set_limit(&self, limit: u64) {
         if self.limit.swap(limit, Ordering::AcqRel) != limit {
-            let _guard = self.waiting.lock_unpoisoned();
-            self.freed.notify_all();
-            self.short.notify_all();
+            self.announce_room();
+            self.wake_evictor();
         }
     }
 
@@ -109,19 +108,26 @@ impl Budget {
         true
     }
 
-    /// Takes room for a fault that should bring `count` pages, and began to wait at `start`. Returns for how many it
-    /// got room: at least for one.
-    pub fn take_for_fault(&self, count: u32, start: Instant, deadline: Instant) -> u32 {
-        // The whole fetch usually fits as soon as the evictor is done with a round.
-        if self.take(count.into(), deadline.min(start + ROOM_PATIENCE)) {
-            return count;
+    /// Takes room for `pages` if there is enough. If not, `waker` is woken when there may be.
+    pub fn take_or_wake(&self, pages: u64, waker: &Arc<Waker>) -> bool {
+        if self.try_take(pages) {
+            return true;
         }
-        // A lender that does not take its pages must not end faults on the others.
-        let patience = deadline.saturating_duration_since(start) / ROOM_DEADLINE_PART;
-        if !self.take(1, start + patience) {
-            self.take_always(1);
+        let mut loops = self.waiting.lock_unpoisoned();
+        if !loops.iter().any(|known| Arc::ptr_eq(known, waker)) {
+            loops.push(Arc::clone(waker));
+            self.waiters.fetch_add(1, Ordering::SeqCst);
         }
-        1
+        drop(loops);
+        // Room that was given back before the loop was counted is found now.
+        self.try_take(pages)
+    }
+
+    fn announce_room(&self) {
+        let mut loops = self.waiting.lock_unpoisoned();
+        self.waiters.fetch_sub(loops.len(), Ordering::SeqCst);
+        loops.drain(..).for_each(|waker| waker.wake());
+        self.freed.notify_all();
     }
 
     /// Takes room whether there is any or not: for pages that are here already, and for threads that eviction itself
@@ -139,8 +145,7 @@ impl Budget {
         // Sequentially consistent on both sides: a thread that waits either finds this room or is counted here.
         self.used.fetch_sub(pages, Ordering::SeqCst);
         if self.waiters.load(Ordering::SeqCst) > 0 {
-            let _guard = self.waiting.lock_unpoisoned();
-            self.freed.notify_all();
+            self.announce_room();
         }
     }
 
@@ -157,8 +162,7 @@ impl Budget {
 
     fn set_stuck_limit(&self, pages: u64) {
         if self.stuck_limit.swap(pages, Ordering::AcqRel) != pages {
-            let _guard = self.waiting.lock_unpoisoned();
-            self.freed.notify_all();
+            self.announce_room();
         }
     }
 
@@ -225,7 +229,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-fn wait<'a>(condition: &Condvar, guard: MutexGuard<'a, ()>, limit: Duration) -> MutexGuard<'a, ()> {
+fn wait<'a>(condition: &Condvar, guard: MutexGuard<'a, Loops>, limit: Duration) -> MutexGuard<'a, Loops> {
     clock::asleep(limit, || condition.wait_timeout(guard, limit)).unwrap_or_else(PoisonError::into_inner).0
 }
 

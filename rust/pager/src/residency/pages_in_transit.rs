@@ -12,7 +12,7 @@
 //! page for each.
 
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
@@ -49,19 +49,19 @@ struct Places {
 }
 
 /// A place with all its pages, to receive others into. What is not moved out of it is freed.
-pub(crate) struct Landing<'a> {
-    staging: &'a Staging,
+pub(crate) struct Landing {
+    staging: Arc<Staging>,
     place: usize,
 }
 
-impl Landing<'_> {
+impl Landing {
     /// Its memory, as long as a full batch.
     pub fn span(&self) -> Span {
         self.staging.pages(self.place, 0, BLOCK_PAGES as u32)
     }
 }
 
-impl Drop for Landing<'_> {
+impl Drop for Landing {
     fn drop(&mut self) {
         // A place that cannot be emptied is not used again.
         if self.staging.free(self.place).is_ok() {
@@ -119,14 +119,14 @@ impl Staging {
     }
 
     /// Pages to receive others into, if any are there.
-    pub fn landing(&self) -> Option<Landing<'_>> {
+    pub fn landing(self: &Arc<Self>) -> Option<Landing> {
         let mut places = self.places.lock_unpoisoned();
         if places.landings == LANDINGS_MAX {
             return None;
         }
         let place = places.full.pop()?;
         places.landings += 1;
-        Some(Landing { staging: self, place })
+        Some(Landing { staging: Arc::clone(self), place })
     }
 
     /// The memory of one page.
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn landings_leave_places_for_pages_on_their_way() {
-        let Ok(staging) = Staging::new() else { return };
+        let Ok(staging) = Staging::new().map(Arc::new) else { return };
         let take_all = || (0..STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
         for _ in 0..2 {
             take_all().into_iter().for_each(|place| staging.left(place, true).expect("left"));

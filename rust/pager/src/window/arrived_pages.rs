@@ -6,18 +6,20 @@
 use std::io;
 
 use weft_paging::PAGE_BYTES;
-use weft_paging::inflight::Slot;
+use weft_paging::inflight::{Slot, low_bits};
 use weft_paging::mapped_addresses::Window;
+use weft_paging::readahead::Run;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
+use crate::page_bits::runs_of;
 use crate::page_hash::checksum_of;
-use crate::page_source::PAGE;
+use crate::page_source::{PAGE, PageReply};
 use crate::residency::lender_checksums::Checksums;
 use crate::residency::pages_in_transit::Landing;
-use crate::window::window_state::{Role, WindowState};
+use crate::window::window_state::WindowState;
 
 /// The content to install in pages.
 #[derive(Clone, Copy)]
@@ -53,12 +55,36 @@ pub(crate) struct RunPart {
 }
 
 impl WindowState {
+    /// Installs the pages that a read has brought, as [`install`](Self::install) does. If the reply's memory `is_movable`,
+    /// its pages are moved instead of copied.
+    ///
+    /// # Errors
+    /// As [`install`](Self::install).
+    pub fn install_reply(
+        &self,
+        slot: Slot,
+        run: Run,
+        reply: &PageReply,
+        is_movable: bool,
+        written: bool,
+    ) -> Result<(), FetchError> {
+        // Counted first, so that a thread that resumes finds its bytes in the statistics.
+        self.tally().count_fetched(&reply.home, reply.bytes as u64);
+        let part = |(index, count)| RunPart { slot, first: run.first, index, count };
+        for (index, count) in runs_of(!reply.zero_map & low_bits(run.count)) {
+            let pages = reply.pages.part(index as usize * PAGE, count as usize * PAGE).expect("as long as the run");
+            let content = if is_movable { Content::Pages(pages) } else { Content::Bytes(pages) };
+            self.install(part((index, count)), content, written)?;
+        }
+        runs_of(reply.zero_map).try_for_each(|zeros| self.install(part(zeros), Content::Zeros, written))
+    }
+
     /// Installs part of a run and wakes the threads that wait for any of its pages. Pages whose content was dropped
     /// since they were requested are skipped. With `written`, the pages count as written.
     ///
     /// # Errors
     /// The machine refused, for lack of memory. The remaining pages are not installed.
-    pub fn install(&self, part: RunPart, content: Content, written: bool, role: Role) -> Result<(), FetchError> {
+    pub fn install(&self, part: RunPart, content: Content, written: bool) -> Result<(), FetchError> {
         let RunPart { slot, first, index, count } = part;
         let mut done = 0;
         let mut tries = 0;
@@ -76,12 +102,10 @@ impl WindowState {
                     if let Why::Failed(error) = halt.why {
                         return Err(FetchError::not_installed(&error));
                     }
-                    self.await_change(role, &mut tries);
+                    self.await_change(&mut tries);
                 }
             }
         }
-        let wanted = self.in_flight().finish(slot, index, count);
-        self.wake_bits(first + u64::from(index), wanted);
         Ok(())
     }
 
@@ -104,8 +128,9 @@ impl WindowState {
             if kept >> index & 1 == 0 {
                 // The content is stale, or the page no longer ours: the waiting threads fault again and get the current
                 // state.
-                let _ = self.installer().wake(address, PAGE);
-                index += 1;
+                let stale = u64::from((kept >> index).trailing_zeros().min(count - index)).min(contiguous / PAGE_BYTES);
+                let _ = self.installer().wake(address, stale as usize * PAGE);
+                index += stale as u32;
                 continue;
             }
             let run = (kept >> index).trailing_ones().min(count - index);
@@ -240,7 +265,7 @@ impl WindowState {
 
     /// Memory to receive `count` pages into, so that they can be moved into the window. `None` if there are too few to use up
     /// a landing for, or if no page has to leave: then there is no checksum to tell whether one was changed.
-    pub fn movable_landing(&self, count: u32) -> Option<Landing<'_>> {
+    pub fn movable_landing(&self, count: u32) -> Option<Landing> {
         let pays = 2 * u64::from(count) > BLOCK_PAGES && self.limit().is_some();
         self.local().filter(|_| pays)?.staging.as_ref()?.landing()
     }

@@ -3,80 +3,54 @@
 //! Only these functions read the userfaultfd, and they hold the window lock exclusively while they do.
 
 use std::io;
-use std::sync::RwLockWriteGuard;
 
 use weft_paging::PAGE_BYTES;
+use weft_paging::faults::Fault;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
-use crate::children::forked_child::Child;
+use crate::children::child_faults::Child;
 use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
-use crate::faults::dispatch::Fault;
 use crate::lost_pages::announce;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
-use crate::window::window_state::{Role, WindowState};
+use crate::window::window_state::WindowState;
 
-/// What a look for a fault found.
-pub(crate) enum Look {
-    Found(Fault),
-    Nothing,
-    /// Another thread uses the window, so a fault may be waiting.
-    Busy,
-}
+/// Most messages that one system call reads.
+const MESSAGES_MAX: usize = 64;
 
 impl WindowState {
-    /// Returns the next fault to resolve, after handling the events before it. `None` if there is none.
+    /// Appends the pending faults, and handles the events among them. Returns whether there was an event.
     ///
     /// # Errors
     /// The userfaultfd can no longer be read.
-    pub fn next_fault(&self) -> io::Result<Option<Fault>> {
-        match self.dispatch().kept() {
-            Some(fault) => Ok(Some(fault)),
-            None => self.read_fault(self.addresses_mut()),
-        }
-    }
-
-    /// Like [`next_fault`](Self::next_fault), but does not wait for another thread that uses the window: a thread that
-    /// sleeps for the lock costs its holder, who is about to wake the program, a system call.
-    ///
-    /// # Errors
-    /// The userfaultfd can no longer be read.
-    pub fn look_for_fault(&self) -> io::Result<Look> {
-        if let Some(fault) = self.dispatch().kept() {
-            return Ok(Look::Found(fault));
-        }
-        let Some(window) = self.try_addresses_mut() else { return Ok(Look::Busy) };
-        Ok(self.read_fault(window)?.map_or(Look::Nothing, Look::Found))
-    }
-
-    fn read_fault(&self, mut window: RwLockWriteGuard<'_, Window>) -> io::Result<Option<Fault>> {
-        loop {
-            let installed = self.installed();
-            match self.uffd().next()? {
-                None => return Ok(None),
-                Some(message) => {
-                    if let Some(fault) = self.handle_message(&mut window, message, installed) {
-                        return Ok(Some(fault));
-                    }
-                }
+    pub fn read_faults(&self, faults: &mut Vec<Fault>) -> io::Result<bool> {
+        let mut window = self.addresses_mut();
+        let (now, mut has_event) = (clock::now(), false);
+        let mut each = |message| match message {
+            Message::Fault { address, write, thread } => match window.offset_at(address) {
+                Some(offset) => faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: now }),
+                None => self.refuse(address),
+            },
+            event => {
+                has_event = true;
+                self.handle_event(&mut window, event);
             }
-        }
+        };
+        while self.uffd().read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {}
+        Ok(has_event)
     }
 
-    /// Reads all faults that wait to be read, and keeps them for later. Those read afterwards began after this call.
-    pub fn keep_waiting_faults(&self) {
-        self.read_messages(false);
-        self.dispatch().note_quiet(clock::now());
-    }
-
-    /// Reads messages until it has handled an event; faults read on the way are kept for later. Returns `false` if
-    /// there was no event: another thread has read it.
-    pub fn handle_event(&self) -> bool {
-        self.read_messages(true)
+    /// Handles the pending events, and passes the faults before them to the first loop. Returns `false` if there was no
+    /// event: another thread has read it.
+    pub fn handle_events(&self) -> bool {
+        let mut faults = Vec::new();
+        let has_event = self.read_faults(&mut faults).unwrap_or(false);
+        faults.into_iter().for_each(|fault| self.inboxes()[0].push(fault));
+        has_event
     }
 
     /// Locks the window when it matches the address space, for a thread that is about to take or drop what is mapped there.
@@ -93,49 +67,13 @@ impl WindowState {
                 return window;
             }
             drop(window);
-            self.await_change(Role::FaultThread, &mut tries);
+            self.await_change(&mut tries);
         }
     }
 
-    /// Handles events, and keeps faults for later. Ends after the first event, if wanted, and returns whether there was
-    /// one then.
-    fn read_messages(&self, ends_at_event: bool) -> bool {
-        let mut window = self.addresses_mut();
-        let mut kept = false;
-        let heeded = loop {
-            let installed = self.installed();
-            let Ok(Some(message)) = self.uffd().next() else { break false };
-            match self.handle_message(&mut window, message, installed) {
-                None if ends_at_event => break true,
-                None => {}
-                Some(fault) => {
-                    self.dispatch().keep(fault);
-                    kept = true;
-                }
-            }
-        };
-        drop(window);
-        if kept {
-            // The other fault threads cannot see these faults on the userfaultfd any more, so ring them.
-            self.dispatch().ring_all();
-        }
-        heeded
-    }
-
-    /// Handles one message: applies an event, or returns a fault together with the number of pages `installed` before
-    /// it was read.
-    fn handle_message(&self, window: &mut Window, message: Message, installed: u64) -> Option<Fault> {
-        match message {
-            Message::Fault { address, write, thread } => {
-                let Some(offset) = window.offset_at(address) else {
-                    self.refuse(address);
-                    return None;
-                };
-                let now = clock::now();
-                let (deadline, overdue) = self.dispatch().deadline_at(now);
-                let page = offset / PAGE_BYTES;
-                return Some(Fault { page, write, thread, since: now, deadline, installed, overdue });
-            }
+    fn handle_event(&self, window: &mut Window, event: Message) {
+        match event {
+            Message::Fault { .. } => unreachable!("a fault is no event"),
             Message::Remove { start, end } => self.content_dropped(window, start, end),
             Message::Fork { descriptor } => self.forked(window, descriptor),
             Message::Unmap { start, end } => {
@@ -150,7 +88,6 @@ impl WindowState {
             }
         }
         self.counters().events.add(1);
-        None
     }
 
     /// The process has forked. While the window is locked, no page leaves or is dropped, so this is what the child has.
@@ -168,7 +105,7 @@ impl WindowState {
         }
         let Some(first) = window.pieces().first() else { return };
         let span = span_at(first.address - first.offset, self.children().watched_bytes());
-        self.children().serve(Child { window: window.clone(), span, uffd, memory, patience: self.fault_deadline() });
+        self.children().serve(Child { window: window.clone(), span, uffd, memory });
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,

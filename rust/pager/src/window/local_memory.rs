@@ -45,7 +45,7 @@ pub(crate) struct LocalMemory {
     /// What the home nodes have of pages that the kernel counts as written, but which the program may not have changed.
     pub home_checksums: HomeChecksums,
     /// Pages on their way home. `None` for a read-only window: its pages can be dropped at any time.
-    pub staging: Option<Staging>,
+    pub staging: Option<Arc<Staging>>,
     /// The compressed pages; `None` if pages are not compressed.
     pub compressed: Option<Arc<Mutex<Tier>>>,
     /// See [`Options::outgrows_machine`].
@@ -82,7 +82,7 @@ impl LocalMemory {
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
             home_checksums: HomeChecksums::new(if writable { pages } else { 0 }),
-            staging: if writable { Some(Staging::new()?) } else { None },
+            staging: if writable { Some(Arc::new(Staging::new()?)) } else { None },
             outgrows_machine: options.outgrows_machine,
             forecast: WriteForecast::default(),
             memory: OwnMemory::open()?,

@@ -1,4 +1,4 @@
-//! Brings pages back from the tier into the window.
+//! Brings pages back into the window from the tier, and from staging while they are being evicted.
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::readahead::WINDOW_PAGES_MAX;
@@ -9,7 +9,7 @@ use crate::FetchError;
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom, decompress_own};
 use crate::page_source::PAGE;
 use crate::window::arrived_pages::Content;
-use crate::window::window_state::{Role, WindowState};
+use crate::window::window_state::WindowState;
 
 /// Pages that are installed with one system call. They stay in the CPU's cache until then.
 const RESTORED_PAGES: usize = 16;
@@ -33,14 +33,7 @@ impl Restorer {
     ///
     /// # Errors
     /// The machine refused, for lack of memory. The remaining pages stay in the tier.
-    pub fn restore(
-        &mut self,
-        target: &WindowState,
-        first: u64,
-        end: u64,
-        written: bool,
-        role: Role,
-    ) -> Result<u64, FetchError> {
+    pub fn restore(&mut self, target: &WindowState, first: u64, end: u64, written: bool) -> Result<u64, FetchError> {
         let (mut page, mut restored, mut tries) = (first, 0, 0);
         while page < end {
             // While this is held, the program drops no page, and none leaves again.
@@ -62,7 +55,7 @@ impl Restorer {
             match result {
                 Ok(()) => {}
                 Err(Halt { why: Why::Failed(error), .. }) => return Err(FetchError::not_installed(&error)),
-                Err(_) => target.await_change(role, &mut tries),
+                Err(_) => target.await_change(&mut tries),
             }
         }
         Ok(restored)
@@ -86,10 +79,42 @@ impl Restorer {
 }
 
 impl WindowState {
+    /// Resolves a fault on a page that is leaving, from its content in staging. Returns `false` if it is not leaving.
+    pub fn bring_back(&self, page: u64) -> bool {
+        let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) else { return false };
+        let mut tries = 0;
+        loop {
+            let window = self.addresses();
+            let in_flight = self.in_flight();
+            let (Some((place, index)), Some((address, _))) =
+                (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
+            else {
+                return false;
+            };
+            // Counts as written: should its home refuse it, this is the only copy.
+            match self.installer().copy(address, staging.page(place, index), false) {
+                Ok(()) => {
+                    self.arrived(page, 1, None);
+                    self.counters().pages_brought_back.add(1);
+                    return true;
+                }
+                Err(Halt { why: Why::Changing, .. }) => {
+                    drop(in_flight);
+                    drop(window);
+                    self.await_change(&mut tries);
+                }
+                Err(_) => {
+                    let _ = self.installer().wake(address, PAGE);
+                    return true;
+                }
+            }
+        }
+    }
+
     /// Brings a page back if it is in the tier, for a thread without a [`Restorer`]. Returns whether it did.
-    pub fn restore_one(&self, page: u64, role: Role) -> bool {
+    pub fn restore_one(&self, page: u64) -> bool {
         let is_compressed = self.tier().is_some_and(|tier| tier.has(page));
-        is_compressed && matches!(Restorer::default().restore(self, page, page + 1, false, role), Ok(1))
+        is_compressed && matches!(Restorer::default().restore(self, page, page + 1, false), Ok(1))
     }
 
     /// How many pages from `page` on may be brought together: from the tier, or by one request.

@@ -6,23 +6,22 @@
 //!   The kernel lets the program continue as soon as an event is *read*. This lock ensures that no thread is between
 //!   the check "this content is still valid" and the `ioctl` that installs it while another thread reads that the
 //!   content was dropped.
-//! * `in_flight`: which pages are being fetched, and by which thread.
+//! * `in_flight`: which pages of the reads in flight are stale.
 //! * the compressed tier.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::directory::{Owner, PageDirectory};
 use weft_paging::inflight::{InFlight, Slot};
 use weft_paging::mapped_addresses::Window;
-use weft_paging::readahead::{Prefetcher, WINDOW_PAGES_MAX};
+use weft_paging::readahead::{Prefetcher, Run, WINDOW_PAGES_MAX};
 use weft_paging::statistics::Statistics;
 use weft_paging::touch_order::TouchRecorder;
 use weft_paging::written_ranges::RunSet;
-use weft_sys::clock;
 use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
@@ -32,13 +31,11 @@ use crate::FetchError;
 use crate::children::forked_child::Children;
 use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
+use crate::dialers::Dialers;
 use crate::error_messages::PagerError;
-use crate::faults::dispatch::{Dispatch, Fault};
-use crate::faults::distance::Distance;
-use crate::faults::timed_out_lenders::Suspects;
 use crate::lost_pages::{LostPages, announce};
 use crate::mapped_lender_memory::SharedParts;
-use crate::options::{BATCHES_MAX, CALLER_SLOTS, LocalBudget, Options, RegionMode, SERVERS};
+use crate::options::{LocalBudget, Options, RegionMode};
 use crate::page_hash::checksum;
 use crate::page_operations::{Installer, SameProcess};
 use crate::page_source::{PAGE, PageSource};
@@ -46,6 +43,7 @@ use crate::refusing_lenders::RefusingLenders;
 use crate::residency::pinned_page_checksums::PinnedWrites;
 use crate::residency::share_of_free_memory::{Share, limit_of};
 use crate::setup::{check_options, open_pagemap, open_uffd};
+use crate::window::inbox::Inbox;
 use crate::window::keeper::Keeper;
 use crate::window::local_memory::LocalMemory;
 
@@ -53,14 +51,6 @@ use crate::window::local_memory::LocalMemory;
 const YIELDS_MAX: u32 = 64;
 /// How long to sleep between tries: the thread that makes the change only has to be scheduled.
 const CHANGE_PAUSE: Duration = Duration::from_micros(50);
-
-/// Which kind of thread installs pages. A fault thread reads a kernel event that blocks the installation; other threads
-/// leave that to the fault threads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Role {
-    FaultThread,
-    Caller,
-}
 
 /// Where a window's pages come from.
 pub(crate) enum Origin {
@@ -86,7 +76,10 @@ pub(crate) struct WindowState {
     mode: RegionMode,
     origin: Origin,
     kernel: Kernel,
-    dispatch: Dispatch,
+    /// One for each fault loop.
+    inboxes: Vec<Inbox>,
+    dialers: Arc<Dialers>,
+    fault_deadline: Duration,
     fetches: Fetches,
     local: Option<LocalMemory>,
     share: Share,
@@ -111,7 +104,6 @@ struct Kernel {
 struct Fetches {
     in_flight: Mutex<InFlight>,
     prefetcher: Mutex<Box<dyn Prefetcher>>,
-    distance: Distance,
     touches: Mutex<TouchRecorder>,
     reuses_pages: bool,
 }
@@ -128,7 +120,6 @@ struct Writes {
 /// What the home nodes failed to do.
 struct Failures {
     lost: LostPages,
-    suspects: Suspects,
     refusing: RefusingLenders,
 }
 
@@ -162,8 +153,8 @@ impl WindowState {
             }
             made => made.and_then(Result::ok),
         };
-        let servers = options.threads + if options.inline_faults { SERVERS } else { 0 };
-        let children = Children::default();
+        let dialers = Arc::<Dialers>::default();
+        let children = Children::new(options, &dialers);
         children.watch_until(span.len() as u64);
         Ok(Self {
             pages,
@@ -177,32 +168,26 @@ impl WindowState {
                 pagemap: open_pagemap()?,
                 zeros: Mapping::anonymous(PAGE, true).map_err(PagerError::system("map a page of zeros"))?,
             },
-            dispatch: Dispatch::new(options.threads, options.fault_deadline)
-                .map_err(PagerError::system("make a doorbell"))?,
+            inboxes: std::iter::repeat_with(Inbox::new)
+                .take(options.threads)
+                .collect::<Result<_, _>>()
+                .map_err(PagerError::system("make an eventfd"))?,
+            dialers,
+            fault_deadline: options.fault_deadline,
             fetches: Fetches {
-                in_flight: Mutex::new(InFlight::new(servers * (BATCHES_MAX + 1) + CALLER_SLOTS)),
+                in_flight: Mutex::default(),
                 prefetcher: Mutex::new(options.readahead.prefetcher(limit.unwrap_or(pages))),
-                distance: Distance::unknown(),
                 touches: Mutex::new(TouchRecorder::new(pages)),
                 reuses_pages: options.reuses_pages,
             },
             local,
             share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
             writes: Writes { are_tracked, ..Writes::default() },
-            failures: Failures {
-                lost: LostPages::new(name.to_owned()),
-                suspects: Suspects::default(),
-                refusing: RefusingLenders::default(),
-            },
+            failures: Failures { lost: LostPages::new(name.to_owned()), refusing: RefusingLenders::default() },
             children: Arc::new(children),
             tally: Tally::default(),
             stopping: AtomicBool::new(false),
         })
-    }
-
-    /// The same state, for a window whose forked children are served.
-    pub fn with_children(self, children: Children) -> Self {
-        Self { children: Arc::new(children), ..self }
     }
 
     /// How many pages the window has.
@@ -230,15 +215,6 @@ impl WindowState {
         self.kernel.window.write_unpoisoned()
     }
 
-    /// As [`addresses_mut`](Self::addresses_mut); `None` if another thread holds the lock.
-    pub fn try_addresses_mut(&self) -> Option<RwLockWriteGuard<'_, Window>> {
-        match self.kernel.window.try_write() {
-            Ok(window) => Some(window),
-            Err(TryLockError::WouldBlock) => None,
-            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
-        }
-    }
-
     /// Reports the window's faults and events.
     pub fn uffd(&self) -> &Uffd {
         &self.kernel.uffd
@@ -264,14 +240,19 @@ impl WindowState {
         self.kernel.zeros.span()
     }
 
-    /// The fault threads, and the faults that wait for them.
-    pub fn dispatch(&self) -> &Dispatch {
-        &self.dispatch
+    /// The inboxes of the fault loops. The first loop reads the userfaultfd.
+    pub fn inboxes(&self) -> &[Inbox] {
+        &self.inboxes
+    }
+
+    /// The threads that make connections.
+    pub fn dialers(&self) -> &Arc<Dialers> {
+        &self.dialers
     }
 
     /// How long a fault may take.
     pub fn fault_deadline(&self) -> Duration {
-        self.dispatch.fault_deadline()
+        self.fault_deadline
     }
 
     /// The pages that are being fetched, or are leaving.
@@ -282,11 +263,6 @@ impl WindowState {
     /// Decides what is fetched ahead.
     pub fn prefetcher(&self) -> MutexGuard<'_, Box<dyn Prefetcher>> {
         self.fetches.prefetcher.lock_unpoisoned()
-    }
-
-    /// How far the home nodes are.
-    pub fn distance(&self) -> &Distance {
-        &self.fetches.distance
     }
 
     /// The order in which pages were first touched.
@@ -344,11 +320,6 @@ impl WindowState {
         &self.failures.lost
     }
 
-    /// Home nodes that let a fault time out.
-    pub fn suspects(&self) -> &Suspects {
-        &self.failures.suspects
-    }
-
     /// Home nodes that refused pages lately.
     pub fn refusing(&self) -> &RefusingLenders {
         &self.failures.refusing
@@ -377,7 +348,7 @@ impl WindowState {
     /// Tells the window's threads to end.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        self.dispatch.ring_all();
+        self.inboxes.iter().for_each(|inbox| inbox.waker.wake());
     }
 
     /// Whether they are to end.
@@ -414,9 +385,16 @@ impl WindowState {
         Some(self.local.as_ref()?.limit()?.min(self.pages))
     }
 
-    /// Pages `first..end` without those at both ends that are in local memory.
-    pub fn trim(&self, first: u64, end: u64) -> Range<u64> {
-        if self.local.is_some() { self.share.trim(first, end) } else { first..end }
+    /// A run without the pages at both ends that are in local memory.
+    pub fn trim(&self, run: Run) -> Run {
+        let pages = if self.local.is_some() { self.share.trim(run.first, run.pages().end) } else { run.pages() };
+        Run { first: pages.start, count: (pages.end - pages.start) as u32 }
+    }
+
+    /// The pages of a run that are known to be in local memory, as bits.
+    pub fn resident(&self, run: Run) -> u64 {
+        let pages = run.pages().rev().filter(|_| self.local.is_some());
+        pages.fold(0, |bits, page| bits << 1 | u64::from(self.share.has(page)))
     }
 
     /// Returns when every page that was in the window before the call is recorded as being there, with its checksum.
@@ -452,26 +430,6 @@ impl WindowState {
         }
     }
 
-    /// Takes room for a fetch of `count` pages; returns how many it may fetch, at least one. `None`: a fetch ahead of any
-    /// touch does not wait for room. One that `must_not_wait` gets it in any case.
-    pub fn take_room(&self, count: u32, deadline: Instant, ahead: bool, must_not_wait: bool) -> Option<u32> {
-        let Some(local) = &self.local else { return Some(count) };
-        if local.budget.try_take(count.into()) {
-            return Some(count);
-        }
-        if ahead {
-            return None;
-        }
-        if must_not_wait {
-            local.budget.take_always(1);
-            return Some(1);
-        }
-        let start = clock::now();
-        let fitting = local.budget.take_for_fault(count, start, deadline);
-        self.counters().room_wait_us.add(clock::since(start).as_micros() as u64);
-        Some(fitting)
-    }
-
     /// Gives back the room for pages that are not fetched.
     pub fn give_room_back(&self, count: u32) {
         if let Some(local) = &self.local {
@@ -479,32 +437,27 @@ impl WindowState {
         }
     }
 
-    /// Records a fetch of `count` pages from `first` on, in the slot that `begin` takes. Pages that are in the compressed tier
-    /// will not be installed: their home nodes may have older content.
-    pub fn begin_fetch(
-        &self,
-        in_flight: &mut InFlight,
-        first: u64,
-        count: u32,
-        begin: impl FnOnce(&mut InFlight) -> Option<Slot>,
-    ) -> Option<Slot> {
-        let slot = begin(in_flight)?;
+    /// Records a fetch of `count` pages from `first` on. Pages that are in the compressed tier will not be installed: their
+    /// home nodes may have older content.
+    pub fn begin_fetch(&self, first: u64, count: u32) -> Slot {
+        let mut in_flight = self.in_flight();
+        let slot = in_flight.begin(first, count);
         in_flight.drop_pages(slot, self.tier().map_or(0, |tier| tier.unfetchable(first, count)));
-        Some(slot)
+        slot
     }
 
-    /// Ends a fetch for which room was taken. Returns the unfinished pages for which threads wait, as bits.
-    pub fn end_fetch(&self, slot: Slot, count: u32) -> u64 {
+    /// Ends a fetch for which room was taken.
+    pub fn end_fetch(&self, slot: Slot, count: u32) {
         self.give_room_back(count);
-        self.in_flight().end(slot)
+        self.in_flight().end(slot);
     }
 
     /// Gives `page` up: announces the loss, and makes every touch raise SIGBUS, also for the threads that wait now.
-    pub fn give_up(&self, page: u64, error: &Arc<FetchError>, role: Role) {
-        if self.restore_one(page, role) {
+    pub fn give_up(&self, page: u64, error: &FetchError) {
+        if self.restore_one(page) {
             return;
         }
-        if self.lost().insert(page, error) {
+        if self.lost().insert(page, &Arc::new(error.clone())) {
             announce(self.lost().region(), page * PAGE_BYTES, &error.node, error.code, &error.detail);
             self.counters().pages_lost.add(1);
         }
@@ -516,7 +469,7 @@ impl WindowState {
                 Ok(()) => return,
                 Err(Halt { why: Why::Changing, .. }) => {
                     drop(window);
-                    self.await_change(role, &mut tries);
+                    self.await_change(&mut tries);
                 }
                 Err(Halt { why, .. }) => {
                     // The page is present after all, or no longer ours, or there is no memory even for the mark. The
@@ -533,54 +486,17 @@ impl WindowState {
         }
     }
 
-    /// Gives up the pages from `first` on whose bits are set.
-    pub fn give_up_bits(&self, first: u64, mut bits: u64, error: &Arc<FetchError>, role: Role) {
-        while bits != 0 {
-            self.give_up(first + u64::from(bits.trailing_zeros()), error, role);
-            bits &= bits - 1;
+    /// Wakes the threads that wait for a page; they try again.
+    pub fn wake(&self, page: u64) {
+        if let Some((address, _)) = self.addresses().address_of(page * PAGE_BYTES) {
+            let _ = self.installer().wake(address, PAGE);
         }
     }
 
-    /// How many pages were installed so far.
-    pub fn installed(&self) -> u64 {
-        self.counters().pages_installed.get() + self.counters().pages_zero.get()
-    }
-
-    /// Whether the page was installed after the fault was read. This happens when the reading thread was descheduled
-    /// and another thread fetched the page as part of a run. Checks the page tables only if any page was installed
-    /// meanwhile.
-    pub fn has_arrived(&self, fault: &Fault) -> bool {
-        if self.installed() == fault.installed {
-            return false;
-        }
-        let Some((address, _)) = self.addresses().address_of(fault.page * PAGE_BYTES) else {
-            return false;
-        };
-        let mut is_there = false;
-        // If the kernel cannot tell, the page is fetched again and found present.
-        let _ = self.pagemap().resident(address, address + PAGE_BYTES, |_, _| is_there = true);
-        is_there
-    }
-
-    /// Wakes the threads that wait for the pages from `first` on whose bits are set; they try again.
-    pub fn wake_bits(&self, first: u64, mut bits: u64) {
-        if bits == 0 {
-            return;
-        }
-        let window = self.addresses();
-        while bits != 0 {
-            let page = first + u64::from(bits.trailing_zeros());
-            if let Some((address, _)) = window.address_of(page * PAGE_BYTES) {
-                let _ = self.installer().wake(address, PAGE);
-            }
-            bits &= bits - 1;
-        }
-    }
-
-    /// Pages cannot be installed while the address space changes. A fault thread reads the event that blocks it; other
-    /// threads wait for a fault thread to do so.
-    pub fn await_change(&self, role: Role, tries: &mut u32) {
-        if role == Role::FaultThread && self.handle_event() {
+    /// Pages cannot be installed while the address space changes. Reads the event that blocks it, or waits for the thread
+    /// that caused the event to resume.
+    pub fn await_change(&self, tries: &mut u32) {
+        if self.handle_events() {
             return;
         }
         *tries += 1;

@@ -3,16 +3,15 @@
 
 pub mod pinned;
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use weft_pager::FetchError;
-use weft_pager::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX, ReplyHead};
-use weft_pager::{Options, Pager, PagerError, RegionMode};
+use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply, PageSink, PageSource, RUN_PAGES_MAX};
+use weft_pager::{Options, Pager, PagerError, Reactor, RegionMode};
 use weft_sys::memory::Span;
 
 pub const PAGE: usize = 4096;
@@ -29,7 +28,8 @@ pub struct Home {
     pub asked: Mutex<Vec<(u64, u32)>>,
     /// Replies that begin with one of these pages are delayed.
     stalled: Mutex<Range<u64>>,
-    moved: Condvar,
+    /// While set, a channel blocks its thread when it gets a read, so that a fault loop reads no event either.
+    pub blocks: AtomicBool,
     /// While set, channels do not keep their deadlines either.
     pub stuck: AtomicBool,
     /// While set, every request fails at once.
@@ -55,7 +55,7 @@ impl Home {
             pages: Mutex::new(pages),
             asked: Mutex::default(),
             stalled: Mutex::new(0..0),
-            moved: Condvar::new(),
+            blocks: AtomicBool::new(false),
             stuck: AtomicBool::new(false),
             refuses_reads: AtomicBool::new(false),
             refuses_writes: AtomicBool::new(false),
@@ -86,7 +86,6 @@ impl Home {
     /// Delays only replies that begin with one of these pages.
     pub fn stall_pages(&self, pages: Range<u64>) {
         *self.stalled.lock().unwrap() = pages;
-        self.moved.notify_all();
     }
 
     pub fn asked(&self) -> Vec<(u64, u32)> {
@@ -119,8 +118,8 @@ pub fn await_that(condition: impl Fn() -> bool) {
 pub struct Source(pub Arc<Home>);
 
 impl PageSource for Source {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Ok(Box::new(Channel { home: Arc::clone(&self.0), posted: VecDeque::new(), begun: None }))
+    fn channel(&self) -> Box<dyn PageChannel> {
+        Box::new(Channel { home: Arc::clone(&self.0), posted: Vec::new() })
     }
 
     fn home(&self, page: u64) -> Arc<str> {
@@ -134,65 +133,51 @@ impl PageSource for Source {
 
 struct Channel {
     home: Arc<Home>,
-    posted: VecDeque<(u64, u32)>,
-    begun: Option<Vec<u8>>,
+    posted: Vec<PageRead>,
 }
 
 fn timed_out() -> FetchError {
     FetchError { node: "even".into(), code: "timed_out", detail: "no answer by the deadline".into(), temporary: true }
 }
 
+impl Home {
+    /// The end of a read; `None` while it is stalled.
+    fn reply(self: &Arc<Self>, read: &PageRead) -> Option<Result<PageReply, FetchError>> {
+        if self.refuses_reads.load(Ordering::Relaxed) {
+            return Some(Err(timed_out()));
+        }
+        if self.stalled.lock().unwrap().contains(&read.page) {
+            return (weft_sys::clock::now() >= read.deadline && !self.stuck.load(Ordering::Relaxed))
+                .then(|| Err(timed_out()));
+        }
+        let mut reply =
+            PageReply { pages: read.into, zero_map: 0, bytes: 0, home: Source(Arc::clone(self)).home(read.page) };
+        for (index, page) in self.pages.lock().unwrap()[read.page as usize..][..read.count as usize].iter().enumerate()
+        {
+            // The place of a zero page is undefined, and must not be installed.
+            read.into.part(index * PAGE, PAGE).expect("inside").copy_from(page.as_deref().unwrap_or(&[0xEE; PAGE]));
+            reply.zero_map |= u64::from(page.is_none()) << index;
+            reply.bytes += page.as_ref().map_or(0, |bytes| bytes.len());
+        }
+        self.bytes_sent.fetch_add(reply.bytes as u64, Ordering::Relaxed);
+        Some(Ok(reply))
+    }
+}
+
 impl PageChannel for Channel {
-    fn post(&mut self, page: u64, count: u32, _deadline: Instant) -> Result<(), FetchError> {
+    fn submit(&mut self, read: PageRead) {
+        let PageRead { page, count, .. } = read;
         assert!(count >= 1 && count <= Source(Arc::clone(&self.home)).run_at(page), "{count} pages at {page}");
         self.home.asked.lock().unwrap().push((page, count));
-        if self.home.refuses_reads.load(Ordering::Relaxed) {
-            return Err(timed_out());
-        }
-        self.posted.push_back((page, count));
-        Ok(())
+        await_that(|| !self.home.blocks.load(Ordering::Relaxed));
+        self.posted.push(read);
     }
 
-    fn begin(&mut self, into: Span, deadline: Instant) -> Result<ReplyHead, FetchError> {
-        let (first, count) = self.posted.pop_front().expect("something was posted");
-        let mut stalled = self.home.stalled.lock().unwrap();
-        while stalled.contains(&first) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() && !self.home.stuck.load(Ordering::Relaxed) {
-                return Err(timed_out());
-            }
-            stalled = self.home.moved.wait_timeout(stalled, left.max(Duration::from_millis(5))).unwrap().0;
+    fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>) {
+        self.posted.retain(|read| self.home.reply(read).map(|result| done.push((read.id, result))).is_none());
+        if !self.posted.is_empty() {
+            reactor.wake_at(reactor.now() + Duration::from_millis(1));
         }
-        drop(stalled);
-        let pages = self.home.pages.lock().unwrap();
-        let (mut zero_map, mut payload) = (0u64, Vec::new());
-        for index in 0..u64::from(count) {
-            match &pages[(first + index) as usize] {
-                None => zero_map |= 1 << index,
-                Some(bytes) => payload.extend_from_slice(bytes),
-            }
-        }
-        self.home.bytes_sent.fetch_add(payload.len() as u64, Ordering::Relaxed);
-        // Like a socket, return what has arrived so far: here a page and a half.
-        let filled = payload.len().min(PAGE + PAGE / 2);
-        into.copy_from(&payload[..filled]);
-        let head = ReplyHead { zero_map, bytes: payload.len(), filled };
-        self.begun = (filled < head.bytes).then_some(payload);
-        Ok(head)
-    }
-
-    fn fill(&mut self, into: Span, filled: usize, at_least: usize, _deadline: Instant) -> Result<usize, FetchError> {
-        let payload = self.begun.as_ref().expect("a reply was begun and is not all there");
-        let end = (at_least + 100).min(payload.len());
-        into.part(filled, end - filled).expect("inside").copy_from(&payload[filled..end]);
-        if end == payload.len() {
-            self.begun = None;
-        }
-        Ok(end)
-    }
-
-    fn outstanding(&self) -> usize {
-        self.posted.len() + usize::from(self.begun.is_some())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads ahead of walks as [`StridedReadahead`] does, and detects a new working set: a block of 64 pages in which
+//! Reads ahead of walks as [`super::StridedReadahead`] does, for each thread, and detects a new working set: a block of 64 pages in which
 //! several recent faults lie is fetched as a whole.
 //!
 //! A program that turns to another part of its data faults all over it, in no order, and each page would cost a fault
@@ -8,7 +8,8 @@
 //! the fault after it would wait for 64 pages. So blocks are left alone while the recent faults are spread over more
 //! memory than there is room for, and for a while after a block was needed again soon.
 
-use super::{Advice, Ahead, Prefetcher, Run, StridedReadahead, WINDOW_PAGES_MAX};
+use super::per_thread::PerThread;
+use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
 
 /// Recent faults that count. Spread evenly over 256 MiB, one of them lies in each block.
 const RECENT_MAX: usize = 1024;
@@ -28,7 +29,7 @@ const NONE: u64 = u64::MAX;
 /// Read-ahead for walks, and for blocks with many faults.
 #[derive(Clone, Debug)]
 pub struct DenseReadahead {
-    strided: StridedReadahead,
+    scans: PerThread,
     /// The blocks of the last faults that continued no walk, in a ring.
     recent: [u64; RECENT_MAX],
     /// How many of them lie in each group.
@@ -51,7 +52,7 @@ impl DenseReadahead {
     /// For a window of which `room_pages` may be in local memory.
     pub fn new(room_pages: u64) -> Self {
         Self {
-            strided: StridedReadahead::default(),
+            scans: PerThread::default(),
             recent: [NONE; RECENT_MAX],
             in_group: Box::new([0; GROUPS]),
             recent_count: 0,
@@ -95,7 +96,12 @@ fn group_of(block: u64) -> usize {
 
 impl Prefetcher for DenseReadahead {
     fn advise(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Advice {
-        let advice = self.strided.advise(page, under_way, limit);
+        self.advise_touch(&Touch { page, thread: 0, under_way, limit, is_resident: &|_| false })
+    }
+
+    fn advise_touch(&mut self, touch: &Touch<'_>) -> Advice {
+        let Touch { page, under_way, limit, .. } = *touch;
+        let advice = self.scans.advise(touch);
         if under_way || advice != Advice::ONE {
             return advice;
         }
@@ -126,6 +132,6 @@ impl Prefetcher for DenseReadahead {
     }
 
     fn set_batches_ahead(&mut self, batches: usize) {
-        self.strided.set_batches_ahead(batches);
+        self.scans.set_batches_ahead(batches);
     }
 }

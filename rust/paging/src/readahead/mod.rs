@@ -4,8 +4,11 @@
 //! and which to request in advance. It knows nothing of home nodes; `limit` tells it how many pages one request may
 //! fetch.
 
+use std::ops::Range;
+
 mod dense;
 mod none;
+mod per_thread;
 mod recorded;
 mod sequential;
 mod strided;
@@ -23,8 +26,8 @@ pub const SINGLES_AHEAD_MAX: u32 = 16;
 
 /// Batches requested ahead of a walk that is followed alone, where requests arrive at once.
 pub const BATCHES_AHEAD: usize = 2;
-/// Most of them, however far the home node is: 2 MiB, which a link of a gigabit carries in 17 ms.
-pub const BATCHES_AHEAD_MAX: usize = 8;
+/// Most of them, however far the lender is: 4 MiB, which a link of ten gigabits carries in 3 ms.
+pub const BATCHES_AHEAD_MAX: usize = 16;
 
 /// Consecutive pages, fetched by one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +36,18 @@ pub struct Run {
     pub first: u64,
     /// How many pages there are; 0 if there is nothing to fetch.
     pub count: u32,
+}
+
+impl Run {
+    /// Whether `page` is one of its pages.
+    pub fn has(self, page: u64) -> bool {
+        page.wrapping_sub(self.first) < u64::from(self.count)
+    }
+
+    /// Its pages.
+    pub fn pages(self) -> Range<u64> {
+        self.first..self.first + u64::from(self.count)
+    }
 }
 
 /// Runs to request before they are touched, in the order in which they are likely to be.
@@ -81,11 +96,30 @@ impl Advice {
     pub const ONE: Self = Self { now: 1, ahead: Ahead::NONE };
 }
 
+/// A fault, with what a policy may ask about the memory around it.
+pub struct Touch<'a> {
+    /// The touched page.
+    pub page: u64,
+    /// The faulting thread; 0 if unknown.
+    pub thread: u32,
+    /// As in [`Prefetcher::advise`].
+    pub under_way: bool,
+    /// As in [`Prefetcher::advise`].
+    pub limit: &'a dyn Fn(u64) -> u32,
+    /// Whether all pages of a range are resident, so that a scan crosses them without a fault.
+    pub is_resident: &'a dyn Fn(Range<u64>) -> bool,
+}
+
 /// A read-ahead policy.
 pub trait Prefetcher: Send {
     /// What to fetch for a fault on `page`, which may be `under_way` because it was requested ahead. `limit(page)` is
     /// the most pages that one request from `page` on may fetch; 0 past the window's end.
     fn advise(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Advice;
+
+    /// As [`advise`](Self::advise), for policies that tell threads apart.
+    fn advise_touch(&mut self, touch: &Touch<'_>) -> Advice {
+        self.advise(touch.page, touch.under_way, touch.limit)
+    }
 
     /// Sets how many batches are requested ahead of a walk without others beside it. Far home nodes need more than
     /// [`BATCHES_AHEAD`], or the link is empty while each request travels.
@@ -211,6 +245,34 @@ mod tests {
         };
         let near = pages_ahead(2);
         assert_eq!(pages_ahead(6) - near, 4 * u64::from(WINDOW_PAGES_MAX));
+    }
+
+    /// The faults of `threads` threads that take turns, each with a scan of `PAGES` pages in which `resident` holds.
+    fn faults_of_scans(threads: u32, resident: impl Fn(u64) -> bool) -> u64 {
+        let mut prefetcher = DenseReadahead::new(0);
+        let mut fetched = HashSet::new();
+        let mut faults = 0;
+        for (step, thread) in (0..PAGES).flat_map(|step| (0..threads).map(move |thread| (step, thread))) {
+            let page = u64::from(thread) * 2 * PAGES + step;
+            if !resident(page) && !fetched.contains(&page) {
+                let (limit, is_resident) = (&|_| WINDOW_PAGES_MAX, &|mut pages: Range<u64>| pages.all(&resident));
+                let advice = prefetcher.advise_touch(&Touch { page, thread, under_way: false, limit, is_resident });
+                fetched.extend((page..page + u64::from(advice.now)).chain(advice.ahead.runs().flat_map(Run::pages)));
+                faults += 1;
+            }
+        }
+        faults
+    }
+
+    #[test]
+    fn each_of_300_threads_keeps_its_scan() {
+        assert!(faults_of_scans(300, |_| false) < 300 * PAGES / 64);
+    }
+
+    #[test]
+    fn scan_continues_across_resident_pages() {
+        // Only the first 8 pages of every 256 are missing: a scan that started anew would fault three times for each.
+        assert!(faults_of_scans(1, |page| page % 256 >= 8) <= PAGES / 256 + 3);
     }
 
     #[test]

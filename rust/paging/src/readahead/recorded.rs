@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Advice, Ahead, DenseReadahead, Prefetcher, Run, SINGLES_AHEAD_MAX, WINDOW_PAGES_MAX};
+use super::{Advice, Ahead, DenseReadahead, Prefetcher, Run, SINGLES_AHEAD_MAX, Touch, WINDOW_PAGES_MAX};
 
 /// Read-ahead by a recorded order.
 #[derive(Clone, Debug)]
@@ -36,6 +36,13 @@ impl RecordedReadahead {
 }
 
 impl Prefetcher for RecordedReadahead {
+    fn advise_touch(&mut self, touch: &Touch<'_>) -> Advice {
+        match self.position_of(touch.page) {
+            Some(_) => self.advise(touch.page, touch.under_way, touch.limit),
+            None => self.other.advise_touch(touch),
+        }
+    }
+
     fn advise(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Advice {
         let Some(position) = self.position_of(page) else { return self.other.advise(page, under_way, limit) };
         let touched = self.order[position];

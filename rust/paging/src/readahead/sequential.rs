@@ -14,13 +14,15 @@
 //! Once the window has its full size, two batches are ahead of a walk that is followed alone. Of several walks, each has
 //! one: while the program is busy with another, its next batch has time to arrive. Far home nodes get more.
 
-use super::{Advice, Ahead, BATCHES_AHEAD, Prefetcher, Run, WINDOW_PAGES_MAX};
+use super::{Advice, Ahead, BATCHES_AHEAD, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
 
 /// Most walks followed at a time: as many arrays as one loop is likely to read side by side.
 const WALKS_MAX: usize = 8;
 /// How many faults elsewhere an open walk survives. With a full window it faults once in 64 pages, and random accesses
 /// in between must not end it.
 const PATIENCE_FAULTS: u64 = 512;
+/// The longest range of resident pages that a scan may cross without starting anew: 16 MiB.
+const RESIDENT_PAGES_MAX: u64 = 4096;
 /// The first size of a window, in pages.
 const WINDOW_PAGES_FIRST: u32 = 4;
 
@@ -165,8 +167,26 @@ impl SequentialReadahead {
         }
         // What was requested ahead is this fault's batch. It may be lacking, if there was no room for it.
         let rest = if under_way { walk.ahead.saturating_sub(passed) } else { 0 };
-        let batches = if is_alone { self.batches_ahead } else { self.batches_ahead / 2 };
+        let batches = if is_alone { self.batches_ahead } else { (self.batches_ahead / 2).max(1) };
         Some(walk.advise(direction, page, rest, batches, limit))
+    }
+
+    /// Moves a scan up to the touched page, if it has reached that page over resident ones, which caused no fault.
+    pub(super) fn skip_resident(&mut self, touch: &Touch<'_>) {
+        for walk in &mut self.walks {
+            let direction = walk.direction.unwrap_or(Direction::Forwards);
+            let gap_max = if walk.direction.is_some() { RESIDENT_PAGES_MAX } else { WINDOW_PAGES_MAX.into() };
+            let Some(distance) = direction.distance(walk.last, touch.page) else { continue };
+            let gap = distance.saturating_sub(u64::from(walk.ahead) + 1);
+            if walk.at == 0 || !(1..=gap_max).contains(&gap) {
+                continue;
+            }
+            let first = if direction == Direction::Forwards { touch.page - gap } else { touch.page + 1 };
+            if (touch.is_resident)(first..first + gap) {
+                walk.ahead += gap as u32;
+                return;
+            }
+        }
     }
 
     /// Opens a walk that was recognised elsewhere, and that touches a page and skips the next `skips`.

@@ -5,7 +5,7 @@
 //! its own, with several in flight.
 
 use super::sequential::{Direction, SequentialReadahead};
-use super::{Advice, Ahead, Prefetcher, Run, SINGLES_AHEAD_MAX};
+use super::{Advice, Ahead, Prefetcher, Run, SINGLES_AHEAD_MAX, Touch};
 
 /// The widest stride for which the pages in between are fetched too. Four pages in a row cost less than a request.
 const STRIDE_IN_ROW_MAX: u64 = 4;
@@ -64,6 +64,10 @@ pub struct StridedReadahead {
 }
 
 impl StridedReadahead {
+    pub(super) fn skip_resident(&mut self, touch: &Touch<'_>) {
+        self.sequential.skip_resident(touch);
+    }
+
     /// The shortest stride at which `page` and three recent faults follow each other. With two, random accesses would
     /// be taken for a walk now and then.
     fn stride_to(&self, page: u64) -> Option<i64> {

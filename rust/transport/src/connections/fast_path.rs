@@ -16,7 +16,7 @@ use weft_wire::{Flags, Header, Kind, Range, WireError};
 
 use crate::connections::pending_requests::check_outstanding;
 use crate::connections::spans::{gather, spans_bytes, zero};
-use crate::{Lane, PeerIdentity, Reply, Request, TransportError};
+use crate::{Driven, Lane, PeerIdentity, Reply, Request, TcpDriven, TcpLane, TransportError};
 
 /// A faster transport that two peers may agree on over a new connection.
 pub trait Upgrade: Send + Sync {
@@ -26,6 +26,22 @@ pub trait Upgrade: Send + Sync {
     /// # Errors
     /// Only errors that broke the connection itself.
     fn upgrade(&self, lane: Box<dyn Lane>, deadline: Instant) -> Result<Box<dyn Lane>, TransportError>;
+
+    /// The same for a driver that never blocks, and that only reads once it has opened its extents.
+    ///
+    /// # Errors
+    /// As `upgrade`.
+    fn drive(&self, lane: TcpLane, _deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
+        Ok(Box::new(TcpDriven::over(lane)))
+    }
+
+    /// Whether a lane that `drive` has left on TCP might get the faster transport if it connected again.
+    fn is_due(&self) -> bool {
+        false
+    }
+
+    /// A lane of `drive` got no reply over the faster transport, so the next ones should stay on TCP for a while.
+    fn note_stall(&self, _error: &TransportError) {}
 }
 
 /// Why an operation on a fast path failed.

@@ -144,7 +144,7 @@ impl<R: Receiver> TcpConnection<R> {
             let slept = wait == Wait::Yes;
             let received = into > 0 && R::receive(self, finished, &mut into, std::mem::replace(&mut wait, Wait::No))?;
             moved |= sent || received;
-            if !(sent || received) || slept || self.requests.outstanding() == 0 {
+            if !(received || sent && self.is_unsent()) || slept || self.requests.outstanding() == 0 {
                 return Ok(moved);
             }
         }

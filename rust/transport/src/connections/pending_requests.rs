@@ -35,6 +35,8 @@ pub(crate) fn check_outstanding(outstanding: usize) -> Result<(), TransportError
 pub enum Recipient {
     /// By the driver: the answer arrives whole, with exactly the requested length.
     Driver,
+    /// By the driver, for a sparse read: zero pages are left out of the answer, and their memory is not written.
+    SparseDriver,
     /// By a waiting thread: it says where the bytes go when its turn comes, and they may be fewer.
     Waiter,
     /// Like `Waiter`, for the handshake, whose answers are not only replies.
@@ -65,7 +67,7 @@ pub struct Waiting {
 impl Waiting {
     /// Whether a waiting thread receives its answer in parts.
     pub fn is_waited_on(&self) -> bool {
-        self.recipient != Recipient::Driver
+        matches!(self.recipient, Recipient::Waiter | Recipient::Handshake)
     }
 
     /// Sets where the answer goes, once it is the oldest.
@@ -125,7 +127,8 @@ impl PendingRequests {
     /// Adds a request of the driver's.
     pub fn submit(&mut self, submission: Submission) {
         let Submission { id, header, ranges, payload, into } = submission;
-        self.enter(id, header, &ranges, payload, into, Recipient::Driver);
+        let recipient = if header.flags.has(Flags::SPARSE) { Recipient::SparseDriver } else { Recipient::Driver };
+        self.enter(id, header, &ranges, payload, into, recipient);
     }
 
     /// Adds a request; sets its number and range count.
@@ -289,6 +292,10 @@ impl PendingRequests {
                 Some(Sink::Collect(vec![0; total]))
             }
             (Kind::Reply, Recipient::Waiter) if total <= front.expected => Some(Sink::Spans),
+            (Kind::Reply, Recipient::SparseDriver) => {
+                let may_be_short = header.flags.has(Flags::SPARSE) || header.flags.has(Flags::ZERO);
+                (total == front.expected || may_be_short && total < front.expected).then_some(Sink::Spans)
+            }
             (Kind::Reply, Recipient::Driver) if front.expected == 0 && total as u64 <= MESSAGE_BYTES_MAX => {
                 Some(Sink::Collect(vec![0; total]))
             }

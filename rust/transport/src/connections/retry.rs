@@ -37,16 +37,18 @@ impl Retry {
     ///
     /// The code is all that the errors of connections, of the pager and of the engine have in common.
     pub fn wait(&mut self, code: &str) -> bool {
+        self.next_pause(code).map(|pause| clock::asleep(pause, || std::thread::sleep(pause))).is_some()
+    }
+
+    /// As [`wait`](Self::wait), for a caller that must not block: returns how long to pause.
+    pub fn next_pause(&mut self, code: &str) -> Option<Duration> {
         let end = match code {
             UNREACHABLE => self.deadline.min(self.started + UNREACHABLE_MAX),
             GRANT_EXPIRED => self.deadline.min(self.started + RENEWAL_MAX),
             _ => self.deadline,
         };
-        if clock::now() + self.pause >= end {
-            return false;
-        }
-        clock::asleep(self.pause, || std::thread::sleep(self.pause));
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-        true
+        let pause = self.pause;
+        self.pause = (pause * 2).min(PAUSE_MAX);
+        (clock::now() + pause < end).then_some(pause)
     }
 }

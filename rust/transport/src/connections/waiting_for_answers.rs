@@ -102,8 +102,7 @@ impl<R: Receiver> BlockingLane<R> {
     }
 
     pub(crate) fn refused(&self, refusal: Refusal) -> TransportError {
-        let peer = self.connection.peer().name.clone();
-        TransportError::Refused { peer, code: refusal.code, detail: refusal.detail }
+        TransportError::refused(&self.connection.peer().name, refusal)
     }
 
     /// Sends everything; the caller's memory is free afterwards.

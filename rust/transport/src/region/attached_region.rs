@@ -1,5 +1,6 @@
 //! The source of a region's pages: it connects to their lenders, and follows changes of the region's layout.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -7,16 +8,20 @@ use std::time::Instant;
 use weft_pager::FetchError;
 use weft_pager::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
 use weft_paging::stripes_and_bands::Layout;
+use weft_sys::clock::halfway;
 use weft_sys::lock::MutexExt;
 
+use crate::connections::retry::Retry;
 use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::flush_writes::RegionSink;
 use crate::region::heat::ExtentHeat;
 use crate::region::keep_old_content::is_torn;
 use crate::region::lender_connections::{ExtentHome, Homes, Links};
-use crate::region::new_lenders::RegionChannel;
+use crate::region::lender_link::Link;
+use crate::region::page_channel::Channel;
+use crate::region::read_connection::{Continuity, ReadConnection};
 use crate::region::replicas::{ExtentLenders, Placement, Placements, RegionRouter};
-use crate::region::thread_channel::Router;
+use crate::region::routes::Router;
 use crate::{Identity, Upgrade};
 
 /// The region's layout, as the coordinator planned it, with its lenders.
@@ -39,7 +44,7 @@ pub struct RegionSource {
     placements: Arc<Placements>,
     heat: Arc<[ExtentHeat]>,
     /// Connections made by `connect_all`; the first channel takes them over.
-    connected: Mutex<Option<(Arc<Placement>, Links)>>,
+    connected: Mutex<Vec<Link>>,
 }
 
 impl RegionSource {
@@ -47,7 +52,7 @@ impl RegionSource {
     pub fn new(spec: RegionSpec, identity: Arc<Identity>, options: ConnectOptions) -> Self {
         let heat: Arc<[ExtentHeat]> = spec.extents.iter().map(|_| ExtentHeat::default()).collect();
         let placements = Arc::new(Placements::new(place(spec, &identity, &options, &heat)));
-        Self { identity, options, placements, heat, connected: Mutex::new(None) }
+        Self { identity, options, placements, heat, connected: Mutex::default() }
     }
 
     /// The same source for a forked child, with its own connections.
@@ -59,7 +64,7 @@ impl RegionSource {
             options: self.options.clone(),
             placements: Arc::new(Placements::new(placement)),
             heat: Arc::clone(&self.heat),
-            connected: Mutex::new(None),
+            connected: Mutex::default(),
         }
     }
 
@@ -90,9 +95,19 @@ impl RegionSource {
     /// refuses the grant or the extent.
     pub fn connect_all(&self, deadline: Instant) -> Result<(), FetchError> {
         let placement = self.placements.current();
-        let mut links = Links::new(Arc::clone(&placement.homes));
-        links.connect_all(placement.router.readable(), deadline)?;
-        *self.connected.lock_unpoisoned() = Some((placement, links));
+        let homes = &placement.homes;
+        let mut dialed = BTreeMap::new();
+        for replicas in placement.router.readable() {
+            let opened = replicas.iter().map(|&extent| {
+                let lender = homes.extents[extent].lender;
+                let connected =
+                    dialed.entry(lender).or_insert_with(|| dial_patiently(homes, lender, halfway(deadline)));
+                connected.as_ref().map_err(FetchError::clone)?.0.handle(extent)
+            });
+            opened.reduce(Result::or).transpose()?;
+        }
+        let link = |(lender, connected): (_, Result<_, _>)| Link::new(Arc::clone(homes), lender, false, connected.ok());
+        *self.connected.lock_unpoisoned() = dialed.into_iter().map(link).collect();
         Ok(())
     }
 
@@ -128,11 +143,9 @@ impl RegionSource {
 }
 
 impl PageSource for RegionSource {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        let placement = self.placements.current();
-        let connected = self.connected.lock_unpoisoned().take().filter(|(known, _)| Arc::ptr_eq(known, &placement));
-        let links = connected.map_or_else(|| Links::new(Arc::clone(&placement.homes)), |(_, links)| links);
-        Ok(Box::new(RegionChannel::new(Arc::clone(&self.placements), placement, links)))
+    fn channel(&self) -> Box<dyn PageChannel> {
+        let links = std::mem::take(&mut *self.connected.lock_unpoisoned());
+        Box::new(Channel::new(Box::new(Arc::clone(&self.placements)), links))
     }
 
     fn home(&self, page: u64) -> Arc<str> {
@@ -148,6 +161,18 @@ impl PageSource for RegionSource {
     fn run_at(&self, page: u64) -> u32 {
         let pages = self.placements.current().router.contiguous(page);
         u32::try_from(pages).unwrap_or(u32::MAX).clamp(1, RUN_PAGES_MAX)
+    }
+}
+
+/// Connects to a lender, and tries again while its error may pass.
+fn dial_patiently(homes: &Homes, lender: usize, deadline: Instant) -> Result<(ReadConnection, Continuity), FetchError> {
+    let (mut continuity, mut retry) = (Continuity::new(), Retry::until(deadline));
+    loop {
+        continuity.epoch += 1;
+        match ReadConnection::dial(homes, lender, continuity, deadline) {
+            Err(error) if error.temporary && retry.wait(error.code) => {}
+            dialed => return dialed.map(|connection| (connection, continuity)),
+        }
     }
 }
 

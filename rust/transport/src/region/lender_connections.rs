@@ -10,7 +10,6 @@ use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use weft_pager::FetchError;
-use weft_sys::clock::halfway;
 use weft_sys::lock::RwLockExt;
 use weft_wire::Code;
 
@@ -100,6 +99,26 @@ impl Homes {
         }
     }
 
+    /// A number that grows with every change of a grant, an address or an upgrade.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// A lender's address, and the upgrade for connections to it.
+    ///
+    /// # Errors
+    /// It has no address.
+    pub fn endpoint(&self, lender: usize) -> Result<(SocketAddr, Option<Arc<dyn Upgrade>>), FetchError> {
+        let changing = self.changing.read_unpoisoned();
+        let address = changing.addresses[lender].ok_or_else(|| FetchError {
+            node: self.lenders[lender].to_string(),
+            code: UNREACHABLE,
+            detail: "the node has no endpoint at the coordinator; is it running?".to_owned(),
+            temporary: true,
+        })?;
+        Ok((address, changing.upgrades[lender].clone()))
+    }
+
     /// The name of an extent's lender.
     pub fn name_of(&self, extent: usize) -> Arc<str> {
         Arc::clone(&self.lenders[self.extents[extent].lender])
@@ -161,31 +180,6 @@ impl Links {
         };
         let writers = homes.lenders.iter().map(writer_at).collect();
         Self { writers, ..Self::new(homes) }
-    }
-
-    /// Connects to the lenders of every extent and opens it there. `extents` has the replicas of each.
-    ///
-    /// # Errors
-    /// An extent of which no replica can be opened by the deadline: the error of the last one.
-    pub fn connect_all<'a>(
-        &mut self,
-        extents: impl Iterator<Item = &'a [usize]>,
-        deadline: Instant,
-    ) -> Result<(), FetchError> {
-        for replicas in extents {
-            let mut opened = Ok(());
-            let mut any = false;
-            for home in replicas {
-                match self.ready(*home, halfway(deadline)) {
-                    Ok(_) => any = true,
-                    Err(error) => opened = Err(error),
-                }
-            }
-            if !any {
-                opened?;
-            }
-        }
-        Ok(())
     }
 
     /// The lender's peer with all of its extents opened, and the handle of `extent`.
@@ -256,19 +250,9 @@ impl Links {
 
     fn open_all(&mut self, lender: usize, deadline: Instant) -> Result<(), FetchError> {
         let homes = Arc::clone(&self.homes);
-        let (address, upgrade, grants) = {
-            let changing = homes.changing.read_unpoisoned();
-            (changing.addresses[lender], changing.upgrades[lender].clone(), changing.grants.clone())
-        };
+        let (address, upgrade) = homes.endpoint(lender)?;
+        let grants = homes.changing.read_unpoisoned().grants.clone();
         let (name, writer) = (&homes.lenders[lender], self.writers[lender]);
-        let Some(address) = address else {
-            return Err(FetchError {
-                node: name.to_string(),
-                code: UNREACHABLE,
-                detail: "the node has no endpoint at the coordinator; is it running?".to_owned(),
-                temporary: true,
-            });
-        };
         let link = self.lenders[lender].get_or_insert_with(|| {
             let address = PeerAddress { node: name.to_string(), address };
             let mut peer = Peer::new(address, Arc::clone(&homes.identity), homes.options.clone());

@@ -14,10 +14,11 @@ use weft_paging::directory::{Owner, PageDirectory};
 use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 
 use crate::connections::tcp_connect::ConnectOptions;
-use crate::region::lender_connections::{ExtentHome, Homes, Links};
+use crate::region::lender_connections::{ExtentHome, Homes};
 use crate::region::own_pages_for_others::region_id;
+use crate::region::page_channel::Channel;
 use crate::region::pinned_parts::PinnedParts;
-use crate::region::thread_channel::{Channel, Place, Router};
+use crate::region::routes::{Place, Router};
 use crate::{Identity, Upgrade};
 
 /// Most nodes a directory can name. Clusters of the uccl API have sixteen; a lender costs only a name and an empty
@@ -80,13 +81,17 @@ impl ClaimedSource {
 
     /// Opens a channel that reads the pages of a node below [`NODES_MAX`], whatever the directory says.
     pub fn channel_to(&self, node: u32) -> Box<dyn PageChannel> {
-        Box::new(Channel::new(Links::new(Arc::clone(&self.homes)), Arc::new(OneNode(node))))
+        self.channel_by(Arc::new(OneNode(node)))
+    }
+
+    fn channel_by(&self, router: Arc<dyn Router>) -> Box<dyn PageChannel> {
+        Box::new(Channel::new(Box::new((Arc::clone(&self.homes), router)), Vec::new()))
     }
 }
 
 impl PageSource for ClaimedSource {
-    fn channel(&self) -> Result<Box<dyn PageChannel>, FetchError> {
-        Ok(Box::new(Channel::new(Links::new(Arc::clone(&self.homes)), Arc::clone(&self.router))))
+    fn channel(&self) -> Box<dyn PageChannel> {
+        self.channel_by(Arc::clone(&self.router) as _)
     }
 
     fn home(&self, page: u64) -> Arc<str> {

@@ -3,8 +3,8 @@
 //! An extent may have several replicas. A read asks one of them, and another if the first fails or is slow; later reads
 //! then ask that other one first. Writes go to all replicas, and also to copies that are still being filled.
 //!
-//! The coordinator moves extents while programs use them. Each layout is a [`Placement`] of its own; a thread takes the
-//! newest one when it has no outstanding requests, and a placement that no thread uses any more is dropped.
+//! The coordinator moves extents while programs use them. Each layout is a [`Placement`] of its own; a request uses the
+//! newest one, and a placement that no request uses any more is dropped.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
@@ -17,7 +17,7 @@ use weft_wire::PAGE_BYTES;
 
 use crate::region::heat::ExtentHeat;
 use crate::region::lender_connections::Homes;
-use crate::region::thread_channel::{Place, Router};
+use crate::region::routes::{Place, Route, Router, Routes};
 
 /// The lenders of one extent, each with its incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -195,6 +195,14 @@ impl Placements {
                 return entered;
             }
         }
+    }
+}
+
+impl Routes for Arc<Placements> {
+    fn current(&self) -> Route {
+        let in_use = self.enter();
+        let (homes, router) = (Arc::clone(&in_use.0.homes), Arc::clone(&in_use.0.router));
+        Route { homes, router, may_be_replaced: self.is_replicated.load(Ordering::Relaxed), _in_use: Some(in_use) }
     }
 }
 

@@ -7,6 +7,7 @@ mod broken_connections;
 mod compression;
 mod disconnects;
 mod lanes;
+mod reading;
 mod refusals;
 mod regions;
 mod replicas;

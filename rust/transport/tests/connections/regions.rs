@@ -5,12 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use crate::reading::{reader_of, submit};
 use crate::world::*;
 use proptest::prelude::*;
-use weft_pager::page_source::{PageChannel, PageSink, PageSource};
+use weft_pager::BlockingReader;
+use weft_pager::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
-use weft_transport::{ExtentLenders, Identity, Lane, RegionSource, RegionSpec, Server, TransportError, Upgrade};
+use weft_transport::{
+    Driven, ExtentLenders, Identity, Lane, RegionSource, RegionSpec, Server, TcpDriven, TcpLane, TransportError,
+    Upgrade,
+};
 use weft_wire::Grant;
 
 const STRIPE: u64 = 2 << 20;
@@ -65,39 +70,18 @@ impl World {
     }
 }
 
-/// Reads `count` pages from `page` on, one run at a time, with two requests in flight.
-fn read(source: &RegionSource, channel: &mut dyn PageChannel, page: u64, count: u64) -> Vec<u8> {
-    let mut runs = Vec::new();
-    let mut next = page;
-    while next < page + count {
-        let run = u64::from(source.run_at(next)).min(page + count - next);
-        runs.push((next, u32::try_from(run).unwrap()));
-        next += run;
+/// Reads `count` pages from `page` on, with all their runs in flight.
+fn read(source: &RegionSource, channel: &mut BlockingReader, page: u64, count: u64) -> Vec<u8> {
+    let mut all = vec![0xEE; usize::try_from(count).unwrap() * PAGE];
+    let (mut next, mut rest) = (page, &mut all[..]);
+    while !rest.is_empty() {
+        let run = (source.run_at(next) as usize).min(rest.len() / PAGE);
+        submit(channel, next, rest.split_off_mut(..run * PAGE).unwrap(), false);
+        next += run as u64;
     }
-    let mut all = Vec::new();
-    let mut posted = 0;
-    for index in 0..runs.len() {
-        while posted < runs.len() && posted < index + 2 {
-            channel.post(runs[posted].0, runs[posted].1, soon()).unwrap();
-            posted += 1;
-        }
-        let pages = runs[index].1 as usize;
-        let mut landing = vec![0u8; pages * PAGE];
-        let span = Span::of(&mut landing);
-        let head = channel.begin(span, soon()).unwrap();
-        let filled = channel.fill(span, head.filled, head.bytes, soon()).unwrap();
-        assert_eq!(filled, head.bytes);
-        let mut from = 0;
-        for page in 0..pages {
-            if head.zero_map & (1 << page) != 0 {
-                all.extend_from_slice(&[0; PAGE]);
-            } else {
-                all.extend_from_slice(&landing[from..from + PAGE]);
-                from += PAGE;
-            }
-        }
+    while channel.outstanding() > 0 {
+        channel.wait().1.unwrap().fill_zeros();
     }
-    assert_eq!(channel.outstanding(), 0);
     all
 }
 
@@ -131,9 +115,9 @@ proptest! {
             sink.write(&[(piece.page * PAGE as u64, Span::of_const(content))], soon()).unwrap();
             model[usize::try_from(piece.page).unwrap() * PAGE..][..content.len()].copy_from_slice(content);
         }
-        let mut channel = source.channel().unwrap();
+        let mut channel = reader_of(&source);
         let count = count.min(PAGES - from);
-        let back = read(&source, channel.as_mut(), from, count);
+        let back = read(&source, &mut channel, from, count);
         prop_assert!(back == model[usize::try_from(from).unwrap() * PAGE..][..back.len()]);
     }
 }
@@ -173,8 +157,8 @@ fn reads_survive_cut_connections() {
         let addresses: Vec<SocketAddr> =
             world.addresses().into_iter().map(|address| cutting(address, 2, after)).collect();
         let source = world.source_through(&addresses);
-        let mut channel = source.channel().unwrap();
-        assert!(read(&source, channel.as_mut(), 0, PAGES) == content, "cut after {after} bytes");
+        let mut channel = reader_of(&source);
+        assert!(read(&source, &mut channel, 0, PAGES) == content, "cut after {after} bytes");
     }
 }
 
@@ -185,8 +169,8 @@ fn writes_survive_cut_connections() {
     let addresses: Vec<SocketAddr> = world.addresses().into_iter().map(|address| cutting(address, 2, 300)).collect();
     world.source_through(&addresses).sink().write(&[(0, Span::of_const(&content))], soon()).unwrap();
     let source = world.source();
-    let mut channel = source.channel().unwrap();
-    assert!(read(&source, channel.as_mut(), 0, PAGES) == content);
+    let mut channel = reader_of(&source);
+    assert!(read(&source, &mut channel, 0, PAGES) == content);
 }
 
 #[test]
@@ -196,18 +180,15 @@ fn lost_extent_does_not_affect_others() {
     world.source().sink().write(&[(0, Span::of_const(&content))], soon()).unwrap();
     world.servers[2].store().release("r1", 2);
     let source = world.source();
-    let mut channel = source.channel().unwrap();
+    let mut channel = reader_of(&source);
     let stripe_pages = STRIPE / PAGE as u64;
-    assert!(read(&source, channel.as_mut(), 0, stripe_pages) == content[..usize::try_from(STRIPE).unwrap()]);
+    assert!(read(&source, &mut channel, 0, stripe_pages) == content[..usize::try_from(STRIPE).unwrap()]);
     // Stripe 2 was in the lost extent; its lender still serves extent 4, in the second band.
     let mut landing = vec![0u8; PAGE];
-    let failed = channel
-        .post(2 * stripe_pages, 1, soon())
-        .and_then(|()| channel.begin(Span::of(&mut landing), soon()))
-        .unwrap_err();
+    let failed = channel.read(2 * stripe_pages, Span::of(&mut landing), soon()).unwrap_err();
     assert_eq!((failed.node.as_str(), failed.code, failed.temporary), ("c", "extent_lost", false));
     let page = 5 * stripe_pages;
-    assert!(read(&source, channel.as_mut(), page, 64) == content[usize::try_from(page).unwrap() * PAGE..][..64 * PAGE]);
+    assert!(read(&source, &mut channel, page, 64) == content[usize::try_from(page).unwrap() * PAGE..][..64 * PAGE]);
 }
 
 #[test]
@@ -218,25 +199,25 @@ fn address_change_does_not_mix_answers() {
     let direct = world.addresses();
     let detours: Vec<SocketAddr> = direct.iter().map(|address| cutting(*address, 0, 0)).collect();
     let source = world.source();
-    let mut channel = source.channel().unwrap();
+    let mut channel = reader_of(&source);
     let stripe_pages = STRIPE / PAGE as u64;
     for turn in 0..20u64 {
         let first = turn * 37 % (stripe_pages - 8);
-        for page in first..first + 4 {
-            channel.post(page, 1, soon()).unwrap();
-        }
+        let mut landing = vec![0u8; 5 * PAGE];
+        let (earlier, last) = landing.split_at_mut(4 * PAGE);
+        (first..).zip(earlier.chunks_mut(PAGE)).for_each(|(page, into)| submit(&mut channel, page, into, false));
+        // Sends them.
+        channel.waker().wake();
+        channel.step().into_iter().for_each(|(_, result)| drop(result.unwrap()));
         let addresses = if turn % 2 == 0 { &detours } else { &direct };
         for (name, address) in LENDERS.iter().zip(addresses) {
             source.set_address(name, *address);
         }
-        channel.post(first + 4, 1, soon()).unwrap();
-        for page in first..first + 5 {
-            let mut landing = vec![0u8; PAGE];
-            let span = Span::of(&mut landing);
-            let head = channel.begin(span, soon()).unwrap();
-            channel.fill(span, head.filled, head.bytes, soon()).unwrap();
-            assert!(landing == content[usize::try_from(page).unwrap() * PAGE..][..PAGE], "page {page} in turn {turn}");
+        submit(&mut channel, first + 4, last, false);
+        while channel.outstanding() > 0 {
+            channel.wait().1.unwrap();
         }
+        assert!(landing == content[usize::try_from(first).unwrap() * PAGE..][..5 * PAGE], "turn {turn}");
     }
 }
 
@@ -253,8 +234,8 @@ fn flush_survives_address_change() {
                 let content = pattern(usize::try_from(PAGES).unwrap() * PAGE, seed);
                 sink.write(&[(0, Span::of_const(&content))], soon()).unwrap();
                 let plain = world.source();
-                let mut channel = plain.channel().unwrap();
-                assert!(read(&plain, channel.as_mut(), 0, PAGES) == content, "flush {seed}");
+                let mut channel = reader_of(&plain);
+                assert!(read(&plain, &mut channel, 0, PAGES) == content, "flush {seed}");
             }
         });
         for turn in 0.. {
@@ -284,8 +265,8 @@ fn short_outage_loses_nothing() {
             std::thread::sleep(std::time::Duration::from_millis(500));
             source.set_address(LENDERS[0], world.addresses()[0]);
         });
-        let mut channel = source.channel().unwrap();
-        assert!(read(&source, channel.as_mut(), 0, 1) == content);
+        let mut channel = reader_of(&source);
+        assert!(read(&source, &mut channel, 0, 1) == content);
     });
 }
 
@@ -295,8 +276,12 @@ struct Counting(AtomicUsize);
 
 impl Upgrade for Counting {
     fn upgrade(&self, lane: Box<dyn Lane>, _: Instant) -> Result<Box<dyn Lane>, TransportError> {
-        self.0.fetch_add(1, Ordering::Relaxed);
         Ok(lane)
+    }
+
+    fn drive(&self, lane: TcpLane, _: Instant) -> Result<Box<dyn Driven>, TransportError> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(Box::new(TcpDriven::over(lane)))
     }
 }
 
@@ -308,16 +293,16 @@ fn upgrade_change_reconnects_only_its_lender() {
     let asked = |upgrade: &Counting| upgrade.0.load(Ordering::Relaxed);
     source.set_upgrade(LENDERS[0], Some(Arc::clone(&one) as _));
     source.set_upgrade("unknown", Some(Arc::clone(&other) as _));
-    let mut channel = source.channel().unwrap();
+    let mut channel = reader_of(&source);
     let all = PAGES;
-    read(&source, channel.as_mut(), 0, all);
+    read(&source, &mut channel, 0, all);
     assert_eq!((asked(&one), asked(&other)), (1, 0), "each lender has a way of its own");
     source.set_upgrade(LENDERS[0], Some(Arc::clone(&other) as _));
-    assert_eq!(read(&source, channel.as_mut(), 0, all).len() as u64, 7 * STRIPE);
-    read(&source, channel.as_mut(), 0, all);
+    assert_eq!(read(&source, &mut channel, 0, all).len() as u64, 7 * STRIPE);
+    read(&source, &mut channel, 0, all);
     assert_eq!((asked(&one), asked(&other)), (1, 1), "turned once");
     source.set_upgrade(LENDERS[0], None);
-    read(&source, channel.as_mut(), 0, all);
+    read(&source, &mut channel, 0, all);
     assert_eq!((asked(&one), asked(&other)), (1, 1));
 }
 
@@ -342,7 +327,7 @@ fn read_waits_for_renewal_of_expired_grant() {
     let (source, refused) = (world.source(), Arc::new(Counting::default()));
     source.set_upgrade(LENDERS[0], Some(Arc::clone(&refused) as _));
     source.renew(&mint(&Grant { expires_at_ms: 1, ..plain_grant() }));
-    let mut channel = source.channel().unwrap();
+    let mut channel = reader_of(&source);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // Each refusal leads to another connection.
@@ -352,6 +337,54 @@ fn read_waits_for_renewal_of_expired_grant() {
             }
             source.renew(&grant());
         });
-        assert_eq!(read(&source, channel.as_mut(), 0, 8).len(), 8 * PAGE);
+        assert_eq!(read(&source, &mut channel, 0, 8).len(), 8 * PAGE);
     });
+}
+
+fn counter(server: &Server, name: &str) -> u64 {
+    server.counters().list().into_iter().find(|(known, _)| *known == name).unwrap().1
+}
+
+#[test]
+fn single_pages_of_one_lender_share_a_request() {
+    let world = World::new();
+    let content = pattern(64 * PAGE, 3);
+    let source = world.source();
+    source.sink().write(&[(0, Span::of_const(&content[..32 * PAGE]))], soon()).unwrap();
+    let (mut channel, mut landing) = (reader_of(&source), vec![0xEE; 64 * PAGE]);
+    // Written and unwritten pages in turns.
+    let page_of = |index: usize| index / 2 + index % 2 * 32;
+    landing
+        .chunks_mut(PAGE)
+        .enumerate()
+        .for_each(|(index, into)| submit(&mut channel, page_of(index) as u64, into, false));
+    (0..64).for_each(|_| channel.wait().1.unwrap().fill_zeros());
+    for (index, found) in landing.chunks(PAGE).enumerate() {
+        assert!(
+            found == if index % 2 == 0 { &content[page_of(index) * PAGE..][..PAGE] } else { &[0; PAGE] },
+            "{index}"
+        );
+    }
+    assert_eq!(counter(&world.servers[0], "reads"), 4);
+}
+
+#[test]
+fn unresponsive_lender_delays_only_its_own_reads() {
+    let world = World::new();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut addresses = world.addresses();
+    addresses[0] = silent.local_addr().unwrap();
+    let (source, other) = (world.source_through(&addresses), STRIPE / PAGE as u64);
+    let mut landings = [[0u8; PAGE]; 3];
+    let mut channel = reader_of(&source);
+    let [needed, optional, healthy] = &mut landings;
+    submit(&mut channel, 0, needed, false);
+    submit(&mut channel, 1, optional, true);
+    submit(&mut channel, other, healthy, false);
+    // The optional read frees its buffer long before its deadline, and the needed one keeps waiting.
+    let mut ended = [channel.wait(), channel.wait()].map(|(page, result)| (page, result.is_ok()));
+    ended.sort_unstable();
+    assert_eq!(ended, [(1, false), (other, true)]);
+    source.set_address(LENDERS[0], world.addresses()[0]);
+    assert!(matches!(channel.wait(), (0, Ok(_))));
 }

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::reading::{reader_of, submit};
 use crate::world::*;
-use weft_pager::page_source::{PageChannel, PageSink, PageSource};
+use weft_pager::BlockingReader;
+use weft_pager::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, Identity, PageState, RegionSource, RegionSpec, Server};
@@ -41,13 +43,10 @@ fn write(sink: &mut dyn PageSink, page: u64, byte: u8) {
     sink.write(&[(page * PAGE as u64, Span::of_const(&[byte; PAGE]))], soon()).unwrap();
 }
 
-fn read(channel: &mut dyn PageChannel, page: u64) -> u8 {
+fn read(channel: &mut BlockingReader, page: u64) -> u8 {
     let mut landing = [0u8; PAGE];
-    let span = Span::of(&mut landing);
-    channel.post(page, 1, soon()).unwrap();
-    let head = channel.begin(span, soon()).unwrap();
-    channel.fill(span, head.filled, head.bytes, soon()).unwrap();
-    if head.zero_map == 1 { 0 } else { landing[0] }
+    channel.read(page, Span::of(&mut landing), soon()).unwrap();
+    landing[0]
 }
 
 #[test]
@@ -56,7 +55,7 @@ fn every_replica_has_what_was_written() {
     let (a, b) = (("a", a.address()), ("b", b.address()));
     write(&mut source(&[a, b], &[]).sink(), 7, 5);
     for one in [a, b] {
-        assert_eq!(read(source(&[one], &[]).channel().unwrap().as_mut(), 7), 5);
+        assert_eq!(read(&mut reader_of(&source(&[one], &[])), 7), 5);
     }
 }
 
@@ -65,11 +64,11 @@ fn reads_go_on_when_a_lender_ends() {
     let (a, b) = (lender_named("a"), lender_named("b"));
     let both = source(&[("a", a.address()), ("b", b.address())], &[]);
     write(&mut both.sink(), 7, 5);
-    let mut channel = both.channel().unwrap();
-    assert_eq!((read(channel.as_mut(), 7), &*both.home(7)), (5, "a"));
+    let mut channel = reader_of(&both);
+    assert_eq!((read(&mut channel, 7), &*both.home(7)), (5, "a"));
     drop(a);
     let began = Instant::now();
-    assert_eq!((read(channel.as_mut(), 7), &*both.home(7)), (5, "b"));
+    assert_eq!((read(&mut channel, 7), &*both.home(7)), (5, "b"));
     assert!(began.elapsed() < Duration::from_secs(2), "within a part of a fault's deadline");
     assert!(both.is_home(7, "a") && both.connect_all(soon()).is_ok(), "one replica is enough");
 }
@@ -81,11 +80,11 @@ fn silent_lender_is_passed_over() {
     let b = lender_named("b");
     write(&mut source(&[("b", b.address())], &[]).sink(), 7, 5);
     let both = source(&[("a", silent.local_addr().unwrap()), ("b", b.address())], &[]);
-    let mut channel = both.channel().unwrap();
+    let mut channel = reader_of(&both);
     let began = Instant::now();
-    assert_eq!(read(channel.as_mut(), 7), 5);
+    assert_eq!(read(&mut channel, 7), 5);
     assert!(began.elapsed() < Duration::from_secs(4), "before the deadline of the read");
-    assert_eq!((read(channel.as_mut(), 8), &*both.home(8)), (0, "b"));
+    assert_eq!((read(&mut channel, 8), &*both.home(8)), (0, "b"));
 }
 
 #[test]
@@ -93,27 +92,31 @@ fn copies_take_writes_and_become_replicas() {
     let (a, b) = (lender_named("a"), lender_named("b"));
     let (at_a, at_b) = (("a", a.address()), ("b", b.address()));
     let region = source(&[at_a], &[at_b]);
-    let (mut sink, mut channel) = (region.sink(), region.channel().unwrap());
+    let (mut sink, mut channel) = (region.sink(), reader_of(&region));
     write(&mut sink, 3, 9);
-    assert_eq!((read(channel.as_mut(), 3), &*region.home(3)), (9, "a"));
+    assert_eq!((read(&mut channel, 3), &*region.home(3)), (9, "a"));
     region.set_layout(spec(&[at_b], &[]));
     assert!(region.is_settled());
     drop(a);
-    assert_eq!((read(channel.as_mut(), 3), &*region.home(3)), (9, "b"));
+    assert_eq!((read(&mut channel, 3), &*region.home(3)), (9, "b"));
     write(&mut sink, 3, 10);
-    assert_eq!(read(channel.as_mut(), 3), 10);
+    assert_eq!(read(&mut channel, 3), 10);
 }
 
 #[test]
 fn layout_is_settled_when_older_requests_are_done() {
     let a = lender_named("a");
-    let region = source(&[("a", a.address())], &[]);
-    let mut channel = region.channel().unwrap();
-    channel.post(0, 1, soon()).unwrap();
+    let way = Arc::new(SlowWay::default());
+    way.held_before.store(u64::MAX, Ordering::Release);
+    let region = source(&[("a", way.open(a.address()))], &[]);
+    let mut landing = [0u8; PAGE];
+    let mut channel = reader_of(&region);
+    submit(&mut channel, 0, &mut landing, false);
+    assert!(channel.step().is_none());
     region.set_layout(spec(&[("a", a.address())], &[]));
     assert!(!region.is_settled());
-    let mut landing = [0u8; PAGE];
-    channel.begin(Span::of(&mut landing), soon()).unwrap();
+    channel.wait().1.unwrap();
+    way.held_before.store(0, Ordering::Release);
     assert!(region.is_settled());
 }
 
@@ -271,7 +274,7 @@ fn late_write_of_an_earlier_layout_does_not_land() {
     write(&mut sink, 0, 3);
     way.held_before.store(0, Ordering::Release);
     until(|| a.counters().list().into_iter().any(|(name, count)| name == "connections_closed" && count > 0));
-    assert_eq!(read(region.channel().unwrap().as_mut(), 0), 3);
+    assert_eq!(read(&mut reader_of(&region), 0), 3);
 }
 
 #[test]
@@ -283,10 +286,11 @@ fn slow_replica_is_asked_again_if_the_other_has_nothing() {
     let region = source(&[("a", a.address()), ("b", way.open(b.address()))], &[]);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            until(|| way.connections.load(Ordering::Acquire) >= 3);
+            // Both have failed once by then.
+            until(|| region.take_failing());
             way.held_before.store(0, Ordering::Release);
         });
-        assert_eq!(read(region.channel().unwrap().as_mut(), 7), 5);
+        assert_eq!(read(&mut reader_of(&region), 7), 5);
     });
 }
 
@@ -295,8 +299,8 @@ fn lenders_behind_a_slow_path_keep_their_connections() {
     let (a, b, way) = (lender_named("a"), lender_named("b"), Arc::new(SlowWay::default()));
     way.delay_ms.store(60, Ordering::Relaxed);
     let region = source(&[("a", way.open(a.address())), ("b", way.open(b.address()))], &[]);
-    let mut channel = region.channel().unwrap();
-    assert!((0..20).all(|page| read(channel.as_mut(), page) == 0));
+    let mut channel = reader_of(&region);
+    assert!((0..20).all(|page| read(&mut channel, page) == 0));
     assert!(way.connections.load(Ordering::Relaxed) < 15, "a new connection for nearly every page");
 }
 
@@ -315,10 +319,10 @@ fn one_replica_tells_whether_a_flush_was_interrupted() {
 fn reads_are_counted_for_their_extent() {
     let a = lender_named("a");
     let region = source(&[("a", a.address())], &[]);
-    let mut channel = region.channel().unwrap();
-    assert!((0..3).all(|page| read(channel.as_mut(), page) == 0));
+    let mut channel = reader_of(&region);
+    assert!((0..3).all(|page| read(&mut channel, page) == 0));
     region.set_layout(spec(&[("a", a.address())], &[]));
-    assert_eq!(read(channel.as_mut(), 3), 0);
+    assert_eq!(read(&mut channel, 3), 0);
     let (reads, timed, _) = region.heat()[0];
     assert_eq!((reads, timed), (4, 4));
 }
@@ -329,10 +333,8 @@ fn read_waits_for_the_lender_that_has_replaced_the_others() {
     let at_c = ("c", c.address());
     write(&mut source(&[at_c], &[]).sink(), 7, 5);
     let region = source(&[("a", a.address()), ("b", b.address())], &[]);
-    let mut channel = region.channel().unwrap();
-    assert_eq!(read(channel.as_mut(), 7), 0);
-    // One request is outstanding when the lenders end, and another is posted afterwards.
-    channel.post(7, 1, soon()).unwrap();
+    let mut channel = reader_of(&region);
+    assert_eq!(read(&mut channel, 7), 0);
     drop((a, b));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -341,9 +343,7 @@ fn read_waits_for_the_lender_that_has_replaced_the_others() {
             }
             region.set_layout(spec(&[at_c], &[]));
         });
-        let mut landing = [0u8; PAGE];
-        channel.begin(Span::of(&mut landing), soon()).unwrap();
-        assert_eq!(read(channel.as_mut(), 7), 5);
+        assert_eq!(read(&mut channel, 7), 5);
     });
     assert!(region.is_settled());
 }

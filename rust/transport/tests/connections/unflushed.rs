@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::reading::reader_of;
 use crate::world::*;
 use proptest::prelude::*;
-use weft_pager::page_source::{PageSink, PageSource};
+use weft_pager::page_source::PageSink;
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{ExtentLenders, RegionSource, RegionSpec, Server};
@@ -30,18 +31,12 @@ fn source(server: &Server, generation: u64) -> RegionSource {
 
 /// The first byte of every page.
 fn content(source: &RegionSource) -> Vec<u8> {
-    let mut channel = source.channel().unwrap();
+    let mut channel = reader_of(source);
     let mut found = Vec::new();
     for first in (0..PAGES).step_by(64) {
-        channel.post(first as u64, 64, soon()).unwrap();
         let mut landing = vec![0u8; 64 * PAGE];
-        let span = Span::of(&mut landing);
-        let head = channel.begin(span, soon()).unwrap();
-        if head.filled < head.bytes {
-            channel.fill(span, head.filled, head.bytes, soon()).unwrap();
-        }
-        let mut pages = landing.chunks_exact(PAGE);
-        found.extend((0..64).map(|page| if head.zero_map >> page & 1 == 1 { 0 } else { pages.next().unwrap()[0] }));
+        channel.read(first as u64, Span::of(&mut landing), soon()).unwrap();
+        found.extend(landing.iter().step_by(PAGE));
     }
     found
 }

@@ -1,0 +1,265 @@
+//! A forked child as the fault engine sees it: its pages come from what the parent held when it forked.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_paging::PAGE_BYTES;
+use weft_paging::faults::{Event, Fault, Memory, Need, Read};
+use weft_paging::inflight::{InFlight, Slot};
+use weft_paging::mapped_addresses::Window;
+use weft_paging::readahead::{Advice, DenseReadahead, Prefetcher, Run, Touch};
+use weft_sys::clock;
+use weft_sys::memory::{Mapping, Span};
+use weft_sys::readiness::Waker;
+use weft_sys::uffd::{Halt, Message, Uffd, Why};
+
+use crate::FetchError;
+use crate::engine::fault_loop::Served;
+use crate::lost_pages::announce;
+use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
+
+/// Fewest pages that one fault brings. A child evicts nothing, so neighbours are seldom fetched in vain.
+const NEIGHBOURS: u32 = 16;
+static ZEROS: [u8; PAGE] = [0; PAGE];
+
+/// A child that was just made.
+pub(crate) struct Child {
+    /// Where it has the window's pages.
+    pub window: Window,
+    /// The part of its memory that is watched.
+    pub span: Span,
+    pub uffd: Uffd,
+    pub memory: Box<dyn ForkedPages>,
+}
+
+/// The memory of one child.
+pub(super) struct ChildFaults {
+    pub child: Child,
+    /// Serves a child of the child.
+    serve: Box<dyn Fn(Child) + Send>,
+    waker: Arc<Waker>,
+    in_flight: InFlight,
+    prefetcher: DenseReadahead,
+    /// Faults that were read and not handed to the loop yet.
+    faults: Vec<Fault>,
+    /// Where restored pages are assembled.
+    scratch: Mapping,
+}
+
+impl ChildFaults {
+    pub fn new(child: Child, waker: Arc<Waker>, serve: Box<dyn Fn(Child) + Send>) -> io::Result<Self> {
+        let scratch = Mapping::anonymous(RUN_PAGES_MAX as usize * PAGE, true)?;
+        let (in_flight, prefetcher) = (InFlight::default(), DenseReadahead::new(0));
+        Ok(Self { child, serve, waker, in_flight, prefetcher, faults: Vec::new(), scratch })
+    }
+
+    /// Whether the child has exited or runs another program. The kernel tells only by refusing to change its memory.
+    pub fn is_gone(&self) -> bool {
+        matches!(self.child.uffd.protect(self.child.span.base() as u64, PAGE, false), Err(Halt { why: Why::Gone, .. }))
+    }
+
+    fn read_messages(&mut self) {
+        let child = &mut self.child;
+        while let Ok(Some(message)) = child.uffd.next() {
+            match message {
+                Message::Fault { address, write, thread } => match child.window.offset_at(address) {
+                    Some(offset) => {
+                        self.faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: clock::now() })
+                    }
+                    None => drop(child.uffd.poison(address, PAGE).map_err(|_| child.uffd.wake(address, PAGE))),
+                },
+                Message::Remove { start, end } => {
+                    for piece in child.window.shown_in(start, end) {
+                        let (first, end) = (piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
+                        child.memory.dropped(first, end);
+                        self.in_flight.drop_range(first, end);
+                    }
+                }
+                Message::Unmap { start, end } => {
+                    child.window.unmap(start, end);
+                    let _ = child.uffd.wake(start, (end - start) as usize);
+                }
+                Message::Remap { from, to, len } => {
+                    child.window.remap(from, to, len);
+                    let _ = child.uffd.wake(from, len as usize);
+                }
+                Message::Fork { descriptor } => (self.serve)(Child {
+                    window: child.window.clone(),
+                    span: child.span,
+                    uffd: Uffd::of_child(descriptor, &child.uffd),
+                    memory: child.memory.again(),
+                }),
+            }
+        }
+    }
+
+    /// The kernel changes nothing until the child's event is read, and its thread has resumed.
+    fn follow_change(&mut self) {
+        self.read_messages();
+        self.waker.wake();
+        std::thread::yield_now();
+    }
+
+    /// Installs the pages of a run that are not stale and that the child lacks, and wakes all threads that wait for any.
+    ///
+    /// # Errors
+    /// The kernel's.
+    fn place(&mut self, slot: Slot, run: Run, content: Span) -> io::Result<()> {
+        let (mut index, mut step) = (0, run.count);
+        while index < run.count {
+            let Some((address, contiguous)) = self.child.window.address_of((run.first + u64::from(index)) * PAGE_BYTES)
+            else {
+                index += 1;
+                continue;
+            };
+            let kept = self.in_flight.keep(slot, index, run.count - index).trailing_ones().min(step);
+            let count = u64::from(kept).min(contiguous / PAGE_BYTES) as usize;
+            let pages = content.part(index as usize * PAGE, count * PAGE).expect("as long as the run");
+            let stale = Halt { done: 0, why: Why::Present };
+            let Err(halt) = (if count == 0 { Err(stale) } else { self.child.uffd.copy(address, pages, false) }) else {
+                index += count as u32;
+                continue;
+            };
+            index += (halt.done / PAGE) as u32;
+            match halt.why {
+                Why::Changing => self.follow_change(),
+                // The kernel refuses a run that leaves its mapping, as one does at the end of what is watched.
+                Why::Gone if count > 1 => step = 1,
+                Why::Failed(error) => return Err(error),
+                _ => {
+                    let _ = self.child.uffd.wake(address + halt.done as u64, PAGE);
+                    index += 1;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Installs the pages at the beginning of a run that need no read. Returns how many there were.
+    pub fn restore_run(&mut self, run: Run) -> io::Result<u32> {
+        let count = run.pages().take_while(|page| !self.child.memory.is_remote(*page)).count() as u32;
+        if count == 0 {
+            return Ok(0);
+        }
+        let (run, content) = (Run { count, ..run }, self.scratch.span());
+        for (index, page) in run.pages().enumerate() {
+            let into = content.part(index * PAGE, PAGE).expect("a run fits");
+            if !self.child.memory.restore(page, into) {
+                into.copy_from(&ZEROS);
+            }
+        }
+        self.install_run(run, content).map(|()| count)
+    }
+
+    /// Installs content that was read since the last message of the kernel.
+    pub fn install_run(&mut self, run: Run, content: Span) -> io::Result<()> {
+        let slot = self.begin(run);
+        let placed = self.place(slot, run, content);
+        self.in_flight.end(slot);
+        placed
+    }
+
+    /// Memory for a run.
+    pub fn scratch(&self, run: Run) -> Span {
+        self.scratch.span().part(0, run.count as usize * PAGE).expect("a run fits")
+    }
+}
+
+impl Served for ChildFaults {
+    fn faults(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.child.uffd.as_fd())
+    }
+
+    fn collect(&mut self, is_readable: bool, _idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()> {
+        if is_readable {
+            self.read_messages();
+        }
+        faults.append(&mut self.faults);
+        Ok(())
+    }
+}
+
+impl Memory for ChildFaults {
+    type Reply = PageReply;
+    type Error = FetchError;
+
+    fn resolve_at_once(&mut self, _fault: &Fault) -> bool {
+        false
+    }
+
+    fn is_restorable(&mut self, page: u64) -> bool {
+        !self.child.memory.is_remote(page)
+    }
+
+    fn restore(&mut self, fault: &Fault) {
+        if let Err(error) = self.restore_run(Run { first: fault.page, count: 1 }) {
+            self.give_up(fault.page, Some(&FetchError::not_installed(&error)));
+        }
+    }
+
+    fn restore_ahead(&mut self, run: Run) -> Run {
+        let count = self.restore_run(run).unwrap_or(run.count);
+        Run { first: run.first + u64::from(count), count: run.count - count }
+    }
+
+    fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice {
+        let pages = self.child.span.len() as u64 / PAGE_BYTES;
+        let limit = &|page: u64| pages.saturating_sub(page).min(RUN_PAGES_MAX.into()) as u32;
+        // A scan crosses the neighbours that its last fault brought.
+        let is_resident = &|pages: std::ops::Range<u64>| pages.end - pages.start < NEIGHBOURS.into();
+        let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident };
+        let advice = self.prefetcher.advise_touch(&touch);
+        Advice { now: advice.now.max(NEIGHBOURS.min(limit(fault.page))), ..advice }
+    }
+
+    fn run_at(&mut self, page: u64) -> u32 {
+        (page..page + u64::from(RUN_PAGES_MAX)).take_while(|page| self.child.memory.is_remote(*page)).count() as u32
+    }
+
+    fn take_room(&mut self, _pages: u32, _need: Need) -> bool {
+        true
+    }
+
+    fn begin(&mut self, run: Run) -> Slot {
+        self.in_flight.begin(run.first, run.count)
+    }
+
+    fn is_stale(&mut self, read: &Read, page: u64) -> bool {
+        self.in_flight.is_stale(read.slot, page)
+    }
+
+    fn install(&mut self, read: &Read, reply: PageReply, _touched: Option<&Fault>) -> Result<(), FetchError> {
+        reply.fill_zeros();
+        self.place(read.slot, read.run, reply.pages).map_err(|error| FetchError::not_installed(&error))
+    }
+
+    fn end(&mut self, read: &Read) {
+        self.in_flight.end(read.slot);
+    }
+
+    fn wake(&mut self, page: u64) {
+        if let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
+            let _ = self.child.uffd.wake(address, PAGE);
+        }
+    }
+
+    fn give_up(&mut self, page: u64, error: Option<&FetchError>) {
+        let error = error.cloned().unwrap_or_else(|| FetchError::overdue("unknown"));
+        announce("a forked child", page * PAGE_BYTES, &error.node, error.code, &error.detail);
+        while let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
+            match self.child.uffd.poison(address, PAGE) {
+                Err(Halt { why: Why::Changing, .. }) => self.follow_change(),
+                Err(_) => return self.wake(page),
+                Ok(()) => return,
+            }
+        }
+    }
+
+    fn note(&mut self, event: Event) {
+        if let Event::Depth(batches) = event {
+            self.prefetcher.set_batches_ahead(batches);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! The event loop that drives a [`FaultTable`]. Windows, forked children and guests each run it over their own memory.
+//!
+//! One turn waits for an event, reads all pending faults, sends their reads with one write for each lender, and installs
+//! whatever has arrived. It never blocks on a lender or on room in the budget, and it never takes a lock of the program,
+//! least of all Python's.
+//!
+//! * What if a lender is slow? Only its own reads wait. The table keeps their deadlines, even if the channel does not.
+//! * What if the program drops, moves or unmaps pages meanwhile? The [`Served`] memory marks their reads as stale.
+//! * What if this thread panics? The process aborts: that is better than faults that never end.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_paging::faults::{Fault, FaultTable, Limits, Memory, Read};
+use weft_sys::clock;
+use weft_sys::cpu::Cpus;
+use weft_sys::memory::{Mapping, Span};
+use weft_sys::readiness::{Interest, Waker};
+use weft_sys::spin::Spin;
+
+use crate::FetchError;
+use crate::dialers::Dialers;
+use crate::engine::cpu_follower::CpuFollower;
+use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
+use crate::reactor::{Reactor, Watch};
+
+/// How long without a fault the loop stays on the CPU of the thread that it served.
+const FOLLOWED_MAX: Duration = Duration::from_millis(20);
+
+/// Memory that a [`FaultLoop`] serves.
+pub trait Served: Memory<Reply = PageReply, Error = FetchError> {
+    /// The userfaultfd, if this loop reads it.
+    fn faults(&self) -> Option<BorrowedFd<'_>>;
+
+    /// Appends the new faults. The loop has waited for `idle`, and the userfaultfd `is_readable` or not.
+    ///
+    /// # Errors
+    /// The userfaultfd can no longer be read.
+    fn collect(&mut self, is_readable: bool, idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()>;
+
+    /// Memory to receive a read into instead of its buffer, valid until [`Memory::end`].
+    fn landing(&mut self, _read: &Read) -> Option<Span> {
+        None
+    }
+}
+
+/// How a loop runs.
+#[derive(Clone)]
+pub struct LoopOptions {
+    /// The limits of its table.
+    pub limits: Limits,
+    /// How long it may poll before it sleeps.
+    pub spin: Duration,
+    /// Whether it moves to the CPU of a thread of this process that faults alone.
+    pub follows: bool,
+    /// Ends its wait.
+    pub waker: Arc<Waker>,
+    /// Makes its connections; `None` if it may start threads itself.
+    pub dialers: Option<Arc<Dialers>>,
+}
+
+/// One event loop.
+pub struct FaultLoop<M> {
+    /// Dropped first: it writes into the buffers and into the memory's landings.
+    channel: Box<dyn PageChannel>,
+    memory: M,
+    buffers: Mapping,
+    table: FaultTable<PageReply>,
+    reactor: Reactor,
+    userfaultfd: Option<Watch>,
+    /// How soon replies and faults came lately, which decides whether polling for them pays.
+    reply_spin: Spin,
+    fault_spin: Spin,
+    follower: CpuFollower,
+    last_fault: Instant,
+    faults: Vec<Fault>,
+    reads: Vec<Read>,
+    done: Vec<Completion>,
+}
+
+impl<M: Served> FaultLoop<M> {
+    /// A loop that fetches the missing pages of `memory` through `channel`.
+    ///
+    /// # Errors
+    /// Out of descriptors or of address space.
+    pub fn new(memory: M, channel: Box<dyn PageChannel>, options: LoopOptions) -> io::Result<Self> {
+        let buffers = Mapping::missing(options.limits.buffer_pages as usize * PAGE, true)?;
+        buffers.keep_from_children()?;
+        buffers.span().keep_small()?;
+        let mut reactor = Reactor::new(options.waker, options.dialers)?;
+        let userfaultfd = memory.faults().map(|faults| reactor.watch(faults, Interest::READ)).transpose()?;
+        Ok(Self {
+            channel,
+            memory,
+            buffers,
+            table: FaultTable::new(options.limits),
+            last_fault: reactor.now(),
+            reactor,
+            userfaultfd,
+            reply_spin: Spin::new(options.spin).that_takes_turns(),
+            fault_spin: Spin::new(options.spin),
+            follower: CpuFollower::new(Cpus::allowed().ok().filter(|_| options.follows)),
+            faults: Vec::new(),
+            reads: Vec::new(),
+            done: Vec::new(),
+        })
+    }
+
+    /// The served memory.
+    pub fn memory(&mut self) -> &mut M {
+        &mut self.memory
+    }
+
+    /// Whether a thread waits for a page.
+    pub fn has_faults(&self) -> bool {
+        self.table.waiting() > 0
+    }
+
+    /// Whether no thread waits and nothing remains to be installed.
+    pub fn is_idle(&self) -> bool {
+        self.table.is_idle()
+    }
+
+    /// Waits for an event, for `limit` at most, and does all that can be done.
+    ///
+    /// # Errors
+    /// The program has closed the descriptors of this loop.
+    pub fn turn(&mut self, limit: Option<Duration>) -> io::Result<()> {
+        let now = self.reactor.now();
+        for limit in [limit, self.table.sleep_max()].into_iter().flatten() {
+            self.reactor.wake_at(now + limit);
+        }
+        // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault while
+        // the loop polls.
+        let spin = match self.table.waiting() {
+            0 if !self.follower.shares_cpu() => Some(&mut self.fault_spin),
+            1 => Some(&mut self.reply_spin),
+            _ => None,
+        };
+        let idle = self.reactor.wait(spin)?;
+        if self.reply_spin.should_check_cpu() && !self.channel.shares_cpu() {
+            self.reply_spin.peer_has_other_cpu();
+        }
+        // No step blocks, so one that takes long means that the process was stopped, which must not count for deadlines.
+        clock::asleep(Duration::ZERO, || {
+            let is_readable = self.userfaultfd.as_ref().is_some_and(|watch| self.reactor.is_ready(watch));
+            self.memory.collect(is_readable, idle, &mut self.faults)?;
+            self.step();
+            Ok(())
+        })
+    }
+
+    /// Resolves one fault in the calling thread, and installs all that was read ahead for it.
+    ///
+    /// # Errors
+    /// As [`turn`](Self::turn).
+    pub(crate) fn resolve(&mut self, fault: Fault) -> io::Result<()> {
+        self.reactor.skip_wait();
+        self.faults.push(fault);
+        self.step();
+        while !self.is_idle() {
+            self.turn(None)?;
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) {
+        let now = self.reactor.now();
+        if now.saturating_duration_since(self.last_fault) > FOLLOWED_MAX && !self.has_faults() {
+            self.follower.end();
+        }
+        for fault in self.faults.drain(..) {
+            self.last_fault = now;
+            self.follower.served(fault.thread);
+            self.table.add(fault);
+        }
+        self.table.request(&mut self.memory, now, &mut self.reads);
+        for read in self.reads.drain(..) {
+            let Read { id, run, buffer, deadline, is_optional, .. } = read;
+            let (memory, start) =
+                self.memory.landing(&read).map_or((self.buffers.span(), buffer), |landing| (landing, 0));
+            let into = memory.part(start as usize * PAGE, run.count as usize * PAGE).expect("a read fits its buffer");
+            self.channel.submit(PageRead {
+                id: id.into(),
+                page: run.first,
+                count: run.count,
+                into,
+                deadline,
+                is_optional,
+            });
+        }
+        self.channel.advance(&mut self.reactor, &mut self.done);
+        for (id, result) in self.done.drain(..) {
+            let result = result.map(|reply| {
+                let pages = (reply.bytes / PAGE) as u32;
+                (reply, pages)
+            });
+            self.table.complete(&mut self.memory, id as u32, result, now);
+        }
+        if self.table.install(&mut self.memory, now) {
+            self.reactor.wake_at(now);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! What an event loop and its channels wait for: descriptors, a timer, and a waker for other threads.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_sys::clock;
+use weft_sys::readiness::{Interest, Poller, Ready, Waker};
+use weft_sys::spin::Spin;
+
+use crate::dialers::Dialers;
+
+const WAKER: u64 = 0;
+/// Most descriptors that one wait reports. The others are reported by the next.
+const READY_MAX: usize = 64;
+
+/// The events of one thread.
+pub struct Reactor {
+    poller: Arc<Poller>,
+    waker: Arc<Waker>,
+    dialers: Option<Arc<Dialers>>,
+    ready: Ready,
+    next_token: u64,
+    /// When the last wait ended, and when the next one must.
+    now: Instant,
+    timer: Option<Instant>,
+}
+
+/// A descriptor that a reactor watches.
+pub struct Watch {
+    poller: Arc<Poller>,
+    token: u64,
+    interest: Interest,
+}
+
+impl Watch {
+    /// Changes the events for which the descriptor is watched.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn set(&mut self, descriptor: BorrowedFd<'_>, interest: Interest) -> io::Result<()> {
+        if std::mem::replace(&mut self.interest, interest) == interest {
+            return Ok(());
+        }
+        self.poller.change(descriptor, self.token, interest)
+    }
+
+    /// Stops watching. Closing the descriptor is not enough, because a forked child may have a copy of it.
+    pub fn end(self, descriptor: BorrowedFd<'_>) {
+        // Fails only if the program has closed the descriptor or the poller.
+        let _ = self.poller.remove(descriptor);
+    }
+}
+
+impl Reactor {
+    /// A reactor whose waits `waker` ends. Without `dialers`, it starts a thread for each new connection.
+    pub(crate) fn new(waker: Arc<Waker>, dialers: Option<Arc<Dialers>>) -> io::Result<Self> {
+        let poller = Arc::new(Poller::new()?);
+        poller.add(&*waker, WAKER, Interest::READ)?;
+        let ready = Ready::with_capacity(READY_MAX);
+        Ok(Self { poller, waker, dialers, ready, next_token: WAKER + 1, now: clock::now(), timer: None })
+    }
+
+    /// Watches a descriptor until [`Watch::end`].
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn watch(&mut self, descriptor: BorrowedFd<'_>, interest: Interest) -> io::Result<Watch> {
+        let token = self.next_token;
+        self.next_token += 1;
+        self.poller.add(descriptor, token, interest)?;
+        Ok(Watch { poller: Arc::clone(&self.poller), token, interest })
+    }
+
+    /// Whether the last wait found the descriptor ready.
+    pub fn is_ready(&self, watch: &Watch) -> bool {
+        self.ready.tokens().any(|token| token == watch.token)
+    }
+
+    /// When the last wait ended. Deadlines are compared with this, so that a stop of the process is noticed first.
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Ends the next wait at `time` at the latest.
+    pub fn wake_at(&mut self, time: Instant) {
+        self.timer = Some(self.timer.map_or(time, |timer| timer.min(time)));
+    }
+
+    /// Ends the current or the next wait from another thread.
+    pub fn waker(&self) -> &Arc<Waker> {
+        &self.waker
+    }
+
+    /// Runs a blocking handshake in another thread, and ends the wait afterwards.
+    ///
+    /// # Errors
+    /// No thread could be started.
+    pub fn dial(&self, job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        let waker = Arc::clone(&self.waker);
+        let job = move || {
+            job();
+            waker.wake();
+        };
+        match &self.dialers {
+            Some(dialers) => dialers.run(Box::new(job)),
+            None => drop(crate::spawn("weft-dial", job).map_err(io::Error::other)?),
+        }
+        Ok(())
+    }
+
+    /// Starts a step without waiting: nothing counts as ready.
+    pub(crate) fn skip_wait(&mut self) {
+        self.ready.clear();
+        self.now = clock::now();
+    }
+
+    /// Waits for an event or the timer, and polls first for as long as `spin` allows. Returns how long it waited.
+    pub(crate) fn wait(&mut self, mut spin: Option<&mut Spin>) -> io::Result<Duration> {
+        let (began, timer) = (clock::now(), self.timer.take());
+        spin.take_if(|_| timer.is_some_and(|timer| timer <= began));
+        let allowance = spin.as_mut().map_or(Duration::ZERO, |spin| spin.allowance(began));
+        self.now = began;
+        loop {
+            let spins = self.now.saturating_duration_since(began) < allowance;
+            let limit =
+                if spins { Some(Duration::ZERO) } else { timer.map(|timer| timer.saturating_duration_since(self.now)) };
+            self.poller.wait(&mut self.ready, limit)?;
+            self.now = clock::now();
+            if !spins || self.ready.tokens().next().is_some() {
+                break;
+            }
+        }
+        if self.ready.tokens().any(|token| token == WAKER) {
+            self.waker.clear();
+        }
+        let waited = self.now.saturating_duration_since(began);
+        if let Some(spin) = spin {
+            spin.waited(waited);
+        }
+        Ok(waited)
+    }
+}

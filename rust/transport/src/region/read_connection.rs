@@ -1,0 +1,111 @@
+//! Connects to a lender for reads that never block: the handshake, the faster transport, and the grants. This step blocks.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use weft_pager::FetchError;
+use weft_sys::clock;
+use weft_wire::open_request;
+
+use crate::region::lender_connections::{Homes, fetch_error};
+use crate::{Driven, Lane, Outcome, SLEEP_SLICE, Submission, TcpDriven, TcpLane, TransportError, Upgrade};
+
+/// What identifies the successive connections of one link to its lender.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Continuity {
+    /// A newer epoch of the same id ends the RDMA session of the older one at the lender.
+    pub id: u64,
+    pub epoch: u64,
+    /// The incarnation that was met first, for extents that name none.
+    pub incarnation: Option<u64>,
+}
+
+impl Continuity {
+    pub fn new() -> Self {
+        Self { id: weft_sys::random::number().unwrap_or(0), epoch: 0, incarnation: None }
+    }
+}
+
+/// A connection on which all of a lender's extents were opened or refused.
+pub(crate) struct ReadConnection {
+    pub lane: Box<dyn Driven>,
+    /// By the number of each extent, ascending: its handle, or the lender's final refusal.
+    handles: Vec<(usize, Result<u64, FetchError>)>,
+    /// The version of the [`Homes`] that it is known to match.
+    version: u64,
+    address: std::net::SocketAddr,
+    pub upgrade: Option<Arc<dyn Upgrade>>,
+}
+
+impl ReadConnection {
+    /// Connects to a lender and opens its extents, all in one round trip.
+    ///
+    /// # Errors
+    /// The connection failed, or the lender refused an extent for now.
+    pub fn dial(homes: &Homes, lender: usize, continuity: Continuity, deadline: Instant) -> Result<Self, FetchError> {
+        let (name, version) = (&homes.lenders[lender], homes.version());
+        let (address, upgrade) = homes.endpoint(lender)?;
+        let connect = || {
+            let tcp = TcpLane::connect(address, name, &homes.identity, &homes.options.until(deadline, name)?)?;
+            let met = tcp.peer().incarnation;
+            let mut lane = match &upgrade {
+                Some(upgrade) => upgrade.drive(tcp, deadline)?,
+                None => Box::new(TcpDriven::over(tcp)),
+            };
+            for (number, home) in homes.extents.iter().enumerate().filter(|(_, home)| home.lender == lender) {
+                let incarnation = home.incarnation.or(continuity.incarnation).unwrap_or(met);
+                let (header, payload) =
+                    open_request(home.index, incarnation, continuity.id, continuity.epoch, &homes.grant(number));
+                lane.submit(Submission::owning(number as u64, header, payload));
+            }
+            let handles = await_handles(lane.as_mut(), name, deadline)?;
+            Ok((lane, handles))
+        };
+        let (lane, handles) = connect().map_err(|error| fetch_error(&error, name))?;
+        Ok(Self { lane, handles, version, address, upgrade })
+    }
+
+    /// The handle of one of the lender's extents.
+    pub fn handle(&self, extent: usize) -> Result<u64, FetchError> {
+        let index = self.handles.binary_search_by_key(&extent, |(number, _)| *number);
+        self.handles[index.expect("every extent of the lender was opened or refused")].1.clone()
+    }
+
+    /// Whether a new connection would be no better: the address and the transport are the same, and nothing that was refused
+    /// has a new grant.
+    pub fn is_current(&mut self, homes: &Homes, lender: usize) -> bool {
+        let version = homes.version();
+        if version != self.version {
+            let Ok((address, upgrade)) = homes.endpoint(lender) else { return false };
+            let same_upgrade = upgrade.as_ref().map(|new| Arc::as_ptr(new).addr())
+                == self.upgrade.as_ref().map(|old| Arc::as_ptr(old).addr());
+            if address != self.address || !same_upgrade || self.handles.iter().any(|(_, handle)| handle.is_err()) {
+                return false;
+            }
+            self.version = version;
+        }
+        let is_idle_tcp = self.lane.outstanding() == 0 && self.lane.transport() == "tcp";
+        !(is_idle_tcp && self.upgrade.as_ref().is_some_and(|upgrade| upgrade.is_due()))
+    }
+}
+
+type Handles = Vec<(usize, Result<u64, FetchError>)>;
+
+fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result<Handles, TransportError> {
+    let mut finished = Vec::new();
+    lane.advance(&mut finished)?;
+    while lane.outstanding() > 0 {
+        if clock::now() >= deadline {
+            return Err(TransportError::TimedOut { peer: name.to_owned(), doing: "waiting for an answer" });
+        }
+        clock::asleep(SLEEP_SLICE, || lane.advance_sleeping(&mut finished, SLEEP_SLICE))?;
+    }
+    let handle_of = |outcome| match outcome {
+        Outcome::Done(reply, _) => Ok(Ok(reply.handle)),
+        Outcome::Refused(refusal) => match TransportError::refused(name, refusal) {
+            error if error.temporary() => Err(error),
+            error => Ok(Err(fetch_error(&error, name))),
+        },
+    };
+    finished.into_iter().map(|open| Ok((open.id as usize, handle_of(open.outcome)?))).collect()
+}
