@@ -153,7 +153,11 @@ $(BUILD)/bus:
 $(BUILD)/guests:
 	@$(call NEED,command -v qemu-system-$$(uname -m) && command -v busybox,qemu-system-x86 busybox-static,guests)
 
-floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy
+floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so
+
+$(BUILD)/floor/threads.so: benches/floor/threads.c benches/floor/floor.h
+	@mkdir -p $(BUILD)/floor
+	@cc -O2 -Wall -Wextra -Werror -pthread -shared -fPIC $< -o $@
 
 $(BUILD)/floor/%: benches/floor/%.c benches/floor/floor.h
 	@mkdir -p $(BUILD)/floor
@@ -268,6 +272,7 @@ test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processe
 	  $(PYTHON) -m pytest -q -m 'long or not long' tests/hardware tests/dataplane/test_gpu_transfers.py tests/process/test_gpu_processes.py
 
 sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
+	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
 	@$(PYTHON) -m pytest -q -m long
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions

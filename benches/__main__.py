@@ -1,5 +1,6 @@
-"""`make bench`: paging, far memory, transfers under both congestion controls, under TLS and between neighbours, the
-registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender, unpacking and slow links.
+"""`make bench`: paging, many threads, far memory, transfers under both congestion controls, under TLS and between
+neighbours, the registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender, unpacking
+and slow links.
 
 It prints a table and writes all samples as JSON.
 
@@ -30,6 +31,7 @@ from benches.far import compressed, orders, unchanged
 from benches.far import suite as far
 from benches.links import suite as links
 from benches.rounds import ROUNDS, Row, busy_process, end_run, floor_program, heading, in_turn, weft_program
+from benches.threads import suite as threads
 from benches.timed_transfers import COUNTS, row_of
 from weft.model.constants import KIB, MIB
 
@@ -89,6 +91,7 @@ def transfers(congestion: str, buffer_kib: int) -> list[Row]:
 
 SUITES = {
     "paging": paging,
+    "threads": threads.run,
     "cubic": lambda: transfers("cubic", 0),
     "bbr": lambda: transfers("bbr", 128),
     "tls": tls.run,

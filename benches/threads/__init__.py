@@ -1,0 +1,1 @@
+"""Page faults of many threads over a link with latency."""

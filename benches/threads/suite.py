@@ -1,0 +1,66 @@
+"""The suite `threads`: page faults of 1 to 64 threads, at round trips of up to 2 ms.
+
+Random faults are compared with a minimal event loop (`floor/threads.c`), concurrent scans with a single scan, and
+faults beside a stopped lender with the same faults while it runs.
+"""
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from benches.far.unavailable import if_available
+from benches.links import network
+from benches.links.lender import lenders
+from benches.rounds import Row, Sample, beside, heading, in_turn, measured
+from benches.threads.program import REGION_MIB
+
+_PROGRAM = (sys.executable, "-m", "benches.threads.program")
+_ROUND_TRIPS_MS = (0.0, 0.5, 2.0)
+_MANY = (16, 64)
+_STOPPED_ROUND_TRIP_MS = 0.5
+
+
+def run() -> list[Row]:
+    """Prints and returns the measured rows; none where this machine allows no namespaces."""
+    heading(f"many threads ({REGION_MIB} MiB; floor of scans: one scan; floor of a stopped lender: all three running)")
+    with if_available("all of it"):
+        return [*(row for round_trip_ms in _ROUND_TRIPS_MS for row in _rows(round_trip_ms)), *_stopped_rows()]
+    return []
+
+
+@contextmanager
+def _cluster(round_trip_ms: float, count: int) -> Iterator[Callable[..., Sample]]:
+    """Lenders that hold the region, behind a link. Yields a function that runs a job on the other machine."""
+    with network.link(round_trip_ms / 2), lenders(REGION_MIB + 64, count) as environment:
+
+        def job(*arguments: object) -> Sample:
+            return measured(network.on(network.BORROWER, *_PROGRAM, *map(str, arguments)), environment)
+
+        job("fill")
+        yield job
+
+
+def _rows(round_trip_ms: float) -> Iterator[Row]:
+    with _cluster(round_trip_ms, 1) as job, beside(network.on(network.LENDER, *_PROGRAM, "lend_floor")):
+        for threads in (1, *_MANY):
+            row = Row(f"{round_trip_ms:g} ms, {threads} at random", "1/s", "≥ 0.70" if round_trip_ms else "")
+            yield from in_turn({"rate": row}, partial(job, "floor", threads), partial(job, "faults", threads))
+        for threads in _MANY:
+            row = Row(f"{round_trip_ms:g} ms, {threads} scans", "MB/s", "≥ 0.80" if round_trip_ms else "")
+            yield from in_turn({"rate": row}, partial(job, "scans", 1), partial(job, "scans", threads))
+
+
+def _stopped_rows() -> list[Row]:
+    with _cluster(_STOPPED_ROUND_TRIP_MS, 3) as job:
+        row = Row(f"{_STOPPED_ROUND_TRIP_MS:g} ms, a lender stopped", "1/s", "≥ 0.80")
+        running, stopped = (partial(job, "beside_stopped", _MANY[0], pid) for pid in (0, _process_of("lender0")))
+        return in_turn({"rate": row}, running, stopped)
+
+
+def _process_of(lender: str) -> int:
+    pids = subprocess.run(["ip", "netns", "pids", network.LENDER], capture_output=True, text=True, check=True).stdout
+    (pid,) = (pid for pid in pids.split() if lender in Path(f"/proc/{pid}/cmdline").read_text().split("\0"))
+    return int(pid)
