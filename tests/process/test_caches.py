@@ -102,7 +102,7 @@ def test_region_and_deletion_take_memory_back(pool: Pool, cache: weft.Cache) -> 
     region = pool.cluster.region("takes", size="96MiB", lenders=2).wait_ready()
     assert cache.stats().total.used_bytes <= 32 * MIB
     assert resident_mib(pool) - before_mib <= 32 + 16
-    assert cache.exists(["filler 0"]) == [False]
+    assert cache.exists(["filler 0", "filler 799"]) == [True, False]
     region.delete()
     cache.delete()
     wait_until(lambda: resident_mib(pool) - before_mib <= 12)

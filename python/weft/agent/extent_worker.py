@@ -101,6 +101,13 @@ class ReservationWorker:
             self._fences_due.set()
             self._reservations_due.set()
 
+    async def give_up_lost(self) -> None:
+        """Release the extents that the disk has lost, and report them as failed, so that they are repaired."""
+        for region_id, index in self._memory.lost_extents():
+            error = "its disk has failed to write it"
+            self._status_log.remark(f"extent {index} of region {region_id} is lost: {error}")
+            await self._give_up((RegionId(region_id), index), error)
+
     async def _fill(self, step: Fill) -> str | None:
         """Fetch a copy's content from the first node that has it; returns the last reason if none does."""
         extent, error = step.extent, "no node has its content"

@@ -143,6 +143,7 @@ class HeartbeatSender:
         """
         if self._holdings.behind:
             await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
+        await self._reservation_worker.give_up_lost()
         self._reservation_worker.changed.clear()
         self._caches = await self._memory.report_caches(self._offered_bytes)
         task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None
@@ -185,6 +186,8 @@ class HeartbeatSender:
             self._engines.apply_reply(pool_report, lacks_pools=reply.lacks_pools)
         if reply.drop_caches:
             await self._memory.drop_caches(reply.drop_caches)
+        if reply.shrink_caches:
+            await self._memory.shrink_caches(reply.shrink_caches)
         await self._apply_reply(reply)
         if body.observations.lend_bytes == 0 and not reply.moving:
             self.moved.set()

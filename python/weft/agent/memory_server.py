@@ -64,6 +64,9 @@ class Memory(Protocol):
     def spoiled_extents(self) -> list[tuple[str, int]]:
         """Copies whose content is of no use, because a writer ended without a flush meanwhile."""
 
+    def lost_extents(self) -> list[tuple[str, int]]:
+        """Extents of which the disk has failed to write a part."""
+
     async def raise_generation(self, region_id: str, generation: int) -> None:
         """Refuse older grants of the region from now on."""
 
@@ -79,11 +82,17 @@ class Memory(Protocol):
     async def drop_caches(self, ids: Sequence[int]) -> None:
         """Remove caches, and free their memory."""
 
+    async def shrink_caches(self, shares: Mapping[int, int]) -> None:
+        """Evict blocks until each of these caches takes at most its share of bytes."""
+
     def counters(self) -> Mapping[str, int]:
         """Counters of the served requests."""
 
     def spill_report(self) -> tuple[int, str | None]:
         """The bytes of extents that have spilled to the disk, and why extents cannot go there, or None."""
+
+    def spill_obstacle(self) -> str | None:
+        """Why extents cannot go to the disk, as a key of `weft.model.spilling.OBSTACLES` or `off`; None if they can."""
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         """Set the registered endpoints of all nodes."""
@@ -163,6 +172,9 @@ class NativeMemory:
     def spoiled_extents(self) -> list[tuple[str, int]]:
         return self._lender.spoiled_extents()
 
+    def lost_extents(self) -> list[tuple[str, int]]:
+        return self._lender.server.lost_extents()
+
     async def raise_generation(self, region_id: str, generation: int) -> None:
         await asyncio.to_thread(self._lender.raise_generation, region_id, generation)
 
@@ -181,12 +193,19 @@ class NativeMemory:
     async def drop_caches(self, ids: Sequence[int]) -> None:
         await asyncio.to_thread(self._lender.server.drop_caches, ids)
 
+    async def shrink_caches(self, shares: Mapping[int, int]) -> None:
+        for cache_id, share_bytes in shares.items():
+            await asyncio.to_thread(self._lender.server.shrink_cache, cache_id, share_bytes)
+
     def counters(self) -> Mapping[str, int]:
         return self._lender.counters()
 
     def spill_report(self) -> tuple[int, str | None]:
         spilled_bytes, error = self._lender.spill_report()
         return spilled_bytes, error if self.rdma is None else "the RDMA device pins it"
+
+    def spill_obstacle(self) -> str | None:
+        return self._lender.server.spill_obstacle() if self.rdma is None else "pinned"
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         self._lender.learn(records)

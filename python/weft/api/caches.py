@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from weft.api.route import WRITE_ERRORS, Route
 from weft.model import errors
-from weft.model.cache import CacheCounts
+from weft.model.cache import CacheCounts, LenderList
 from weft.model.constants import COUNT_MAX, MIB
 
 
@@ -37,10 +37,16 @@ class CacheLender(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CacheInfo(CacheSummary, frozen=True, kw_only=True):
-    """A cache, with what a program needs to use it."""
+    """A cache, with what a program needs to use it.
+
+    `epoch` numbers this list of lenders. `earlier` has the lists before it, newest first, each with only the weights
+    that differ from its successor.
+    """
 
     cache_id: int
     lenders: list[CacheLender]
+    epoch: int = 0
+    earlier: list[LenderList] = []
 
 
 class CacheList(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,7 +84,15 @@ CACHES: Final[tuple[Route, ...]] = (
         path="/caches/{name}",
         summary="A cache and its lenders.",
         reply=CacheInfo,
-        errors=(errors.CacheNotFound,),
+        errors=(errors.CacheNotFound, errors.NotTheWriter),
+    ),
+    Route(
+        operation="clear_cache",
+        method="POST",
+        path="/caches/{name}/clear",
+        summary="Remove all blocks of a cache. Programs that have it open miss them within a few seconds.",
+        reply=CacheInfo,
+        errors=(errors.CacheNotFound, *WRITE_ERRORS),
     ),
     Route(
         operation="delete_cache",

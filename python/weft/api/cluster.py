@@ -17,6 +17,7 @@ from weft.model.commands import FoundCluster
 from weft.model.errors import BadAddress
 from weft.model.ids import NodeId, spell_incarnation, spell_node_id
 from weft.model.node import Machine, Node, NodeStatus
+from weft.model.spilling import describe_obstacle
 
 
 class ClusterBody(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,7 +59,8 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
 
     `lend_bytes` is less than `lend_bytes_max` while programs of the node's machine need the memory, and has been
     the same since `lends_since_ms`. The node has given back `given_back_bytes` of its extents since it started, and
-    `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not say.
+    `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not say. `spill_trouble` says why it
+    cannot move lent memory to its disk, and what to do; it is empty if it can.
     """
 
     node_id: str | int
@@ -78,6 +80,7 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     lends_since_ms: int = 0
     spilled_bytes: int = 0
     on_battery: bool = False
+    spill_trouble: str = ""
 
 
 class ClusterInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -211,6 +214,7 @@ def member_to_body(
         lends_since_ms=counters.get("lends_since_ms", 0),
         spilled_bytes=counters.get("spilled_bytes", 0),
         on_battery=bool(counters.get("on_battery")),
+        spill_trouble=describe_obstacle(counters.get("spill_obstacle", 0)),
     )
 
 

@@ -102,13 +102,14 @@ class Lending(msgspec.Struct, frozen=True, kw_only=True):
 
     It has offered what it does now since `lends_since_ms`, by its own clock. `given_back_bytes` sums up what its
     extents lost to its machine's programs, and `spilled_bytes` of them are on its disk now. The last two are 0 or 1.
-    A node that is `avoided` gets only what does not fit on others.
+    A node that is `avoided` gets only what does not fit on others. `spill_obstacle` is from `weft.model.spilling`.
     """
 
     lend_bytes_max: int = 0
     lends_since_ms: int = 0
     given_back_bytes: int = 0
     spilled_bytes: int = 0
+    spill_obstacle: int = 0
     on_battery: int = 0
     avoided: int = 0
 
@@ -219,6 +220,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     some pools that the heartbeat names. `next_wait_ms` is how long the next heartbeat should ask to wait. It is longer
     in a large cluster, to limit the number of heartbeats per second. `moving` is how many of a leaving node's extents
     are still being moved to others. `drop_caches` are the ids of reported caches that the node is to remove.
+    `shrink_caches` has the most bytes that the node may keep of each cache whose size was lowered.
     """
 
     generation: int
@@ -232,6 +234,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     next_wait_ms: int = 0
     moving: int = 0
     drop_caches: list[int] = []
+    shrink_caches: dict[int, int] = {}
 
 
 HEARTBEAT: Final[tuple[Route, ...]] = (

@@ -1,25 +1,30 @@
-"""`weft cache`: list, create and delete caches."""
+"""`weft cache`: list, create, clear and delete caches."""
 
 from collections.abc import Sequence
 
 import click
 from rich.table import Table
 
-from weft.cli.connection import json_option, with_client
+from weft.cli.connection import json_option, with_client, with_cluster
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
-from weft.client import CacheSummary, Client
+from weft.client import CacheSummary, Client, Cluster
 from weft.model.sizes import format_size, parse_size
 
 
 @click.group(
     cls=LazyGroup,
-    meant={"ls": "`weft cache list`", "rm": "`weft cache delete NAME`", "remove": "`weft cache delete NAME`"},
+    meant={
+        "ls": "`weft cache list`",
+        "flush": "`weft cache clear NAME`",
+        "rm": "`weft cache delete NAME`",
+        "remove": "`weft cache delete NAME`",
+    },
     invoke_without_command=True,
 )
 @click.pass_context
 def cache(context: click.Context) -> None:
-    """List, create and delete caches: blocks under keys, in memory that regions leave free."""
+    """List, create, clear and delete caches: blocks under keys, in memory that regions leave free."""
     if context.invoked_subcommand is None:
         context.invoke(list_caches)
 
@@ -53,6 +58,18 @@ def create_cache(name: str, size: str | None, client: Client, as_json: bool) -> 
     click.echo(f"cache {made.name} may use {limit}, on {format_count(len(made.lenders), 'machine')}")
     if not made.lenders:
         click.echo("no machine lends memory now, so everything is a miss; see `weft status`", err=True)
+
+
+@cache.command("clear")
+@click.argument("name")
+@with_cluster
+def clear_cache(name: str, cluster: Cluster) -> None:
+    """Remove all blocks of a cache, and keep the cache."""
+    # Opening a cache that does not exist would create it.
+    cluster.ask(cluster.coordinator.cache(name))
+    with cluster.cache(name) as opened:
+        opened.clear()
+    click.echo(f"cache {name} is empty")
 
 
 @cache.command("delete")

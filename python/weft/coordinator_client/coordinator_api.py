@@ -308,9 +308,9 @@ class CoordinatorApi:
         """Delete a region; with `force`, closes its attachments first."""
         return self._ask("delete_region", RegionDeleting, patience_s, name, query=_given(force=force))
 
-    def define_cache(self, name: str, size_bytes: int | None) -> Flow[CacheInfo]:
+    def define_cache(self, name: str, size_bytes: int | None, patience_s: float | None = None) -> Flow[CacheInfo]:
         """Create a cache if there is none of that name, and give it the size."""
-        return self._ask("define_cache", CacheInfo, None, body=CacheBody(name=name, size_bytes=size_bytes))
+        return self._ask("define_cache", CacheInfo, patience_s, body=CacheBody(name=name, size_bytes=size_bytes))
 
     def cache(self, name: str, patience_s: float | None = None) -> Flow[CacheInfo]:
         """A cache and its lenders. Raises CacheNotFound."""
@@ -319,6 +319,10 @@ class CoordinatorApi:
     def caches(self) -> Flow[CacheList]:
         """Every cache."""
         return self._ask("list_caches", CacheList, None)
+
+    def clear_cache(self, name: str) -> Flow[CacheInfo]:
+        """Give a cache a new id, under which it has no blocks. Raises CacheNotFound."""
+        return self._ask("clear_cache", CacheInfo, None, name)
 
     def delete_cache(self, name: str) -> Flow[CacheDeletedBody]:
         """Delete a cache. Raises CacheNotFound."""

@@ -67,6 +67,8 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.NameObject: object_names.decide_name_object,
     commands.UnnameObject: object_names.decide_unname_object,
     commands.DefineCache: cache.decide_define_cache,
+    commands.SetCacheLenders: cache.decide_set_cache_lenders,
+    commands.ClearCache: cache.decide_clear_cache,
     commands.DeleteCache: cache.decide_delete_cache,
 }
 

@@ -197,6 +197,7 @@ class Lender(Closeable):
     def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:
         """Let the caches use what the extents leave of this much memory, and return their counts by id."""
         self._server.set_lendable(lendable_bytes)
+        self._server.tidy_caches()
         return {cache_id: CacheCounts(*counts) for cache_id, counts in self._server.cache_counts()}
 
     def counters(self) -> Mapping[str, int]:

@@ -13,9 +13,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 
 from weft.client.cache import PATIENCE_MS
 from weft.client.cluster import connect
+from weft.kv.prompts import RecentPrompts
 
 Completion = tuple[int, bool, str, list[bool] | None]
 """A batch's number, whether it succeeded, why not, and a result for each key."""
@@ -41,6 +43,7 @@ class Blocks:
         self._cluster = connect(coordinator)
         self._cache = self._cluster.cache(cache, size, patience_ms=patience_ms)
         self._prefix = f"{name}/" if name else ""
+        self._prompts = RecentPrompts()
         # A look-up delays a request, so it does not wait behind bytes that are moved.
         self._movers = ThreadPoolExecutor(workers, thread_name_prefix="weft blocks")
         self._finders = ThreadPoolExecutor(workers, thread_name_prefix="weft look-ups")
@@ -54,7 +57,7 @@ class Blocks:
 
     def submit_batch_exists(self, keys: Sequence[str]) -> int:
         """Begin to look keys up. Returns the batch's number."""
-        return self._submit(self._finders, self._cache.exists, keys)
+        return self._submit(self._finders, self._look_up, keys)
 
     def submit_batch_delete(self, keys: Sequence[str]) -> int:
         """Begin to remove blocks."""
@@ -62,12 +65,12 @@ class Blocks:
 
     def submit_batch_get(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
         """Begin to read blocks into LMCache's memory."""
-        return self._submit(self._movers, lambda named: self._cache.get(named, views), keys)
+        return self._submit(self._movers, partial(self._move, self._cache.get, views), keys)
 
     def submit_batch_set(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
         """Begin to store blocks. The batch fails only if none is stored, because LMCache logs every key of one that
         does."""
-        return self._submit(self._movers, lambda named: self._cache.put(named, views), keys, needs_any=True)
+        return self._submit(self._movers, partial(self._move, self._cache.put, views), keys, needs_any=True)
 
     def drain_completions(self) -> list[Completion]:
         """The batches that have ended since the last call."""
@@ -84,6 +87,21 @@ class Blocks:
         if self._event >= 0:
             os.close(self._event)
             self._event = -1
+
+    def _look_up(self, keys: Sequence[str]) -> list[bool]:
+        self._prompts.remember(keys)
+        return self._cache.exists(keys)
+
+    def _move(
+        self,
+        move: Callable[[Sequence[str], Sequence[memoryview]], list[bool]],
+        views: Sequence[memoryview],
+        keys: Sequence[str],
+    ) -> list[bool]:
+        moved = move(keys, views)
+        if earlier := self._prompts.before(keys):
+            self._cache.touch(earlier)
+        return moved
 
     def _submit(
         self,

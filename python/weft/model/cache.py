@@ -5,6 +5,8 @@ from typing import Final, NewType, Self
 
 import msgspec
 
+from weft.model.ids import NodeId
+
 CacheName = NewType("CacheName", str)
 CacheId = NewType("CacheId", int)
 """What lenders know a cache by. A cache that is created again has another, so none of the old blocks is found."""
@@ -13,12 +15,29 @@ CACHES_MAX: Final = 256
 """Caches of a cluster. Each heartbeat of a lender has the counts of all."""
 
 
-class CacheRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """A cache. Without a size, it may use all memory that is lent and that regions leave."""
+EARLIER_LISTS_MAX: Final = 16
+"""Earlier lists of lenders that a cache remembers. A written value that goes unread for more changes is a miss."""
+
+
+class LenderList(msgspec.Struct, frozen=True, kw_only=True):
+    """The weights of a cache's lenders from one epoch on. Each new list has a higher epoch."""
+
+    epoch: int
+    weights: dict[NodeId, int]
+
+
+class CacheRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A cache. Without a size, it may use all memory that is lent and that regions leave.
+
+    `lists` has the current list of lenders, and then the earlier ones. Each earlier one has only the weights that
+    differ from the list before it in this tuple, with 0 for a node that was absent. They tell a client whether a key
+    has been at another lender, where a newer value may have been written.
+    """
 
     name: CacheName
     cache_id: CacheId
     size_bytes: int | None
+    lists: tuple[LenderList, ...] = ()
 
 
 class CacheCounts(msgspec.Struct, frozen=True):

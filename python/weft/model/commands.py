@@ -327,6 +327,19 @@ class DefineCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     size_bytes: int | None = None
 
 
+class SetCacheLenders(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Record the weights of the lenders that hold a cache from now on."""
+
+    name: CacheName
+    weights: dict[NodeId, int]
+
+
+class ClearCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Give a cache a new id, under which lenders have no blocks."""
+
+    name: CacheName
+
+
 class DeleteCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Delete a cache."""
 
@@ -373,5 +386,7 @@ Command = (
     | NameObject
     | UnnameObject
     | DefineCache
+    | SetCacheLenders
+    | ClearCache
     | DeleteCache
 )

@@ -11,7 +11,7 @@ the garbage collector so, which saves it from scanning them again and again whil
 import msgspec
 
 from weft.model.attachment import Closing, Mode
-from weft.model.cache import CacheId, CacheName
+from weft.model.cache import CacheId, CacheName, LenderList
 from weft.model.constants import LedgerPolicy
 from weft.model.digest_encoding import Digest
 from weft.model.endpoint import EndpointHalf
@@ -311,12 +311,13 @@ class ObjectUnnamed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: ObjectName
 
 
-class CacheDefined(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """A cache was created, or got another size."""
+class CacheDefined(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
+    """A cache was created, or got another size, another id because it was cleared, or other `lenders`."""
 
     name: CacheName
     cache_id: CacheId
     size_bytes: int | None
+    lenders: LenderList | None = None
 
 
 class CacheDeleted(msgspec.Struct, frozen=True, kw_only=True, tag=True):

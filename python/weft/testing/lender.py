@@ -174,6 +174,14 @@ class LenderDouble:
         """Change nothing."""
         return self.rdma, ""
 
+    def lost_extents(self) -> list[tuple[str, int]]:
+        """Always empty, because simulated disks do not fail."""
+        return []
+
+    def spill_obstacle(self) -> str | None:
+        """Always None; `spill_report` tells whether there is a disk."""
+        return None
+
     def cache_bytes(self) -> int:
         """Simulated lenders hold no caches."""
         return 0
@@ -181,6 +189,9 @@ class LenderDouble:
     async def report_caches(self, lendable_bytes: int) -> dict[int, CacheCounts]:  # noqa: ARG002
         """Simulated lenders hold no caches."""
         return {}
+
+    async def shrink_caches(self, shares: Mapping[int, int]) -> None:
+        """Simulated lenders hold no caches."""
 
     async def drop_caches(self, ids: Sequence[int]) -> None:
         """There are none to remove."""

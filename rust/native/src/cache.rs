@@ -5,7 +5,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use weft_sys::memory::Span;
-use weft_transport::{CacheLender, KeyedSpan};
+use weft_transport::{CacheLender, EarlierWeights, KeyedSpan};
 use weft_wire::KEY_BYTES_MAX;
 
 use crate::buffer::Held;
@@ -40,25 +40,52 @@ impl CacheClient {
         Ok(Self(weft_transport::CacheClient::new(identity, options, patience)))
     }
 
-    /// `lenders` are node, host, port, weight and share. One whose host has no address is left out.
-    fn set_lenders(&self, py: Python<'_>, cache: u64, lenders: Vec<(String, String, u16, u64, u64)>) {
+    /// `lenders` are node, host, port, weight and share. `earlier` has the lists of lenders before `epoch`, newest first.
+    #[pyo3(signature = (cache, lenders, epoch = 0, earlier = Vec::new()))]
+    fn set_lenders(
+        &self,
+        py: Python<'_>,
+        cache: u64,
+        lenders: Vec<(String, String, u16, u64, u64)>,
+        epoch: u64,
+        earlier: Vec<EarlierWeights>,
+    ) {
         let lender = |(node, host, port, weight, share_bytes): (String, String, u16, u64, u64)| {
-            Some(CacheLender { address: resolve(&node, &host, port).ok()?.address, node, weight, share_bytes })
+            let address = resolve(&node, &host, port).ok().map(|resolved| resolved.address);
+            CacheLender { address, node, weight, share_bytes }
         };
-        py.detach(|| self.0.set_lenders(cache, lenders.into_iter().filter_map(lender).collect()));
+        py.detach(|| self.0.set_lenders(cache, lenders.into_iter().map(lender).collect(), epoch, &earlier));
     }
 
-    fn connect(&self, py: Python<'_>) {
-        py.detach(|| self.0.connect());
+    /// Returns the node, the error's code and its message for each lender that cannot be used.
+    fn connect(&self, py: Python<'_>) -> Vec<(String, &'static str, String)> {
+        py.detach(|| self.0.connect())
+    }
+
+    /// Whether a lender knows that the cache was cleared, or has other lenders by now.
+    fn is_outdated(&self) -> bool {
+        self.0.is_outdated()
+    }
+
+    /// Has the lenders refuse the cache's id. Returns whether all of them do.
+    fn retire(&self, py: Python<'_>) -> bool {
+        py.detach(|| self.0.retire())
     }
 
     fn exists(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<bool>> {
-        Ok(self.sizes(py, keys)?.iter().map(Option::is_some).collect())
+        Ok(self.sizes(py, keys, false)?.iter().map(Option::is_some).collect())
     }
 
-    fn sizes(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<Option<u64>>> {
+    #[pyo3(signature = (keys, is_strict = false))]
+    fn sizes(&self, py: Python<'_>, keys: Objects<'_>, is_strict: bool) -> PyResult<Vec<Option<u64>>> {
         let blocks = keyed(&keys, None)?;
-        Ok(py.detach(|| self.0.sizes(&blocks)))
+        Ok(py.detach(|| self.0.sizes(&blocks, is_strict)))
+    }
+
+    fn touch(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<()> {
+        let blocks = keyed(&keys, None)?;
+        py.detach(|| self.0.touch(&blocks));
+        Ok(())
     }
 
     fn remove(&self, py: Python<'_>, keys: Objects<'_>) -> PyResult<Vec<bool>> {
@@ -66,16 +93,23 @@ impl CacheClient {
         Ok(py.detach(|| self.0.remove(&blocks)).iter().map(Option::is_some).collect())
     }
 
-    fn get(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>) -> PyResult<Vec<bool>> {
+    #[pyo3(signature = (keys, buffers, is_strict = false))]
+    fn get(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>, is_strict: bool) -> PyResult<Vec<bool>> {
         let held = buffers.iter().map(Held::writable).collect::<PyResult<Vec<_>>>()?;
         let blocks = keyed(&keys, Some(&held))?;
-        Ok(py.detach(|| self.0.get(&blocks)))
+        Ok(py.detach(|| self.0.get(&blocks, is_strict)))
     }
 
     fn put(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>, lasts_ms: u64) -> PyResult<Vec<bool>> {
         let held = buffers.iter().map(Held::readable).collect::<PyResult<Vec<_>>>()?;
         let blocks = keyed(&keys, Some(&held))?;
         Ok(py.detach(|| self.0.put(&blocks, lasts_ms)))
+    }
+
+    fn replace(&self, py: Python<'_>, keys: Objects<'_>, buffers: Objects<'_>, lasts_ms: u64) -> PyResult<Vec<bool>> {
+        let held = buffers.iter().map(Held::readable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        Ok(py.detach(|| self.0.replace(&blocks, lasts_ms)))
     }
 
     /// Each lender with its counts, or with the reason why it did not answer.

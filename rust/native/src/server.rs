@@ -44,8 +44,8 @@ impl Server {
     }
 
     /// Sets the folder on whose disk the kernel may move the pages of later extents.
-    fn keep_extents_in(&self, folder: PathBuf) {
-        self.store().keep_extents_in(folder);
+    fn keep_extents_in(&self, folder: PathBuf) -> PyResult<()> {
+        Ok(self.store().keep_extents_in(folder)?)
     }
 
     /// Lets later extents spill to the disk of this folder while the machine's programs need the memory.
@@ -56,7 +56,17 @@ impl Server {
     /// The bytes that are on the disk now, and why extents cannot go there.
     fn spill_report(&self) -> (u64, Option<String>) {
         let report = self.store().spill_report();
-        (report.spilled_bytes, report.error)
+        (report.spilled_bytes, report.error.map(|trouble| trouble.message))
+    }
+
+    /// Why extents cannot go to the disk, in one word: `full`, `failed`, `unsuitable` or `off`.
+    fn spill_obstacle(&self) -> Option<&'static str> {
+        self.store().spill_report().error.map(|trouble| trouble.kind)
+    }
+
+    /// Extents of which the disk has lost a part.
+    fn lost_extents(&self) -> Vec<(String, u32)> {
+        self.store().lost()
     }
 
     /// Lets the caches use what the extents leave of this much memory.
@@ -68,6 +78,16 @@ impl Server {
     /// Removes caches, and frees their memory.
     fn drop_caches(&self, py: Python<'_>, ids: Vec<u64>) {
         py.detach(|| self.store().caches().retain(|id| !ids.contains(&id)));
+    }
+
+    /// Evicts blocks until a cache takes at most this much memory.
+    fn shrink_cache(&self, py: Python<'_>, id: u64, share_bytes: u64) {
+        py.detach(|| self.store().caches().shrink(id, share_bytes));
+    }
+
+    /// Frees expired blocks, and returns the memory that the caches no longer need to the kernel.
+    fn tidy_caches(&self, py: Python<'_>) {
+        py.detach(|| self.store().caches().tidy());
     }
 
     /// The counts of each cache, by its id.

@@ -13,22 +13,26 @@
 //! What if a thread reads a piece that moves? It sees the same bytes in both places, because stores wait meanwhile. What
 //! if another process has mapped the memfd? It would read zeros in a hole. So the caller first revokes the mappings that
 //! can be revoked, and memory with any other mapping stays where it is.
+//!
+//! What if the disk fails to write? A caller that has time waits for the disk before a piece's memory is freed, and loses
+//! nothing. Otherwise, or if the piece is changed later, the content [is lost](LentMemory::is_lost), and must not be served.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::retry_on_intr;
 use rustix::mm::{MapFlags, ProtFlags, mmap};
 
 use crate::lock::{MutexExt, RwLockExt};
-use crate::memory::{Mapping, PAGE_BYTES, Span};
+use crate::memory::{Mapping, PAGE_BYTES, Span, kernel_page_bytes};
 use crate::scratch_file::ScratchFile;
+use crate::write_errors::WriteErrors;
 
 /// How much moves at once. Stores wait for that long: a few milliseconds.
 pub const PIECE_BYTES: usize = 4 << 20;
@@ -42,6 +46,8 @@ const IRREVOCABLE: libc::off_t = 1;
 pub struct LentMemory {
     mapping: Mapping,
     content: usize,
+    /// The content that can spill: whole pages of the kernel. A larger page may also hold the start of the bitmap.
+    movable: usize,
     /// The memfd, opened for writing. `None` if this memory never spills.
     memfd: Option<OwnedFd>,
     /// The content up to here is in the memfd.
@@ -51,6 +57,21 @@ pub struct LentMemory {
     /// Threads that store bytes hold it for reading, and the thread that moves a piece for writing.
     stores: RwLock<()>,
     access: Mutex<Access>,
+    /// The write errors of the file, while a part of the content is in one.
+    write_errors: RwLock<Option<Arc<WriteErrors>>>,
+    /// Counts stores and moves, and has the count up to which the disk is known to have all of them.
+    change_count: AtomicU64,
+    synced_count: AtomicU64,
+    is_lost: AtomicBool,
+}
+
+/// Whether spilling waits for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Haste {
+    /// Programs need the memory now. The kernel writes the piece when it reclaims its pages.
+    Urgent,
+    /// The piece's memory is freed only after the disk has confirmed it.
+    Careful,
 }
 
 /// Who may use the memory past this process's mapping.
@@ -80,8 +101,14 @@ impl LentMemory {
     }
 
     fn new(mapping: Mapping, content: usize, memfd: Option<OwnedFd>) -> Self {
+        let movable = content / kernel_page_bytes() * kernel_page_bytes();
         Self {
-            in_memory: AtomicUsize::new(content),
+            in_memory: AtomicUsize::new(movable),
+            movable,
+            write_errors: RwLock::new(mapping.write_errors.clone()),
+            change_count: AtomicU64::new(0),
+            synced_count: AtomicU64::new(0),
+            is_lost: AtomicBool::new(false),
             mapping,
             content,
             memfd,
@@ -103,12 +130,38 @@ impl LentMemory {
 
     /// Keeps every page where it is, until the guard is dropped.
     pub fn storing(&self) -> RwLockReadGuard<'_, ()> {
-        self.stores.read_unpoisoned()
+        let guard = self.stores.read_unpoisoned();
+        self.change_count.fetch_add(1, Ordering::Relaxed);
+        guard
+    }
+
+    /// Whether the disk has failed to write a part of the content, which may then read as zeros. It stays lost.
+    pub fn is_lost(&self) -> bool {
+        let is_unsynced = || self.change_count.load(Ordering::Relaxed) != self.synced_count.load(Ordering::Relaxed);
+        if self.write_errors.read_unpoisoned().as_ref().is_some_and(|errors| is_unsynced() && errors.has_failed()) {
+            self.is_lost.store(true, Ordering::Release);
+        }
+        self.is_lost.load(Ordering::Acquire)
+    }
+
+    /// Waits until the disk has the content that belongs there, or has failed to write it.
+    pub fn sync(&self) {
+        let Some(errors) = self.write_errors.read_unpoisoned().clone() else { return };
+        let count = self.finished_changes();
+        if count != self.synced_count.load(Ordering::Relaxed) && errors.sync().is_ok() {
+            self.synced_count.fetch_max(count, Ordering::Relaxed);
+        }
+    }
+
+    /// The count of changes, at a moment when none is under way.
+    fn finished_changes(&self) -> u64 {
+        let _alone = self.stores.write_unpoisoned();
+        self.change_count.load(Ordering::Relaxed)
     }
 
     /// The bytes that have spilled.
     pub fn spilled_bytes(&self) -> usize {
-        self.content - self.in_memory.load(Ordering::Relaxed)
+        self.movable - self.in_memory.load(Ordering::Relaxed)
     }
 
     /// Keeps the memory from ever spilling, so that a device can pin it. Returns `false` if it is on the disk.
@@ -146,12 +199,18 @@ impl LentMemory {
         self.memfd.as_ref().is_some_and(|memfd| is_locked(memfd, REVOCABLE) || is_locked(memfd, IRREVOCABLE))
     }
 
+    /// Whether a piece can spill without revoking anything from a device or another process.
+    pub fn can_spill_unnoticed(&self) -> bool {
+        let has_piece = self.memfd.is_some() && self.in_memory.load(Ordering::Relaxed) > 0;
+        has_piece && *self.access.lock_unpoisoned() != Access::Pinned && !self.is_mapped_by_others()
+    }
+
     /// Moves the last piece that is in memory to the disk of `folder`. Returns its size, or 0 if nothing can move.
     /// `revoke` is called before the first piece moves, and must end the revocable mappings of other processes.
     ///
     /// # Errors
-    /// The disk has too little space or cannot reserve it. The piece stays in memory then.
-    pub fn spill(&self, folder: &Path, revoke: impl FnOnce()) -> io::Result<usize> {
+    /// The disk has too little space or cannot reserve it, or fails to write. The piece stays in memory then.
+    pub fn spill(&self, folder: &Path, haste: Haste, revoke: impl FnOnce()) -> io::Result<usize> {
         let mut file = self.file.lock_unpoisoned();
         let end = self.in_memory.load(Ordering::Relaxed);
         let Some(memfd) = self.memfd.as_ref().filter(|_| end > 0) else { return Ok(0) };
@@ -159,6 +218,7 @@ impl LentMemory {
         let (offset, len) = (piece.start as u64, piece.len() as u64);
         let file = match &mut *file {
             Some(file) => {
+                file.1.check()?;
                 file.reserve_part(offset, len)?;
                 file
             }
@@ -173,7 +233,20 @@ impl LentMemory {
                 file.insert(new)
             }
         };
-        self.move_piece(&piece, file.as_fd())?;
+        let written_at = if haste == Haste::Careful { Some(self.write_through(&piece, file)?) } else { None };
+        {
+            let _alone = self.stores.write_unpoisoned();
+            match written_at {
+                None => self.copy_written(&piece, file.as_fd())?,
+                Some(count) if count == self.change_count.load(Ordering::Relaxed) => {
+                    self.synced_count.fetch_max(count, Ordering::Relaxed);
+                }
+                Some(_) => write_all_at(file.as_fd(), self.part(&piece), piece.start)?,
+            }
+            self.change_count.fetch_add(u64::from(haste == Haste::Urgent), Ordering::Relaxed);
+            self.map_in_place(&piece, file.as_fd())?;
+            *self.write_errors.write_unpoisoned() = Some(Arc::clone(&file.1));
+        }
         self.in_memory.store(piece.start, Ordering::Relaxed);
         fallocate(memfd, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?;
         Ok(piece.len())
@@ -187,19 +260,26 @@ impl LentMemory {
         let mut file = self.file.lock_unpoisoned();
         let (Some(memfd), Some(on_disk)) = (&self.memfd, &*file) else { return Ok(0) };
         let start = self.in_memory.load(Ordering::Relaxed);
-        let piece = start..self.content.min(start + PIECE_BYTES);
+        let piece = start..self.movable.min(start + PIECE_BYTES);
         if !piece.is_empty() {
             let (offset, len) = (piece.start as u64, piece.len() as u64);
             retry_on_intr(|| fallocate(memfd, FallocateFlags::empty(), offset, len))?;
             // Read it before stores have to wait. Old kernels lack this advice, and the copy then reads the disk.
             let _ = self.part(&piece).populate();
-            self.move_piece(&piece, memfd.as_fd())?;
+            {
+                let _alone = self.stores.write_unpoisoned();
+                self.copy_written(&piece, memfd.as_fd())?;
+                if self.is_lost() {
+                    return Err(io::Error::other("the disk has failed to write"));
+                }
+                self.map_in_place(&piece, memfd.as_fd())?;
+            }
             self.in_memory.store(piece.end, Ordering::Relaxed);
-            let _ = self.part(&piece).populate();
+            self.part(&piece).populate().unwrap_or_else(|_| self.part(&piece).touch());
             on_disk.release(offset, len);
         }
-        if piece.end == self.content {
-            *file = None;
+        if piece.end == self.movable {
+            (*file, *self.write_errors.write_unpoisoned()) = (None, None);
             *self.access.lock_unpoisoned() = Access::Open;
         }
         Ok(piece.len())
@@ -220,16 +300,28 @@ impl LentMemory {
         true
     }
 
-    /// Copies a piece to the same offset of `target`, which has zeros there, and maps that in its place.
-    fn move_piece(&self, piece: &Range<usize>, target: BorrowedFd<'_>) -> io::Result<()> {
-        let _alone = self.stores.write_unpoisoned();
+    /// Writes a piece to the disk while stores continue. Returns the count of the changes that the disk has for certain.
+    fn write_through(&self, piece: &Range<usize>, file: &ScratchFile) -> io::Result<u64> {
+        // First, so that a failure of this piece is not taken for one of earlier content.
+        self.sync();
+        let count = self.finished_changes();
+        self.copy_written(piece, file.as_fd())?;
+        file.sync().map(|()| count)
+    }
+
+    /// Copies a piece to the same offset of `target`, which has zeros there.
+    fn copy_written(&self, piece: &Range<usize>, target: BorrowedFd<'_>) -> io::Result<()> {
         let pages = piece.start / PAGE_BYTES..piece.end / PAGE_BYTES;
         let is_written = |page: &usize| self.written()[page / 64].load(Ordering::Acquire) >> (page % 64) & 1 != 0;
-        if let Some((first, last)) = pages.clone().find(is_written).zip(pages.rev().find(is_written)) {
-            let used = first * PAGE_BYTES..(last + 1) * PAGE_BYTES;
-            // SAFETY: every thread that stores into the content holds `stores` for reading, so none does now.
-            write_all_at(target, unsafe { self.part(&used).bytes() }, used.start)?;
-        }
+        let Some((first, last)) = pages.clone().find(is_written).zip(pages.rev().find(is_written)) else {
+            return Ok(());
+        };
+        let used = first * PAGE_BYTES..(last + 1) * PAGE_BYTES;
+        write_all_at(target, self.part(&used), used.start)
+    }
+
+    /// Maps `target`, which has the piece's content, in its place. The caller keeps stores out.
+    fn map_in_place(&self, piece: &Range<usize>, target: BorrowedFd<'_>) -> io::Result<()> {
         let (at, rights) = (self.part(piece), ProtFlags::READ | ProtFlags::WRITE);
         // SAFETY: the range is a part of our own mapping, and no Rust reference into it exists. The kernel replaces it
         // in one step, by pages with the same content.
@@ -257,21 +349,25 @@ fn is_locked(file: &OwnedFd, byte: libc::off_t) -> bool {
     !matches!(lock(file, libc::F_OFD_GETLK, libc::F_WRLCK, byte), Ok(libc::F_UNLCK))
 }
 
-fn write_all_at(target: BorrowedFd<'_>, mut bytes: &[u8], mut offset: usize) -> io::Result<()> {
-    while !bytes.is_empty() {
-        let count = retry_on_intr(|| rustix::io::pwrite(target, bytes, offset as u64))?;
-        if count == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
+fn write_all_at(target: BorrowedFd<'_>, bytes: Span, offset: usize) -> io::Result<()> {
+    let mut done = 0;
+    while done < bytes.len() {
+        let (from, at) = (bytes.base().wrapping_add(done).cast(), (offset + done) as libc::off_t);
+        // SAFETY: the descriptor is live, and the kernel reads only the rest of the span.
+        match usize::try_from(unsafe { libc::pwrite(target.as_raw_fd(), from, bytes.len() - done, at) }) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(count) => done += count,
+            Err(_) => match io::Error::last_os_error() {
+                error if error.kind() == io::ErrorKind::Interrupted => {}
+                error => return Err(error),
+            },
         }
-        (bytes, offset) = (&bytes[count..], offset + count);
     }
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicBool;
-
     use rustix::fs::fstat;
 
     use super::*;
@@ -285,8 +381,9 @@ mod tests {
     }
 
     fn spill(memory: &LentMemory) -> usize {
+        let hastes = [Haste::Careful, Haste::Urgent].into_iter().cycle();
         // The folder of this crate, because the one for temporary files may be in memory.
-        let pieces = std::iter::repeat_with(|| memory.spill(Path::new(env!("CARGO_MANIFEST_DIR")), || ()));
+        let pieces = hastes.map(|haste| memory.spill(Path::new(env!("CARGO_MANIFEST_DIR")), haste, || ()));
         pieces.map(|moved| moved.expect("the disk has room")).take_while(|moved| *moved > 0).sum()
     }
 
@@ -366,7 +463,7 @@ mod tests {
     #[test]
     fn memory_stays_shared_without_a_disk() {
         let memory = memory();
-        assert!(memory.spill(Path::new("/dev/shm"), || panic!("nothing moves")).is_err());
+        assert!(memory.spill(Path::new("/dev/shm"), Haste::Urgent, || panic!("nothing moves")).is_err());
         assert!(memory.is_shared() && memory.spilled_bytes() == 0);
     }
 }

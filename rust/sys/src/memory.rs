@@ -11,6 +11,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{MemfdFlags, Mode, OFlags, SealFlags, fchmod, fcntl_add_seals, memfd_create};
 use rustix::mm::{
@@ -20,6 +21,7 @@ use smallvec::SmallVec;
 
 use crate::memory_left_for_others;
 use crate::scratch_file::ScratchFile;
+use crate::write_errors::WriteErrors;
 
 /// The unit of paging on every machine Weft supports.
 pub const PAGE_BYTES: usize = 4096;
@@ -28,6 +30,32 @@ pub const PAGE_BYTES: usize = 4096;
 pub fn kernel_page_bytes() -> usize {
     // SAFETY: this only asks for a number, which every Linux knows.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("positive")
+}
+
+/// The unit in which [`Span::discard`] drops memory: the smallest alignment that `madvise` accepts. It rounds a length up to
+/// this. It is probed, because an emulator may report a smaller page size than its host has.
+pub fn discarded_page_bytes() -> usize {
+    const LARGEST: usize = 64 << 10;
+    static FOUND: OnceLock<usize> = OnceLock::new();
+    *FOUND.get_or_init(|| {
+        let probe = Mapping::anonymous(3 * LARGEST, true).ok();
+        let is_accepted = |bytes: &usize| {
+            let part =
+                probe.as_ref().and_then(|probe| probe.span().part(probe.base().align_offset(LARGEST) + bytes, *bytes));
+            part.is_some_and(|part| part.discard().is_ok())
+        };
+        let mut sizes = std::iter::successors(Some(kernel_page_bytes()), |bytes| (*bytes < LARGEST).then(|| 2 * bytes));
+        sizes.find(is_accepted).unwrap_or_else(kernel_page_bytes)
+    })
+}
+
+/// Returns the free memory of the C library's heap to the kernel. `free` returns only what is at the heap's end.
+pub fn trim_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: this has no conditions.
+    unsafe {
+        libc::malloc_trim(0);
+    }
 }
 
 /// Reads this process's memory by address, through the kernel. An address that cannot be read is an error and not a
@@ -191,6 +219,14 @@ impl Span {
         self.advise(libc::MADV_POPULATE_READ)
     }
 
+    /// Maps each page by reading it. Shared memory that is not mapped does not count as this process's.
+    pub(crate) fn touch(self) {
+        for offset in (0..self.len).step_by(PAGE_BYTES) {
+            // SAFETY: the byte is inside the span, which is mapped by its constructor's contract.
+            unsafe { self.base.add(offset).read_volatile() };
+        }
+    }
+
     /// Makes the range readable and writable; it must be whole pages.
     pub fn allow_writing(self) -> io::Result<()> {
         self.permit(MprotectFlags::READ | MprotectFlags::WRITE)
@@ -276,6 +312,8 @@ pub struct Mapping {
     is_shareable: bool,
     /// Whether the kernel may move its pages to a disk.
     is_on_disk: bool,
+    /// The failures to write them there.
+    pub(crate) write_errors: Option<Arc<WriteErrors>>,
 }
 
 // SAFETY: the mapping is an address range; see `Span` for how it is accessed.
@@ -293,7 +331,7 @@ impl Mapping {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         // SAFETY: a fresh mapping at an address of the kernel's choice aliases nothing.
         let base = unsafe { mmap_anonymous(std::ptr::null_mut(), len, prot, MapFlags::PRIVATE | MapFlags::NORESERVE)? };
-        Ok(Self { base: base.cast(), len, file: None, is_shareable: false, is_on_disk: false })
+        Ok(Self { base: base.cast(), len, file: None, is_shareable: false, is_on_disk: false, write_errors: None })
     }
 
     /// As [`anonymous`](Self::anonymous), for a userfaultfd: its pages are missing. After `mlockall(MCL_FUTURE)`, the kernel
@@ -362,8 +400,9 @@ impl Mapping {
         check_available(len)?;
         let file = ScratchFile::on_disk(folder)?;
         file.reserve(len as u64)?;
+        let write_errors = Some(Arc::clone(&file.1));
         let mut mapping = Self::shared(file.into(), len)?;
-        mapping.is_on_disk = true;
+        (mapping.is_on_disk, mapping.write_errors) = (true, write_errors);
         // Without permissions, a process that gets the descriptor cannot open the file again for writing.
         let reading = mapping.keep_for_reading().and_then(|writable| Ok(fchmod(writable, Mode::empty())?));
         mapping.is_shareable = reading.is_ok();
@@ -374,7 +413,14 @@ impl Mapping {
         // SAFETY: as in `anonymous`; the descriptor is live for the call.
         let base =
             unsafe { mmap(std::ptr::null_mut(), len, ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED, &file, 0)? };
-        Ok(Self { base: base.cast(), len, file: Some(file), is_shareable: false, is_on_disk: false })
+        Ok(Self {
+            base: base.cast(),
+            len,
+            file: Some(file),
+            is_shareable: false,
+            is_on_disk: false,
+            write_errors: None,
+        })
     }
 
     fn seal(&mut self, more: SealFlags) -> io::Result<()> {
@@ -407,8 +453,11 @@ impl Mapping {
             while let Err(error) = part.advise(libc::MADV_POPULATE_WRITE) {
                 match error.raw_os_error() {
                     Some(libc::EINTR | libc::EAGAIN) => {}
-                    // Linux before 5.14 does not support this. Each page is then mapped when it is first served.
-                    Some(libc::EINVAL) => break,
+                    // Linux before 5.14 does not support this.
+                    Some(libc::EINVAL) => {
+                        part.touch();
+                        break;
+                    }
                     _ => return Err(error),
                 }
             }

@@ -58,7 +58,8 @@ const VERSION_2: Names = Names {
 pub fn memory(root: &Path) -> Option<Memory> {
     let report = std::fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let field = |name: &str| number_in(&report, name).map(|kibibytes| kibibytes << 10);
-    let mut found = Memory { total: field("MemTotal:")?, available: field("MemAvailable:")? };
+    let total = field("MemTotal:")?;
+    let mut found = Memory { total, available: total.min(field("MemAvailable:")? + reclaimable_arc_bytes(root)) };
     let machine = found.total;
     for (folder, names) in groups(root) {
         let number = |name: &str| std::fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
@@ -70,6 +71,17 @@ pub fn memory(root: &Path) -> Option<Memory> {
         }
     }
     Some(found)
+}
+
+/// What ZFS's cache, the ARC, gives back when programs need memory. The kernel counts all of it as used.
+fn reclaimable_arc_bytes(root: &Path) -> u64 {
+    let report = std::fs::read_to_string(root.join("proc/spl/kstat/zfs/arcstats")).unwrap_or_default();
+    // Each line is a name, a type and a value.
+    let field = |name: &str| {
+        let line = report.lines().find(|line| line.split_whitespace().next() == Some(name))?;
+        line.split_whitespace().nth(2)?.parse::<u64>().ok()
+    };
+    field("size").zip(field("c_min")).map_or(0, |(size, least)| size.saturating_sub(least))
 }
 
 /// The share of the last ten seconds in which a program waited for memory; 0 if the kernel does not say.
@@ -85,11 +97,22 @@ pub fn stalled(root: &Path) -> f64 {
 }
 
 /// The swap space to which the kernel can move this process's memory. It is 0 in a cgroup with a limit, where swapping
-/// is mostly forbidden.
+/// is mostly forbidden. zram does not count: it is memory too, and lent pages may not compress.
 pub fn free_swap_bytes(root: &Path, memory: Memory) -> u64 {
     let report = std::fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let field = |name: &str| number_in(&report, name).unwrap_or(0) << 10;
-    if memory.total < field("MemTotal:") { 0 } else { field("SwapFree:") }
+    if memory.total < field("MemTotal:") { 0 } else { field("SwapFree:").saturating_sub(free_zram_bytes(root)) }
+}
+
+fn free_zram_bytes(root: &Path) -> u64 {
+    let areas = std::fs::read_to_string(root.join("proc/swaps")).unwrap_or_default();
+    // Each line is a path, a type, the size and the used part in KiB, and a priority.
+    let free = |line: &str| {
+        let [path, _, size, used, _] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        let is_zram = path.rsplit('/').next()?.strip_prefix("zram")?.parse::<u32>().is_ok();
+        is_zram.then_some(size.parse::<u64>().ok()?.saturating_sub(used.parse().ok()?) << 10)
+    };
+    areas.lines().filter_map(free).sum()
 }
 
 /// The shared memory that this process has mapped and that is not swapped out; `None` if the kernel does not say.
@@ -141,6 +164,23 @@ fn groups(root: &Path) -> Vec<(PathBuf, Names)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arc_is_available_and_zram_is_not_swap() {
+        let root = std::env::temp_dir().join(format!("weft-memory-{}", std::process::id()));
+        std::fs::create_dir_all(root.join("proc/spl/kstat/zfs")).expect("a folder");
+        for (name, content) in [
+            ("meminfo", "MemTotal: 8000 kB\nMemAvailable: 1000 kB\nSwapFree: 700 kB\n"),
+            ("spl/kstat/zfs/arcstats", "name type data\nc_min 4 1024000\nsize 4 4096000\nhdr_size 4 9\n"),
+            ("swaps", "Filename Type Size Used Priority\n/dev/zram0 partition 600 100 100\n/swap file 200 0 -2\n"),
+        ] {
+            std::fs::write(root.join("proc").join(name), content).expect("a file");
+        }
+        let found = memory(&root).expect("it has the numbers");
+        let swap_bytes = free_swap_bytes(&root, found);
+        std::fs::remove_dir_all(root).expect("it is ours");
+        assert_eq!((found.available, swap_bytes), (4000 << 10, 200 << 10));
+    }
 
     #[test]
     fn memory_limit_is_known() {

@@ -14,7 +14,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use rustix::process::geteuid;
 
 use crate::copying;
-use crate::memory::{PAGE_BYTES, Span};
+use crate::memory::{PAGE_BYTES, Span, kernel_page_bytes};
 
 /// Up to this size the page table is filled when the memory is mapped, so that no read takes a minor fault. Larger
 /// mappings are filled as they are read, sixteen pages at a time.
@@ -47,7 +47,7 @@ impl View {
     #[expect(clippy::needless_pass_by_value, reason = "a descriptor that was handed over ends here")]
     pub fn take(descriptor: OwnedFd, offset: u64, len: usize) -> io::Result<Self> {
         check(descriptor.as_fd(), offset, len)?;
-        let lead = usize::try_from(offset % PAGE_BYTES as u64).expect("less than a page");
+        let lead = usize::try_from(offset % kernel_page_bytes() as u64).expect("less than a page");
         let mapped = (lead + len).next_multiple_of(PAGE_BYTES);
         let mut flags = MapFlags::SHARED;
         flags.set(MapFlags::POPULATE, mapped <= POPULATE_BYTES_MAX);

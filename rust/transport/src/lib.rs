@@ -18,6 +18,7 @@ mod transport_error;
 
 pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
 pub use cache::index::{CacheCounts, Caches};
+pub use cache::placement::EarlierWeights;
 pub use connections::compression::Compression;
 pub use connections::fast_path::{FastLane, FastPath, PathError, Posted, Upgrade};
 pub use connections::lane::{Lane, Reply, Request, ask, question};

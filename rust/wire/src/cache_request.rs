@@ -5,6 +5,16 @@
 //! ```
 //!
 //! `share` is how much of the cache this lender may hold, and `lasts_ms` how long stored blocks last, 0 without end.
+//!
+//! A lender that sets [`KNOWS_EPOCHS`] in its reply to `Count` also takes the second form, which has topics of its own:
+//!
+//! ```text
+//! 0 cache u64   8 share u64   16 lasts_ms u64   24 epoch u64   32 flags u64
+//! 40 for each block: size u64, since u64, key length u16, key
+//! ```
+//!
+//! An *epoch* numbers one list of a cache's lenders. `since` is the epoch from which the key has belonged to this lender
+//! without interruption. A block stored before that may have been replaced elsewhere.
 
 use crate::{Reader, WireError};
 
@@ -15,7 +25,12 @@ pub const BLOCKS_MOVED_MAX: usize = 64;
 /// The handle of writes that bring the bytes of reserved blocks, in order.
 pub const RESERVED_BLOCKS: u64 = u64::MAX;
 
+/// The tag of a reply to `Count` from a lender that takes requests with an epoch.
+pub const KNOWS_EPOCHS: u64 = 1;
+
 const TOPIC_FIRST: u64 = 0x5743_4100;
+/// Added to the topic of a request that has an epoch.
+const WITH_EPOCH: u64 = 0x10;
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,19 +48,26 @@ pub enum CacheOperation {
     Drop,
     /// The answer has the cache's counts, each a u64.
     Count,
+    /// As `Reserve`, but replaces the blocks that are there or coming.
+    Replace,
+    /// Removes the cache. Later requests for its id are refused.
+    Retire,
 }
 
 impl CacheOperation {
-    const ALL: [Self; 6] = [Self::Find, Self::Get, Self::More, Self::Reserve, Self::Drop, Self::Count];
+    const ALL: [Self; 8] =
+        [Self::Find, Self::Get, Self::More, Self::Reserve, Self::Drop, Self::Count, Self::Replace, Self::Retire];
 
-    /// The topic of its messages.
-    pub const fn topic(self) -> u64 {
-        TOPIC_FIRST + self as u64
+    /// The topic of its messages, in the first form or in the one with an epoch.
+    pub const fn topic(self, has_epoch: bool) -> u64 {
+        TOPIC_FIRST + self as u64 + if has_epoch { WITH_EPOCH } else { 0 }
     }
 
-    /// The operation that a topic names.
-    pub fn of_topic(topic: u64) -> Option<Self> {
-        Self::ALL.get(usize::try_from(topic.checked_sub(TOPIC_FIRST)?).ok()?).copied()
+    /// The operation that a topic names, and whether the request has an epoch.
+    pub fn of_topic(topic: u64) -> Option<(Self, bool)> {
+        let number = topic.checked_sub(TOPIC_FIRST)?;
+        let operation = Self::ALL.get(usize::try_from(number & !WITH_EPOCH).ok()?)?;
+        Some((*operation, number & WITH_EPOCH != 0))
     }
 }
 
@@ -58,21 +80,50 @@ pub struct CacheHead {
     pub share_bytes: u64,
     /// How long stored blocks last; 0 without end.
     pub lasts_ms: u64,
+    /// The epoch of the client's list of lenders; 0 if it has none.
+    pub epoch: u64,
+    /// A combination of the constants of this type.
+    pub flags: u64,
 }
 
-/// A block's key and size.
-pub type BlockName<'a> = (&'a [u8], u64);
+/// A block in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockName<'a> {
+    /// At most [`KEY_BYTES_MAX`] bytes.
+    pub key: &'a [u8],
+    /// The size of the client's buffer.
+    pub size: u64,
+    /// The epoch from which the key has belonged to this lender.
+    pub since: u64,
+}
 
 impl CacheHead {
+    /// The value of a key may change. The request is refused if the lender knows a later epoch, and `since` also applies
+    /// to blocks that `Reserve` stored.
+    pub const STRICT: u64 = 1;
+    /// The cache's statistics do not count the request's hits.
+    pub const UNCOUNTED_HITS: u64 = 2;
+    /// The cache's statistics do not count the request's misses.
+    pub const UNCOUNTED_MISSES: u64 = 4;
+
+    /// Whether a flag is set.
+    pub const fn has(self, flag: u64) -> bool {
+        self.flags & flag != 0
+    }
+
     /// The payload of a request for these blocks.
-    pub fn encode<'a>(self, blocks: impl Iterator<Item = BlockName<'a>>) -> Vec<u8> {
-        let mut payload = Vec::with_capacity(24 + 64 * blocks.size_hint().0);
-        for number in [self.cache, self.share_bytes, self.lasts_ms] {
+    pub fn encode<'a>(self, has_epoch: bool, blocks: impl Iterator<Item = BlockName<'a>>) -> Vec<u8> {
+        let mut payload = Vec::with_capacity(40 + 72 * blocks.size_hint().0);
+        let numbers = [self.cache, self.share_bytes, self.lasts_ms, self.epoch, self.flags];
+        for number in &numbers[..if has_epoch { 5 } else { 3 }] {
             payload.extend_from_slice(&number.to_le_bytes());
         }
-        for (key, size) in blocks {
+        for BlockName { key, size, since } in blocks {
             assert!(key.len() <= KEY_BYTES_MAX, "the caller has checked the key");
             payload.extend_from_slice(&size.to_le_bytes());
+            if has_epoch {
+                payload.extend_from_slice(&since.to_le_bytes());
+            }
             payload.extend_from_slice(&(key.len() as u16).to_le_bytes());
             payload.extend_from_slice(key);
         }
@@ -83,16 +134,19 @@ impl CacheHead {
     ///
     /// # Errors
     /// It ends too early, or a key is too long.
-    pub fn decode(payload: &[u8]) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
+    pub fn decode(payload: &[u8], has_epoch: bool) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
         let mut reader = Reader::new(payload, "a request for blocks ends too early");
-        let head = Self { cache: reader.u64()?, share_bytes: reader.u64()?, lasts_ms: reader.u64()? };
+        let (cache, share_bytes, lasts_ms) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let (epoch, flags) = if has_epoch { (reader.u64()?, reader.u64()?) } else { (0, 0) };
         let mut blocks = Vec::new();
         while !reader.rest.is_empty() {
-            let (size, length) = (reader.u64()?, usize::from(reader.u16()?));
+            let (size, since) = (reader.u64()?, if has_epoch { reader.u64()? } else { 0 });
+            let length = usize::from(reader.u16()?);
             let key = reader.take(length).ok().filter(|key| key.len() <= KEY_BYTES_MAX);
-            blocks.push((key.ok_or(WireError::Payload("a key is too long, or ends after the request"))?, size));
+            let key = key.ok_or(WireError::Payload("a key is too long, or ends after the request"))?;
+            blocks.push(BlockName { key, size, since });
         }
-        Ok((head, blocks))
+        Ok((Self { cache, share_bytes, lasts_ms, epoch, flags }, blocks))
     }
 }
 
@@ -102,11 +156,23 @@ mod tests {
 
     #[test]
     fn request_is_read_as_written_and_never_in_part() {
-        let head = CacheHead { cache: 7, share_bytes: 1 << 40, lasts_ms: 3 };
-        let blocks: [BlockName<'_>; 2] = [(b"", 0), (&[1; KEY_BYTES_MAX], u64::MAX)];
-        let payload = head.encode(blocks.into_iter());
-        assert_eq!(CacheHead::decode(&payload), Ok((head, blocks.to_vec())));
-        let whole: Vec<_> = (0..payload.len()).filter(|end| CacheHead::decode(&payload[..*end]).is_ok()).collect();
-        assert_eq!(whole, [24, 34]);
+        for (has_epoch, later, ends) in [(false, 0, [24, 34]), (true, 5, [40, 58])] {
+            let head = CacheHead { cache: 7, share_bytes: 1 << 40, lasts_ms: 3, epoch: later, flags: later };
+            let longest = BlockName { key: &[1; KEY_BYTES_MAX], size: u64::MAX, since: later };
+            let blocks = [BlockName { key: b"", size: 0, since: 0 }, longest];
+            let payload = head.encode(has_epoch, blocks.into_iter());
+            assert_eq!(CacheHead::decode(&payload, has_epoch), Ok((head, blocks.to_vec())));
+            let is_whole = |end: &usize| CacheHead::decode(&payload[..*end], has_epoch).is_ok();
+            assert_eq!((0..payload.len()).filter(is_whole).collect::<Vec<_>>(), ends);
+        }
+    }
+
+    #[test]
+    fn topics_of_both_forms_name_their_operation() {
+        assert_eq!(CacheOperation::Count.topic(false), 0x5743_4105);
+        for (operation, has_epoch) in CacheOperation::ALL.into_iter().flat_map(|one| [(one, false), (one, true)]) {
+            assert_eq!(CacheOperation::of_topic(operation.topic(has_epoch)), Some((operation, has_epoch)));
+        }
+        assert_eq!(CacheOperation::of_topic(TOPIC_FIRST + 2 * WITH_EPOCH), None);
     }
 }

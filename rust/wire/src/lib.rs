@@ -23,7 +23,9 @@ mod stripes_to_keep;
 mod wire_error;
 
 pub use advert::{Advert, ExtentName};
-pub use cache_request::{BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, KEY_BYTES_MAX, RESERVED_BLOCKS};
+pub use cache_request::{
+    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, KEY_BYTES_MAX, KNOWS_EPOCHS, RESERVED_BLOCKS,
+};
 pub use code::{Code, Refusal};
 pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};

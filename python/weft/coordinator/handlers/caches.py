@@ -10,10 +10,11 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.writer.writer import Writer
 from weft.core.cache import existing_cache
 from weft.core.region import can_lend
-from weft.model.cache import CacheCounts, CacheName, CacheRecord
-from weft.model.commands import DefineCache, DeleteCache
+from weft.model.cache import CacheCounts, CacheName, CacheRecord, LenderList
+from weft.model.commands import ClearCache, DefineCache, DeleteCache, SetCacheLenders
 from weft.model.constants import COUNT_MAX
-from weft.model.ids import NodeId, parse_region_name
+from weft.model.errors import Failed, NotTheWriter
+from weft.model.ids import Cause, NodeId, parse_region_name
 from weft.model.node import NodeStatus
 from weft.serve import Call
 from weft.telemetry import Metrics
@@ -36,6 +37,8 @@ class CacheHandlers:
         self._reports: dict[NodeId, Mapping[int, CacheCounts]] = {}
         self._earlier: set[NodeId] = set()
         """Lenders of earlier versions, which hold no caches."""
+        self._resized: set[CacheName] = set()
+        """Caches that were given a size, and may hold more than that."""
         for name, (field, meaning) in _METRICS.items():
             metrics.gauges(name, meaning, ("cache",), partial(self._values_of, field))
 
@@ -43,11 +46,19 @@ class CacheHandlers:
         """POST /caches."""
         name = CacheName(parse_region_name(call.body.name, noun="cache"))
         await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), call.cause)
-        return self._describe(existing_cache(self._writer.state, name))
+        if call.body.size_bytes is not None:
+            self._resized.add(name)
+        return await self._describe(name, call.cause)
 
     async def show_cache(self, call: Call) -> CacheInfo:
         """GET /caches/{name}."""
-        return self._describe(existing_cache(self._writer.state, CacheName(call.path["name"])))
+        return await self._describe(CacheName(call.path["name"]), call.cause)
+
+    async def clear_cache(self, call: Call) -> CacheInfo:
+        """POST /caches/{name}/clear."""
+        name = CacheName(call.path["name"])
+        await self._writer.submit(ClearCache(name=name), call.cause)
+        return await self._describe(name, call.cause)
 
     async def list_caches(self, _: Call) -> CacheList:
         """GET /caches."""
@@ -78,6 +89,17 @@ class CacheHandlers:
         is_draining = (node := state.nodes.get(node_id)) is None or node.status is NodeStatus.DRAINING
         return sorted(reported.keys() - {cache.cache_id for cache in state.caches.values() if not is_draining})
 
+    def lowered_shares(self, node_id: NodeId) -> dict[int, int]:
+        """How much a node may keep of each cache that holds more than its size, by the cache's id."""
+        shares = {}
+        for name in list(self._resized):
+            cache = self._writer.state.caches.get(name)
+            if cache is None or cache.size_bytes is None or (used := self._count(cache).used_bytes) <= cache.size_bytes:
+                self._resized.discard(name)
+            elif (own := self._reports.get(node_id, {}).get(cache.cache_id)) is not None:
+                shares[cache.cache_id] = own.used_bytes * cache.size_bytes // used
+        return shares
+
     def summaries(self) -> list[CacheSummary]:
         """Every cache, by name."""
         return [
@@ -92,29 +114,47 @@ class CacheHandlers:
         reports = (report for node_id, report in self._reports.items() if node_id not in silent)
         return CacheCounts.total(report[cache.cache_id] for report in reports if cache.cache_id in report)
 
-    def _describe(self, cache: CacheRecord) -> CacheInfo:
+    def _weights(self) -> dict[NodeId, int]:
         state, unusable = self._writer.state, self._beats.silent() | self._earlier
         # What a machine lends follows its owner's programs. A power of two changes seldom, and keys move only then.
-        weights = [
-            (node.node_id, endpoint.tcp, 1 << node.lend_bytes.bit_length() - 1)
+        return {
+            node.node_id: 1 << node.lend_bytes.bit_length() - 1
             for node in state.nodes.values()
             if node.lend_bytes and can_lend(node, unusable)
             if (endpoint := state.endpoints.get(node.node_id)) is not None and endpoint.tcp is not None
-        ]
-        total = sum(weight for _, _, weight in weights)
-        lenders = [
-            CacheLender(
-                node_id=node_id,
-                host=tcp.address,
-                port=tcp.port,
-                weight=weight,
-                share_bytes=COUNT_MAX if cache.size_bytes is None else cache.size_bytes * weight // total,
-            )
-            for node_id, tcp, weight in weights
-        ]
-        counts = self._count(cache)
+        }
+
+    async def _describe(self, name: CacheName, cause: Cause) -> CacheInfo:
+        """Clients get only lists of lenders that are in the log, so every list that was used is known afterwards."""
+        cache, weights = existing_cache(self._writer.state, name), self._weights()
+        if not cache.lists or cache.lists[0].weights != weights:
+            try:
+                await self._writer.submit(SetCacheLenders(name=name, weights=weights), Cause(cause.request_id))
+            except NotTheWriter:
+                raise
+            except Failed:
+                pass  # While the log takes no writes, the last list stays in use.
+            cache = existing_cache(self._writer.state, name)
+        current, *earlier = cache.lists or [LenderList(epoch=0, weights={})]
+        total = sum(current.weights.values())
         return CacheInfo(
-            name=cache.name, size_bytes=cache.size_bytes, counts=counts, cache_id=cache.cache_id, lenders=lenders
+            name=cache.name,
+            size_bytes=cache.size_bytes,
+            counts=self._count(cache),
+            cache_id=cache.cache_id,
+            lenders=[self._lender(cache, node_id, weight, total) for node_id, weight in current.weights.items()],
+            epoch=current.epoch,
+            earlier=earlier,
+        )
+
+    def _lender(self, cache: CacheRecord, node_id: NodeId, weight: int, total: int) -> CacheLender:
+        tcp = None if (endpoint := self._writer.state.endpoints.get(node_id)) is None else endpoint.tcp
+        return CacheLender(
+            node_id=node_id,
+            host="" if tcp is None else tcp.address,
+            port=0 if tcp is None else tcp.port,
+            weight=weight,
+            share_bytes=COUNT_MAX if cache.size_bytes is None else cache.size_bytes * weight // total,
         )
 
     def _values_of(self, field: str) -> dict[tuple[str, ...], float]:

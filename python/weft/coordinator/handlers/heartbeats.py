@@ -134,6 +134,7 @@ class HeartbeatHandlers:
             next_wait_ms=self._beats.next_wait_ms,
             moving=self._moving(node_id),
             drop_caches=self._caches.unwanted(node_id),
+            shrink_caches=self._caches.lowered_shares(node_id),
         )
 
     def _is_alone(self, held: AssignedExtent, node_id: NodeId) -> bool:

@@ -1,30 +1,29 @@
 //! Finds, reads and stores the blocks of one cache, at all of its lenders at once. Any trouble with a lender is a miss.
 //!
-//! A block lies whole on the lender with the highest hash of both (rendezvous hashing), so a lender that comes or goes
-//! moves only its own keys. A lender that fails or is late is not asked for a while; calls do not prolong that.
+//! [`Placement`] says which lender has a key. A lender that fails or is late is not asked for a while; calls do not prolong
+//! that. A block that cannot change is also looked for where its key belonged earlier, so a lender that joins does not
+//! break the prefixes that the others hold.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-use twox_hash::XxHash3_64;
 use weft_sys::clock;
 use weft_sys::lock::{MutexExt, RwLockExt};
-use weft_sys::memory::{Span, Spans};
-use weft_wire::{
-    BLOCKS_MOVED_MAX, CacheHead, CacheOperation, Header, Kind, PAYLOAD_BYTES_MAX, RESERVED_BLOCKS, WireError,
-};
+use weft_sys::memory::Span;
+use weft_sys::scoped_workers::Workers;
+use weft_wire::{CacheHead, CacheOperation, Code};
 
-use crate::{ConnectOptions, Identity, Lane, Reply, Request, TcpLane, TransportError, parts, question};
+use super::LEASE;
+use super::call::{Call, Wanted};
+use super::placement::{EARLIER_HOMES_MAX, EarlierWeights, Place, Placement};
+use crate::{ConnectOptions, Identity, TcpLane, TransportError};
 
 /// How long a lender that failed is left alone.
 const REST: Duration = Duration::from_secs(2);
-/// Most keys of one look-up. With the longest keys, that is half of the largest message.
-const KEYS_ASKED_MAX: usize = 8192;
 /// Most idle connections to one lender: one for each thread of a busy program.
 const IDLE_LANES_MAX: usize = 16;
-/// Bytes may take this many times as long as they did lately.
-const SLOWER_MAX: f64 = 10.0;
 /// The speed that is assumed before one was measured, in bytes a second: that of 100 Mbit/s.
 const SPEED_FIRST: f64 = 1e7;
 /// Smaller transfers say little about the speed.
@@ -35,8 +34,8 @@ const MEASURED_BYTES_MIN: u64 = 1 << 20;
 pub struct CacheLender {
     /// The node's id.
     pub node: String,
-    /// Its data port.
-    pub address: SocketAddr,
+    /// Its data port; `None` if its host has no address. It keeps its keys then, because all clients must agree on them.
+    pub address: Option<SocketAddr>,
     /// It gets keys in proportion to this.
     pub weight: u64,
     /// How much of the cache it may hold.
@@ -54,17 +53,47 @@ pub struct KeyedSpan<'a> {
 
 /// The connections to a lender, and how it has behaved. They outlast changes of its weight.
 struct Contact {
-    idle: Vec<TcpLane>,
+    /// Each with whether the lender takes requests with an epoch.
+    idle: Vec<(TcpLane, bool)>,
     rests_until: Option<Instant>,
     bytes_per_s: f64,
-    trouble: Option<String>,
+    /// The code and the message of the last error, until a request succeeds.
+    trouble: Option<(&'static str, String)>,
+    /// The cache and the epoch of the last request that succeeded.
+    told: (u64, u64),
 }
 
 struct Home {
     lender: CacheLender,
-    seed: u64,
     contact: Arc<Mutex<Contact>>,
 }
+
+/// One answer of the coordinator.
+struct Lenders {
+    cache: u64,
+    homes: Vec<Home>,
+    placement: Placement,
+    learned_at: Instant,
+}
+
+/// How a call's requests are made.
+#[derive(Clone, Copy, Default)]
+struct Mode {
+    lasts_ms: u64,
+    flags: u64,
+    /// Whether it runs in the background, and may take as long as connecting does.
+    is_patient: bool,
+}
+
+impl Mode {
+    fn with(flags: u64) -> Self {
+        Self { flags, ..Self::default() }
+    }
+}
+
+/// Does the last blocks of a list at one lender, and returns a result for each that it did.
+trait Step<T>: Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync {}
+impl<T, F: Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync> Step<T> for F {}
 
 /// The client of one cache. Threads may share it.
 pub struct CacheClient {
@@ -72,139 +101,237 @@ pub struct CacheClient {
     options: ConnectOptions,
     /// How long a lender may take to begin an answer.
     patience: Duration,
-    /// The cache's id, and its lenders.
-    homes: RwLock<Arc<(u64, Vec<Home>)>>,
+    lenders: RwLock<Arc<Lenders>>,
+    is_outdated: AtomicBool,
+    workers: Workers,
 }
 
 impl CacheClient {
     /// A client without lenders, for which everything is a miss.
     pub fn new(identity: Identity, options: ConnectOptions, patience: Duration) -> Self {
-        Self { identity, options, patience, homes: RwLock::default() }
+        let none = Lenders { cache: 0, homes: Vec::new(), placement: Placement::default(), learned_at: clock::now() };
+        let lenders = RwLock::new(Arc::new(none));
+        Self { identity, options, patience, lenders, is_outdated: AtomicBool::new(false), workers: Workers::default() }
     }
 
-    /// Uses these lenders from now on.
-    pub fn set_lenders(&self, cache: u64, lenders: Vec<CacheLender>) {
-        let mut homes = self.homes.write_unpoisoned();
+    /// Uses these lenders from now on. They have had the keys since `epoch`; `earlier` has the lists before, newest first.
+    pub fn set_lenders(&self, cache: u64, lenders: Vec<CacheLender>, epoch: u64, earlier: &[EarlierWeights]) {
+        let placement = Placement::new(lenders.iter().map(|one| (one.node.as_str(), one.weight)), epoch, earlier);
+        let mut known = self.lenders.write_unpoisoned();
         let home = |lender: CacheLender| {
-            let known =
-                homes.1.iter().find(|old| (&old.lender.node, old.lender.address) == (&lender.node, lender.address));
-            let new = || Contact { idle: Vec::new(), rests_until: None, bytes_per_s: SPEED_FIRST, trouble: None };
-            let contact = known.map_or_else(|| Arc::new(Mutex::new(new())), |old| Arc::clone(&old.contact));
-            Home { seed: XxHash3_64::oneshot(lender.node.as_bytes()), lender, contact }
+            let is_same = |old: &&Home| (&old.lender.node, old.lender.address) == (&lender.node, lender.address);
+            let old = known.homes.iter().find(is_same);
+            Home { contact: old.map_or_else(Contact::new, |old| Arc::clone(&old.contact)), lender }
         };
-        *homes = Arc::new((cache, lenders.into_iter().map(home).collect()));
+        let homes = lenders.into_iter().map(home).collect();
+        *known = Arc::new(Lenders { cache, homes, placement, learned_at: clock::now() });
+        self.is_outdated.store(false, Ordering::Relaxed);
     }
 
-    /// Connects to lenders that have no idle connection, with more time than a call has. For a background thread.
-    pub fn connect(&self) {
-        let homes = Arc::clone(&self.homes.read_unpoisoned());
-        let lacking = homes.1.iter().filter(|home| home.contact.lock_unpoisoned().idle.is_empty());
-        in_parallel(lacking.collect(), |home| {
-            let lane = self.new_lane(home, self.options.timeout);
-            let mut contact = home.contact.lock_unpoisoned();
-            match lane {
-                Ok(lane) => contact.idle.push(lane),
-                Err(error) => contact.rest(&error),
-            }
+    /// Whether a lender has refused a request because the cache was cleared or has other lenders by now.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Relaxed)
+    }
+
+    /// Connects to lenders that have no idle connection, and tells each the epoch, with more time than a call has. For a
+    /// background thread. Returns the node, the error's code and its message for each lender that fails.
+    pub fn connect(&self) -> Vec<(String, &'static str, String)> {
+        let lenders = self.lenders();
+        let is_lacking = |home: &&Home| {
+            let contact = home.contact.lock_unpoisoned();
+            contact.idle.is_empty() || contact.told != (lenders.cache, lenders.placement.epoch())
+        };
+        let troubles = self.workers.map(lenders.homes.iter().filter(is_lacking).collect(), |home| {
+            self.call(&lenders, home, Mode { is_patient: true, ..Mode::default() }, |call| call.counts());
+            let (code, message) = home.contact.lock_unpoisoned().trouble.clone()?;
+            Some((home.lender.node.clone(), code, message))
         });
+        troubles.into_iter().flatten().collect()
     }
 
-    /// The size of each block that is there.
-    pub fn sizes(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<u64>> {
-        self.at_homes(blocks, 0, |call, blocks| call.sizes(CacheOperation::Find, blocks))
+    /// Has the lenders refuse further requests for the cache's id, from every client. Returns whether all of them do.
+    pub fn retire(&self) -> bool {
+        let (lenders, mode) = (self.lenders(), Mode { is_patient: true, ..Mode::default() });
+        let retire = |home| self.call(&lenders, home, mode, |call| call.retire()) == Some(true);
+        self.workers.map(lenders.homes.iter().collect(), retire).into_iter().all(|has_retired| has_retired)
+    }
+
+    /// The size of each block that is there. With `is_strict`, no block counts that may have been replaced elsewhere.
+    pub fn sizes(&self, blocks: &[KeyedSpan<'_>], is_strict: bool) -> Vec<Option<u64>> {
+        let flags = if is_strict { CacheHead::STRICT } else { 0 };
+        self.look_up(blocks, flags, |call, blocks| call.sizes(CacheOperation::Find, blocks))
+    }
+
+    /// Marks blocks as used, without counting hits or misses.
+    pub fn touch(&self, blocks: &[KeyedSpan<'_>]) {
+        let flags = CacheHead::UNCOUNTED_HITS | CacheHead::UNCOUNTED_MISSES;
+        self.look_up(blocks, flags, |call, blocks| call.sizes(CacheOperation::Find, blocks));
+    }
+
+    /// Fills the memory of each block that is there with this size. That of a miss may be overwritten too. `is_strict` is
+    /// as for [`sizes`](Self::sizes).
+    pub fn get(&self, blocks: &[KeyedSpan<'_>], is_strict: bool) -> Vec<bool> {
+        self.look_up(blocks, if is_strict { CacheHead::STRICT } else { 0 }, |call, blocks| call.get(blocks))
     }
 
     /// Removes blocks, and returns the size of each that was there.
     pub fn remove(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<u64>> {
-        self.at_homes(blocks, 0, |call, blocks| call.sizes(CacheOperation::Drop, blocks))
-    }
-
-    /// Fills the memory of each block that is there with this size. That of a miss may be overwritten too.
-    pub fn get(&self, blocks: &[KeyedSpan<'_>]) -> Vec<bool> {
-        self.at_homes(blocks, 0, |call, blocks| call.get(blocks))
+        let lenders = self.lenders();
+        let places = lenders.places(blocks);
+        let earlier = self.remove_from_earlier_homes(&lenders, blocks, &places);
+        let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.sizes(CacheOperation::Drop, blocks);
+        let removed = self.at_lenders(&lenders, at_homes(blocks, &places), Mode::with(CacheHead::STRICT), &step);
+        removed.into_iter().zip(earlier).map(|(at_home, elsewhere)| at_home.or(elsewhere)).collect()
     }
 
     /// Stores the blocks that are not there. Returns for each whether it is there now, or another writer brings it.
     pub fn put(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64) -> Vec<bool> {
-        self.at_homes(blocks, lasts_ms, |call, blocks| call.put(blocks))
+        let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::default() });
+        let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, false);
+        self.at_lenders(&lenders, at_homes(blocks, &lenders.places(blocks)), mode, &step)
+    }
+
+    /// Stores blocks in place of those that are there. Returns for each whether it was stored.
+    pub fn replace(&self, blocks: &[KeyedSpan<'_>], lasts_ms: u64) -> Vec<bool> {
+        let (lenders, mode) = (self.lenders(), Mode { lasts_ms, ..Mode::with(CacheHead::STRICT) });
+        if lenders.has_lapsed() {
+            return vec![false; blocks.len()];
+        }
+        let places = lenders.places(blocks);
+        self.remove_from_earlier_homes(&lenders, blocks, &places);
+        let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.put(blocks, true);
+        self.at_lenders(&lenders, at_homes(blocks, &places), mode, &step)
     }
 
     /// Each lender's counts in the order of [`crate::CacheCounts::to_array`], or why it did not answer.
     pub fn counts(&self) -> Vec<(String, Result<Vec<u64>, String>)> {
-        let homes = Arc::clone(&self.homes.read_unpoisoned());
-        in_parallel(homes.1.iter().collect(), |home| {
-            let counts = self.call(homes.0, home, 0, |call| call.numbers(CacheOperation::Count, &[], 7));
-            let trouble = || home.contact.lock_unpoisoned().trouble.clone().unwrap_or_default();
+        let lenders = self.lenders();
+        self.workers.map(lenders.homes.iter().collect(), |home| {
+            let counts = self.call(&lenders, home, Mode::default(), |call| call.counts());
+            let trouble = || home.contact.lock_unpoisoned().trouble.clone().unwrap_or_default().1;
             (home.lender.node.clone(), counts.ok_or_else(trouble))
         })
     }
 
-    /// Runs `step` at each lender until it has done all of that lender's blocks. It does as many as it returns results.
-    fn at_homes<T: Clone + Default + Send>(
+    fn lenders(&self) -> Arc<Lenders> {
+        Arc::clone(&self.lenders.read_unpoisoned())
+    }
+
+    /// Asks each key's lender, and then its earlier ones about the misses. A miss is `T`'s default.
+    fn look_up<T: Clone + Default + PartialEq + Send>(
         &self,
         blocks: &[KeyedSpan<'_>],
-        lasts_ms: u64,
-        step: impl Fn(&mut Call<'_>, &[KeyedSpan<'_>]) -> Result<Vec<T>, TransportError> + Sync,
+        flags: u64,
+        step: impl Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync,
     ) -> Vec<T> {
-        let shared = Arc::clone(&self.homes.read_unpoisoned());
-        let (cache, homes) = (shared.0, &shared.1);
-        let at_home = |home: &Home, own: &[KeyedSpan<'_>]| {
-            let mut results = Vec::new();
-            while results.len() < own.len()
-                && let Some(more) = self.call(cache, home, lasts_ms, |call| step(call, &own[results.len()..]))
-            {
-                if results.is_empty() { results = more } else { results.extend(more) }
-            }
-            results.resize(own.len(), T::default());
-            results
+        let lenders = self.lenders();
+        let mut places = lenders.places(blocks);
+        if lenders.has_lapsed() {
+            places.iter_mut().flatten().for_each(|place| place.since = u64::MAX);
+        }
+        let mut results = self.at_lenders(&lenders, at_homes(blocks, &places), Mode::with(flags), &step);
+        // A lender of an earlier version cannot tell which of its blocks may have been replaced.
+        let if_immutable = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| {
+            if call.knows_epochs { step(call, blocks) } else { Ok(vec![T::default(); blocks.len()]) }
         };
-        match (&homes[..], blocks) {
-            ([], _) | (_, []) => return vec![T::default(); blocks.len()],
-            ([home], _) => return at_home(home, blocks),
-            (_, [block]) => return at_home(&homes[home_of(homes, block.key)], blocks),
-            _ => {}
+        for round in (0..EARLIER_HOMES_MAX).filter(|_| flags & CacheHead::STRICT == 0) {
+            let missed = at_earlier_homes(blocks, &places, round).zip(&results);
+            let missed: Vec<_> = missed.map(|(wanted, result)| wanted.filter(|_| *result == T::default())).collect();
+            if missed.iter().all(Option::is_none) {
+                break;
+            }
+            let found =
+                self.at_lenders(&lenders, missed, Mode::with(flags | CacheHead::UNCOUNTED_MISSES), &if_immutable);
+            results.iter_mut().zip(found).filter(|(_, one)| *one != T::default()).for_each(|(old, one)| *old = one);
         }
-        let places: Vec<usize> = blocks.iter().map(|block| home_of(homes, block.key)).collect();
-        let mut groups = vec![Vec::new(); homes.len()];
-        places.iter().zip(blocks).for_each(|(place, block)| groups[*place].push(*block));
-        let used: Vec<usize> = (0..homes.len()).filter(|place| !groups[*place].is_empty()).collect();
-        let mut results = vec![Vec::new().into_iter(); homes.len()];
-        for (place, done) in in_parallel(used, |place| (place, at_home(&homes[place], &groups[place]))) {
-            results[place] = done.into_iter();
+        results
+    }
+
+    fn remove_from_earlier_homes(
+        &self,
+        lenders: &Lenders,
+        blocks: &[KeyedSpan<'_>],
+        places: &[Option<Place>],
+    ) -> Vec<Option<u64>> {
+        let mut sizes = vec![None; blocks.len()];
+        let step = |call: &mut Call<'_>, blocks: &[Wanted<'_>]| call.sizes(CacheOperation::Drop, blocks);
+        for round in 0..EARLIER_HOMES_MAX {
+            let removed = self.at_lenders(lenders, at_earlier_homes(blocks, places, round), Mode::default(), &step);
+            sizes.iter_mut().zip(removed).for_each(|(size, one)| *size = size.or(one));
         }
-        places.iter().map(|place| results[*place].next().unwrap_or_default()).collect()
+        sizes
+    }
+
+    /// Runs `step` at each lender until it has done all blocks that name this lender. The others get `T`'s default.
+    fn at_lenders<'a, T: Clone + Default + Send>(
+        &self,
+        lenders: &Lenders,
+        blocks: impl IntoIterator<Item = Option<(usize, Wanted<'a>)>>,
+        mode: Mode,
+        step: &impl Step<T>,
+    ) -> Vec<T> {
+        let (mut groups, mut homes) = (vec![Vec::new(); lenders.homes.len()], Vec::new());
+        for block in blocks {
+            homes.push(block.map(|(home, _)| home));
+            block.into_iter().for_each(|(home, wanted)| groups[home].push(wanted));
+        }
+        let at_home = |home: usize| {
+            let (mut left, mut reversed) = (&groups[home][..], Vec::new());
+            while !left.is_empty()
+                && let Some(done) = self.call(lenders, &lenders.homes[home], mode, |call| step(call, left))
+            {
+                left = &left[..left.len() - done.len()];
+                reversed.extend(done.into_iter().rev());
+            }
+            reversed.resize(groups[home].len(), T::default());
+            (home, reversed)
+        };
+        let used = (0..groups.len()).filter(|home| !groups[*home].is_empty()).collect();
+        let mut results = vec![Vec::new(); groups.len()];
+        self.workers.map(used, at_home).into_iter().for_each(|(home, reversed)| results[home] = reversed);
+        homes.into_iter().map(|home| home.and_then(|home| results[home].pop()).unwrap_or_default()).collect()
     }
 
     /// Runs one request at a lender; `None` if the lender rests or fails.
     fn call<T>(
         &self,
-        cache: u64,
+        lenders: &Lenders,
         home: &Home,
-        lasts_ms: u64,
+        mode: Mode,
         request: impl Fn(&mut Call<'_>) -> Result<T, TransportError>,
     ) -> Option<T> {
-        let began = clock::now();
+        let (began, patience) = (clock::now(), if mode.is_patient { self.options.timeout } else { self.patience });
         let (idle, bytes_per_s) = {
             let mut contact = home.contact.lock_unpoisoned();
-            if contact.rests_until.is_some_and(|until| began < until) {
+            if !mode.is_patient && contact.rests_until.is_some_and(|until| began < until) {
                 return None;
             }
             (contact.idle.pop(), contact.bytes_per_s)
         };
-        let head = CacheHead { cache, share_bytes: home.lender.share_bytes, lasts_ms };
-        let over = |mut lane: TcpLane| {
-            let mut call = Call { lane: &mut lane, head, deadline: began + self.patience, bytes_per_s, moved_bytes: 0 };
-            let result = request(&mut call)?;
-            Ok((result, call.moved_bytes, lane))
+        let (cache, epoch, Mode { lasts_ms, flags, .. }) = (lenders.cache, lenders.placement.epoch(), mode);
+        let head = CacheHead { cache, share_bytes: home.lender.share_bytes, lasts_ms, epoch, flags };
+        let over = |mut lane: TcpLane, known: Option<bool>| {
+            let (knows_epochs, deadline) = (known == Some(true), began + patience);
+            let mut call = Call { lane: &mut lane, head, knows_epochs, deadline, bytes_per_s, moved_bytes: 0 };
+            if known.is_none() {
+                call.probe()?;
+            }
+            let (result, moved_bytes, knows_epochs) = (request(&mut call)?, call.moved_bytes, call.knows_epochs);
+            Ok((result, moved_bytes, (lane, knows_epochs)))
         };
-        let anew = || over(self.new_lane(home, self.patience.saturating_sub(clock::since(began)))?);
+        let anew = || over(self.new_lane(home, patience.saturating_sub(clock::since(began)))?, None);
         // The lender may have closed an idle connection, or was restarted.
-        let outcome = match idle.map(over) {
-            Some(Err(_)) if clock::since(began) < self.patience => anew(),
+        let outcome = match idle.map(|(lane, knows_epochs)| over(lane, Some(knows_epochs))) {
+            Some(Err(error)) if !is_outdated(&error) && clock::since(began) < patience => anew(),
             tried => tried.unwrap_or_else(anew),
         };
+        if outcome.as_ref().is_err_and(is_outdated) {
+            self.is_outdated.store(true, Ordering::Relaxed);
+            return None;
+        }
         let mut contact = home.contact.lock_unpoisoned();
         let (result, moved_bytes, lane) = outcome.inspect_err(|error| contact.rest(error)).ok()?;
+        (contact.trouble, contact.told) = (None, (cache, epoch));
         if moved_bytes >= MEASURED_BYTES_MIN {
             contact.bytes_per_s = f64::midpoint(bytes_per_s, moved_bytes as f64 / clock::since(began).as_secs_f64());
         }
@@ -215,157 +342,60 @@ impl CacheClient {
     }
 
     fn new_lane(&self, home: &Home, timeout: Duration) -> Result<TcpLane, TransportError> {
+        let Some(address) = home.lender.address else {
+            let cause = std::io::Error::other("its host name does not resolve");
+            return Err(TransportError::Unreachable { peer: home.lender.node.clone(), cause });
+        };
         let options = ConnectOptions { timeout: timeout.max(Duration::from_millis(1)), ..self.options.clone() };
-        TcpLane::connect(home.lender.address, &home.lender.node, &self.identity, &options)
+        TcpLane::connect(address, &home.lender.node, &self.identity, &options)
+    }
+}
+
+impl Lenders {
+    fn places(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
+        blocks.iter().map(|block| self.placement.place(block.key)).collect()
+    }
+
+    /// Whether other clients may have been writing to other lenders for too long.
+    fn has_lapsed(&self) -> bool {
+        clock::since(self.learned_at) > LEASE
     }
 }
 
 impl Contact {
+    fn new() -> Arc<Mutex<Self>> {
+        let contact =
+            Self { idle: Vec::new(), rests_until: None, bytes_per_s: SPEED_FIRST, trouble: None, told: (0, 0) };
+        Arc::new(Mutex::new(contact))
+    }
+
     fn rest(&mut self, error: &TransportError) {
         self.idle.clear();
         (self.rests_until, self.bytes_per_s) = (Some(clock::now() + REST), SPEED_FIRST);
-        self.trouble = Some(error.to_string());
+        self.trouble = Some((error.code(), error.to_string()));
     }
 }
 
-/// One request and its answer.
-struct Call<'a> {
-    lane: &'a mut TcpLane,
-    head: CacheHead,
-    /// It grows with the bytes that are moved.
-    deadline: Instant,
-    bytes_per_s: f64,
-    moved_bytes: u64,
+fn is_outdated(error: &TransportError) -> bool {
+    matches!(error, TransportError::Refused { code: Code::StaleGeneration, .. })
 }
 
-impl Call<'_> {
-    fn sizes(
-        &mut self,
-        operation: CacheOperation,
-        blocks: &[KeyedSpan<'_>],
-    ) -> Result<Vec<Option<u64>>, TransportError> {
-        let blocks = &blocks[..blocks.len().min(KEYS_ASKED_MAX)];
-        Ok(self.numbers(operation, blocks, blocks.len())?.into_iter().map(|size| size.checked_sub(1)).collect())
-    }
-
-    fn numbers(
-        &mut self,
-        operation: CacheOperation,
-        blocks: &[KeyedSpan<'_>],
-        count: usize,
-    ) -> Result<Vec<u64>, TransportError> {
-        let mut answer = vec![0; 8 * count];
-        let into = [Span::of(&mut answer)];
-        let reply = self.ask(operation, blocks, &into)?;
-        self.receive(reply, &into)?;
-        Ok(answer.as_chunks().0.iter().map(|number| u64::from_le_bytes(*number)).collect())
-    }
-
-    fn get(&mut self, blocks: &[KeyedSpan<'_>]) -> Result<Vec<bool>, TransportError> {
-        let blocks = first_request(blocks);
-        let all: Spans = blocks.iter().map(|block| block.span).filter(|span| !span.is_empty()).collect();
-        let reply = self.ask(CacheOperation::Get, blocks, &all)?;
-        let hits = reply.header.tag;
-        let (spans, bytes) = self.marked(blocks, hits);
-        // Bytes come with the answer only if no block before a hit is missing, because their place is known then.
-        let mut begun = (reply.bytes() > 0).then_some(reply);
-        for frame in frames(&spans, bytes) {
-            let reply = begun.take().map_or_else(|| self.ask(CacheOperation::More, &[], &frame), Ok)?;
-            self.receive(reply, &frame)?;
-        }
-        begun.map_or(Ok(()), |unwanted| self.receive(unwanted, &[]))?;
-        Ok(bits(hits, blocks.len()))
-    }
-
-    fn put(&mut self, blocks: &[KeyedSpan<'_>]) -> Result<Vec<bool>, TransportError> {
-        let blocks = first_request(blocks);
-        let reply = self.ask(CacheOperation::Reserve, blocks, &[])?;
-        self.receive(reply, &[])?;
-        let (spans, bytes) = self.marked(blocks, reply.header.tag);
-        for frame in frames(&spans, bytes) {
-            let length = frame.iter().map(|span| span.len() as u64).sum();
-            let header = Header { handle: RESERVED_BLOCKS, length, ..Header::new(Kind::Write, 0) };
-            self.lane.post(Request { header, ranges: &[], payload: &frame }, self.deadline)?;
-            let written = self.lane.begin(&[], self.deadline)?;
-            self.receive(written, &[])?;
-        }
-        Ok(bits(reply.header.tag | reply.header.offset, blocks.len()))
-    }
-
-    fn ask(
-        &mut self,
-        operation: CacheOperation,
-        blocks: &[KeyedSpan<'_>],
-        into: &[Span],
-    ) -> Result<Reply, TransportError> {
-        let payload = self.head.encode(blocks.iter().map(|block| (block.key, block.span.len() as u64)));
-        let header = question(operation.topic(), payload.len());
-        self.lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&payload)] }, self.deadline)?;
-        self.lane.begin(into, self.deadline)
-    }
-
-    /// Receives the rest of an answer, which must fill `into` exactly.
-    fn receive(&mut self, reply: Reply, into: &[Span]) -> Result<(), TransportError> {
-        if reply.bytes() != into.iter().map(|span| span.len()).sum::<usize>() {
-            let cause = WireError::Payload("the answer has another length than the blocks");
-            return Err(TransportError::Garbage { peer: self.lane.peer().name.clone(), cause });
-        }
-        if reply.filled < reply.bytes() {
-            self.lane.fill(into, reply.filled, reply.bytes(), self.deadline)?;
-        }
-        Ok(())
-    }
-
-    /// The memory of the blocks whose bits are set, and its size. Adds the time that it may take to the deadline.
-    fn marked(&mut self, blocks: &[KeyedSpan<'_>], marks: u64) -> (Spans, u64) {
-        let marked =
-            blocks.iter().enumerate().filter(|(index, block)| marks >> index & 1 == 1 && !block.span.is_empty());
-        let spans: Spans = marked.map(|(_, block)| block.span).collect();
-        self.moved_bytes = spans.iter().map(|span| span.len() as u64).sum();
-        self.deadline += Duration::from_secs_f64(SLOWER_MAX * self.moved_bytes as f64 / self.bytes_per_s);
-        (spans, self.moved_bytes)
-    }
+fn at_homes<'a>(
+    blocks: &[KeyedSpan<'a>],
+    places: &[Option<Place>],
+) -> impl Iterator<Item = Option<(usize, Wanted<'a>)>> {
+    blocks.iter().zip(places).map(|(&KeyedSpan { key, span }, place)| {
+        place.as_ref().map(|place| (place.home, Wanted { key, span, since: place.since }))
+    })
 }
 
-/// The first blocks that fit one frame, and at least one. A lender keeps them in place until all have moved.
-fn first_request<'a, 'b>(blocks: &'a [KeyedSpan<'b>]) -> &'a [KeyedSpan<'b>] {
-    let mut bytes = 0;
-    let fitting = blocks.iter().take(BLOCKS_MOVED_MAX).take_while(|block| {
-        bytes += block.span.len() as u64;
-        bytes <= PAYLOAD_BYTES_MAX
-    });
-    &blocks[..fitting.count().max(1)]
-}
-
-fn frames(spans: &[Span], bytes: u64) -> impl Iterator<Item = Spans> {
-    let (bytes, step) = (bytes as usize, PAYLOAD_BYTES_MAX as usize);
-    (0..bytes).step_by(step).map(move |start| parts(spans, start, start + step).collect())
-}
-
-fn bits(marks: u64, count: usize) -> Vec<bool> {
-    (0..count).map(|index| marks >> index & 1 == 1).collect()
-}
-
-/// The lender of a key. With a score of weight / -ln(u), each lender gets keys in proportion to its weight.
-fn home_of(homes: &[Home], key: &[u8]) -> usize {
-    let hash = XxHash3_64::oneshot(key).to_le_bytes();
-    let score = |home: &Home| {
-        let uniform = ((XxHash3_64::oneshot_with_seed(home.seed, &hash) >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
-        home.lender.weight as f64 / -uniform.ln()
-    };
-    let best = homes.iter().map(score).enumerate().max_by(|one, other| one.1.total_cmp(&other.1));
-    best.expect("there is a lender").0
-}
-
-/// Does the first job in this thread, and each other in one of its own. Jobs without a thread have no result.
-fn in_parallel<J: Send, T: Send>(jobs: Vec<J>, work: impl Fn(J) -> T + Sync) -> Vec<T> {
-    let (mut jobs, work) = (jobs.into_iter(), &work);
-    let first = jobs.next();
-    std::thread::scope(|scope| {
-        let start = |job| std::thread::Builder::new().spawn_scoped(scope, move || work(job)).ok();
-        let others: Vec<_> = jobs.filter_map(start).collect();
-        let others =
-            others.into_iter().map(|thread| thread.join().unwrap_or_else(|why| std::panic::resume_unwind(why)));
-        first.map(work).into_iter().chain(others).collect()
+/// With the highest `since`, because the key no longer belongs there.
+fn at_earlier_homes<'a>(
+    blocks: &[KeyedSpan<'a>],
+    places: &[Option<Place>],
+    round: usize,
+) -> impl Iterator<Item = Option<(usize, Wanted<'a>)>> {
+    blocks.iter().zip(places).map(move |(&KeyedSpan { key, span }, place)| {
+        Some((*place.as_ref()?.earlier_homes.get(round)?, Wanted { key, span, since: u64::MAX }))
     })
 }

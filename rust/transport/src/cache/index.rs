@@ -1,21 +1,34 @@
 //! A lender's caches: which block has which key, and which leaves next.
 //!
 //! Each cache has a share that its clients name, and all together have a limit that the node sets. When either is
-//! reached, the block that was unused for longest leaves: of that cache, or of all.
+//! reached, the block that was unused for longest leaves: of that cache, or of all. Of the blocks of one request,
+//! the last counts as the least recently used, because a prompt's later blocks are useless without the earlier ones.
+//!
+//! Each block records the epoch in which it was last known to be current. If its key has belonged to another lender
+//! since, a newer value may have been written there, so a block that can change is then a miss.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, VecDeque};
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_wire::{BlockName, CacheHead};
+use weft_sys::memory::trim_heap;
+use weft_wire::{BlockName, CacheHead, Code, Refusal};
 
+use super::LEASE;
 use super::pages::{Block, Pages, footprint};
 
 /// Most caches of one lender. A coordinator has fewer.
 const CACHES_MAX: usize = 1024;
+/// How long an earlier epoch or a retired id is refused: until no client can still hold a lease on it. It is not forever,
+/// because both become valid again if the coordinator's log is restored from a backup.
+const FENCED: Duration = LEASE.saturating_mul(2);
+/// The shortest time between two runs of [`Caches::tidy`], which may scan an index.
+const TIDY_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a lender holds of a cache, and what has happened to it since the lender started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,23 +60,44 @@ struct Entry {
     block: Arc<Block>,
     used_at: Instant,
     expires_at: Option<Instant>,
+    /// The last epoch in which the block was known to be current; 0 if its writer had none.
+    epoch: u64,
+    /// Whether its key may get other values.
+    is_mutable: bool,
 }
 
 struct Cache {
     entries: LruCache<Box<[u8]>, Entry>,
-    /// The keys that writers have reserved, and the memory that these take.
-    coming: HashSet<Box<[u8]>>,
+    /// The reserved keys, each with the number of its newest reservation, and the memory that all reservations take.
+    coming: HashMap<Box<[u8]>, u64>,
     coming_bytes: usize,
     counts: CacheCounts,
+    /// The first epoch that a client named. Blocks without an epoch count as stored in it.
+    first_epoch: u64,
+    /// The newest epoch, and when a client last named it.
+    newest_epoch: (u64, Instant),
+    /// No block expires before this.
+    next_expiry: Option<Instant>,
+    /// The most entries since the index last shrank.
+    peak_len: usize,
 }
 
 impl Cache {
     fn new() -> Self {
-        Self { entries: LruCache::unbounded(), coming: HashSet::new(), coming_bytes: 0, counts: CacheCounts::default() }
+        Self {
+            entries: LruCache::unbounded(),
+            coming: HashMap::new(),
+            coming_bytes: 0,
+            counts: CacheCounts::default(),
+            first_epoch: 0,
+            newest_epoch: (0, clock::now()),
+            next_expiry: None,
+            peak_len: 0,
+        }
     }
 
-    /// The block of a key, which counts as used.
-    fn touch(&mut self, key: &[u8], now: Instant) -> Option<&Arc<Block>> {
+    /// The entry of a key, which counts as used.
+    fn touch(&mut self, key: &[u8], now: Instant) -> Option<&mut Entry> {
         let entry = self.entries.get_mut(key)?;
         entry.used_at = now;
         if entry.expires_at.is_some_and(|at| at <= now) {
@@ -71,7 +105,48 @@ impl Cache {
             return None;
         }
         // The block that was just used is the first; this saves hashing the key again.
-        self.entries.peek_mru().map(|(_, entry)| &entry.block)
+        self.entries.iter_mut().next().map(|(_, entry)| entry)
+    }
+
+    /// As [`touch`](Self::touch), unless the key may have got another value elsewhere. With `is_strict`, every key may.
+    fn touch_current(&mut self, name: BlockName<'_>, epoch: u64, is_strict: bool, now: Instant) -> Option<&mut Entry> {
+        let (first_epoch, is_outdated) = (self.first_epoch, (1..self.newest_epoch.0).contains(&epoch));
+        let entry = self.touch(name.key, now)?;
+        let is_current = name.since <= if entry.epoch == 0 { first_epoch } else { entry.epoch };
+        if is_current {
+            entry.epoch = entry.epoch.max(epoch);
+        }
+        (if entry.is_mutable { is_current && !is_outdated } else { is_current || !is_strict }).then_some(entry)
+    }
+
+    fn note_expiry(&mut self, at: Option<Instant>) {
+        self.next_expiry = self.next_expiry.into_iter().chain(at).min();
+    }
+
+    fn remove_expired(&mut self, now: Instant) {
+        if self.next_expiry.is_some_and(|at| at <= now) {
+            let expired = self.entries.iter().filter(|(_, entry)| entry.expires_at.is_some_and(|at| at <= now));
+            for key in expired.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                self.remove(&key);
+            }
+            self.next_expiry = self.entries.iter().filter_map(|(_, entry)| entry.expires_at).min();
+        }
+    }
+
+    /// Shrinks the index if it has lost half of its entries. Returns whether it did.
+    fn shrink_index(&mut self) -> bool {
+        let is_sparse = 2 * self.entries.len() < self.peak_len;
+        if is_sparse {
+            // The table is rebuilt only when its capacity changes.
+            self.entries.resize(NonZeroUsize::new(usize::MAX - 1).expect("not 0"));
+            self.entries.resize(NonZeroUsize::MAX);
+            self.peak_len = self.entries.len();
+        }
+        is_sparse
+    }
+
+    fn evict_down_to(&mut self, bytes: u64) {
+        while self.counts.used_bytes > bytes && self.evict().is_some() {}
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<u64> {
@@ -98,12 +173,16 @@ pub struct Caches {
     /// Locked before `pages`.
     by_id: Mutex<HashMap<u64, Cache>>,
     pages: Arc<Mutex<Pages>>,
+    /// The ids of caches that were cleared or deleted, and when.
+    retired: Mutex<VecDeque<(u64, Instant)>>,
+    tidied_at: Mutex<Option<Instant>>,
+    reservation_count: AtomicU64,
 }
 
 /// The answer to a writer.
 pub(super) enum Reserved {
-    /// The block is there, or another writer brings it.
-    There,
+    /// The block under this key is there, or another writer brings it.
+    There(Box<[u8]>),
     /// The writer may fill this block.
     Room(Reservation),
     NoRoom,
@@ -140,7 +219,78 @@ impl Caches {
         if !removed.is_empty() {
             drop(removed);
             self.pages.lock_unpoisoned().release(0);
+            trim_heap();
         }
+    }
+
+    /// Evicts blocks until a cache takes at most `share_bytes`.
+    pub fn shrink(&self, id: u64, share_bytes: u64) {
+        if let Some(cache) = self.by_id.lock_unpoisoned().get_mut(&id) {
+            cache.evict_down_to(share_bytes);
+        }
+        self.pages.lock_unpoisoned().release(0);
+    }
+
+    /// Returns what is no longer needed to the kernel: expired blocks, free pages, and the free part of each index.
+    pub fn tidy(&self) {
+        let now = clock::now();
+        {
+            let mut tidied_at = self.tidied_at.lock_unpoisoned();
+            if tidied_at.is_some_and(|at| now < at + TIDY_PAUSE) {
+                return;
+            }
+            *tidied_at = Some(now);
+        }
+        let mut has_shrunk = false;
+        for cache in self.by_id.lock_unpoisoned().values_mut() {
+            cache.remove_expired(now);
+            has_shrunk |= cache.shrink_index();
+        }
+        self.pages.lock_unpoisoned().release(0);
+        if has_shrunk {
+            trim_heap();
+        }
+    }
+
+    /// Refuses later requests for a cache. The node removes it when the coordinator confirms that it is gone.
+    pub(super) fn retire(&self, id: u64) {
+        let mut retired = self.retired.lock_unpoisoned();
+        if retired.len() == CACHES_MAX {
+            retired.pop_front();
+        }
+        retired.push_back((id, clock::now()));
+    }
+
+    /// Notes a request's epoch.
+    ///
+    /// # Errors
+    /// `StaleGeneration` if the client must ask the coordinator first.
+    pub(super) fn admit(&self, head: CacheHead) -> Result<(), Refusal> {
+        let now = clock::now();
+        let is_retired = {
+            let mut retired = self.retired.lock_unpoisoned();
+            while retired.front().is_some_and(|(_, at)| *at + FENCED <= now) {
+                retired.pop_front();
+            }
+            retired.iter().any(|(id, _)| *id == head.cache)
+        };
+        if is_retired {
+            return Err(Refusal::new(Code::StaleGeneration, "this cache was cleared or deleted"));
+        }
+        if head.epoch == 0 {
+            return Ok(());
+        }
+        let mut caches = self.by_id.lock_unpoisoned();
+        let Some(cache) = open(&mut caches, head.cache) else { return Ok(()) };
+        if cache.first_epoch == 0 {
+            cache.first_epoch = head.epoch;
+        }
+        if head.epoch >= cache.newest_epoch.0 || cache.newest_epoch.1 + FENCED <= now {
+            cache.newest_epoch = (head.epoch, now);
+        } else if head.has(CacheHead::STRICT) {
+            return Err(Refusal::new(Code::StaleGeneration, "the lenders of this cache have changed"));
+        }
+        Ok(())
     }
 
     /// The counts of each cache, by its id.
@@ -153,38 +303,60 @@ impl Caches {
         self.by_id.lock_unpoisoned().iter().map(|(id, cache)| (*id, of(cache))).collect()
     }
 
-    /// Passes each block that `fits` to `found`, and `None` for the other keys.
+    /// The block of each key, if it `fits` the size in the request.
     pub(super) fn find(
         &self,
-        id: u64,
+        head: CacheHead,
         names: &[BlockName<'_>],
         fits: impl Fn(u64, &Block) -> bool,
-        mut found: impl FnMut(Option<&Arc<Block>>),
-    ) {
+    ) -> Vec<Option<Arc<Block>>> {
         let (mut caches, now) = (self.by_id.lock_unpoisoned(), clock::now());
-        let Some(cache) = open(&mut caches, id) else { return names.iter().for_each(|_| found(None)) };
-        for (key, size) in names {
-            let block = cache.touch(key, now).filter(|block| fits(*size, block));
-            let is_hit = block.is_some();
-            found(block);
-            cache.counts.hits += u64::from(is_hit);
-            cache.counts.misses += u64::from(!is_hit);
+        let mut found = vec![None; names.len()];
+        let Some(cache) = open(&mut caches, head.cache) else { return found };
+        for (name, block) in names.iter().zip(&mut found).rev() {
+            let entry = cache.touch_current(*name, head.epoch, head.has(CacheHead::STRICT), now);
+            *block = entry.filter(|entry| fits(name.size, &entry.block)).map(|entry| Arc::clone(&entry.block));
+            cache.counts.hits += u64::from(block.is_some() && !head.has(CacheHead::UNCOUNTED_HITS));
+            cache.counts.misses += u64::from(block.is_none() && !head.has(CacheHead::UNCOUNTED_MISSES));
+        }
+        found
+    }
+
+    /// Marks a block as used.
+    pub(super) fn touch(&self, id: u64, key: &[u8]) {
+        if let Some(cache) = self.by_id.lock_unpoisoned().get_mut(&id) {
+            cache.touch(key, clock::now());
         }
     }
 
-    /// Removes a block, and returns its size.
+    /// Removes a block, and returns its size. A reservation for its key stores nothing.
     pub(super) fn remove(&self, id: u64, key: &[u8]) -> Option<u64> {
-        self.by_id.lock_unpoisoned().get_mut(&id)?.remove(key)
+        let mut caches = self.by_id.lock_unpoisoned();
+        let cache = caches.get_mut(&id)?;
+        cache.coming.remove(key);
+        cache.remove(key)
     }
 
-    /// Makes room for a block that is not there. One of another size leaves.
-    pub(super) fn reserve(self: &Arc<Self>, head: CacheHead, (key, size): BlockName<'_>) -> Reserved {
-        let (mut caches, bytes) = (self.by_id.lock_unpoisoned(), footprint(size));
+    /// Makes room for a block. An immutable one that is there with this size stays, and gets the request's lifetime.
+    /// Any other is removed even if there is no room, and an earlier reservation for the key stores nothing.
+    pub(super) fn reserve(self: &Arc<Self>, head: CacheHead, name: BlockName<'_>, is_mutable: bool) -> Reserved {
+        let BlockName { key, size, .. } = name;
+        let (mut caches, bytes, now) = (self.by_id.lock_unpoisoned(), footprint(size), clock::now());
         let coming_bytes: usize = caches.values().map(|cache| cache.coming_bytes).sum();
         let Some(cache) = open(&mut caches, head.cache) else { return Reserved::NoRoom };
-        if cache.coming.contains(key) || cache.touch(key, clock::now()).is_some_and(|block| block.size == size) {
-            return Reserved::There;
+        if !is_mutable {
+            if cache.coming.contains_key(key) {
+                return Reserved::There(key.into());
+            }
+            if let Some(entry) = cache.touch_current(name, head.epoch, true, now).filter(|one| one.block.size == size) {
+                if !entry.is_mutable {
+                    entry.expires_at = expiry(head, now);
+                    cache.note_expiry(expiry(head, now));
+                }
+                return Reserved::There(key.into());
+            }
         }
+        cache.coming.remove(key);
         cache.remove(key);
         let needed_bytes = bytes.saturating_add(cache.coming_bytes) as u64;
         // No block may leave for one that would not fit anyway.
@@ -193,13 +365,15 @@ impl Caches {
         {
             return Reserved::NoRoom;
         }
-        while cache.counts.used_bytes > head.share_bytes - needed_bytes && cache.evict().is_some() {}
+        cache.evict_down_to(head.share_bytes - needed_bytes);
         self.make_room(&mut caches, bytes as i128);
         let Some(block) = Block::new(&self.pages, size) else { return Reserved::NoRoom };
         let cache = caches.get_mut(&head.cache).expect("opened above, under the same lock");
-        cache.coming.insert(key.into());
+        let number = self.reservation_count.fetch_add(1, Ordering::Relaxed);
+        cache.coming.insert(key.into(), number);
         cache.coming_bytes += bytes;
-        Reserved::Room(Reservation { caches: Arc::clone(self), head, key: key.into(), block: Arc::new(block) })
+        let (caches, key, block) = (Arc::clone(self), key.into(), Arc::new(block));
+        Reserved::Room(Reservation { caches, head, key, number, is_mutable, block })
     }
 
     /// Evicts the oldest blocks of all caches. One that is being sent frees its pages only afterwards.
@@ -219,36 +393,105 @@ fn open(caches: &mut HashMap<u64, Cache>, id: u64) -> Option<&mut Cache> {
     Some(caches.entry(id).or_insert_with(Cache::new))
 }
 
+fn expiry(head: CacheHead, now: Instant) -> Option<Instant> {
+    now.checked_add(Duration::from_millis(head.lasts_ms)).filter(|_| head.lasts_ms != 0)
+}
+
 /// A block that one writer fills. Nobody can read it before [`Reservation::complete`].
 pub(super) struct Reservation {
     caches: Arc<Caches>,
     head: CacheHead,
     key: Box<[u8]>,
+    number: u64,
+    is_mutable: bool,
     pub block: Arc<Block>,
 }
 
 impl Reservation {
-    /// Puts the block into the index, unless its cache was removed meanwhile.
+    /// Puts the block into the index, unless its key was written or dropped meanwhile, or its cache removed.
     pub fn complete(self) {
         let (mut caches, now) = (self.caches.by_id.lock_unpoisoned(), clock::now());
-        if let Some(cache) = caches.get_mut(&self.head.cache) {
+        if let Some(cache) = caches.get_mut(&self.head.cache).filter(|cache| self.is_newest(cache)) {
             cache.remove(&self.key);
-            let lasts = Some(Duration::from_millis(self.head.lasts_ms)).filter(|lasts| !lasts.is_zero());
-            let expires_at = lasts.and_then(|lasts| now.checked_add(lasts));
-            cache.entries.put(self.key.clone(), Entry { block: Arc::clone(&self.block), used_at: now, expires_at });
+            let (block, expires_at) = (Arc::clone(&self.block), expiry(self.head, now));
+            let epoch = if self.head.epoch == 0 { cache.newest_epoch.0 } else { self.head.epoch };
+            let entry = Entry { block, used_at: now, expires_at, epoch, is_mutable: self.is_mutable };
+            cache.entries.put(self.key.clone(), entry);
+            cache.note_expiry(expires_at);
+            cache.peak_len = cache.peak_len.max(cache.entries.len());
             cache.counts.used_bytes += footprint(self.block.size) as u64;
             cache.counts.stores += 1;
         }
+    }
+
+    fn is_newest(&self, cache: &Cache) -> bool {
+        cache.coming.get(&self.key) == Some(&self.number)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if let Some(cache) = self.caches.by_id.lock_unpoisoned().get_mut(&self.head.cache)
-            && cache.coming.remove(&self.key)
-        {
-            // A cache that was removed and opened again may know the key from another writer, with another size.
+        if let Some(cache) = self.caches.by_id.lock_unpoisoned().get_mut(&self.head.cache) {
+            if self.is_newest(cache) {
+                cache.coming.remove(&self.key);
+            }
+            // A cache that was removed and opened again has not counted this reservation.
             cache.coming_bytes = cache.coming_bytes.saturating_sub(footprint(self.block.size));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEAD: CacheHead = CacheHead { cache: 1, share_bytes: u64::MAX, lasts_ms: 0, epoch: 5, flags: 0 };
+
+    fn caches() -> Arc<Caches> {
+        let caches = Arc::new(Caches::default());
+        caches.set_limit(1 << 20);
+        caches
+    }
+
+    fn replace(caches: &Arc<Caches>, size: u64) -> Reservation {
+        let Reserved::Room(reservation) = caches.reserve(HEAD, BlockName { key: b"k", size, since: 0 }, true) else {
+            panic!("there is room")
+        };
+        reservation
+    }
+
+    fn size(caches: &Caches, epoch: u64, since: u64) -> Option<u64> {
+        let found = caches.find(CacheHead { epoch, ..HEAD }, &[BlockName { key: b"k", size: 0, since }], |_, _| true);
+        found[0].as_ref().map(|block| block.size)
+    }
+
+    #[test]
+    fn slow_writer_does_not_undo_a_later_write_or_drop() {
+        let caches = caches();
+        let slow = replace(&caches, 1);
+        replace(&caches, 2).complete();
+        slow.complete();
+        assert_eq!(size(&caches, 5, 0), Some(2));
+        let slow = replace(&caches, 3);
+        caches.remove(HEAD.cache, b"k");
+        slow.complete();
+        assert_eq!(size(&caches, 5, 0), None);
+    }
+
+    #[test]
+    fn value_is_a_miss_once_its_key_has_been_elsewhere() {
+        let caches = caches();
+        replace(&caches, 1).complete();
+        assert_eq!([size(&caches, 6, 5), size(&caches, 7, 6), size(&caches, 9, 9)], [Some(1), Some(1), None]);
+    }
+
+    #[test]
+    fn client_with_an_earlier_epoch_gets_no_value_that_can_change() {
+        let caches = caches();
+        replace(&caches, 1).complete();
+        caches.admit(CacheHead { epoch: 6, ..HEAD }).expect("the newest");
+        assert!(caches.admit(CacheHead { flags: CacheHead::STRICT, ..HEAD }).is_err());
+        assert!(caches.admit(HEAD).is_ok());
+        assert_eq!(size(&caches, 5, 0), None);
     }
 }

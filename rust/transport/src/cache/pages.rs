@@ -2,13 +2,15 @@
 //!
 //! A block takes any free pages, so blocks of every size can take each other's place. Free pages stay backed for the next
 //! block, because the kernel takes longer to provide a page than the network to fill it.
+//!
+//! Pages are the kernel's, which may have 16 or 64 KiB: the kernel discards whole pages, so two blocks must not share one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use smallvec::SmallVec;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::{Mapping, PAGE_BYTES, Span};
+use weft_sys::memory::{Mapping, Span, discarded_page_bytes};
 
 /// The addresses that are reserved at a time.
 const AREA_BYTES: usize = 1 << 30;
@@ -71,31 +73,36 @@ impl Pages {
 
     /// Sets how much memory the pages may take, and gives free ones beyond it to the kernel.
     pub fn set_limit(&mut self, limit_bytes: usize) {
-        self.limit_bytes = limit_bytes / PAGE_BYTES * PAGE_BYTES;
+        self.limit_bytes = limit_bytes / discarded_page_bytes() * discarded_page_bytes();
         self.release(self.limit_bytes);
     }
 
     /// Gives free pages to the kernel until at most `kept_bytes` are backed.
     pub fn release(&mut self, kept_bytes: usize) {
         while self.backed_bytes() > kept_bytes
-            && let Some(run) = self.backed.take(self.backed_bytes() - kept_bytes)
+            && let Some(run) =
+                self.backed.take((self.backed_bytes() - kept_bytes).next_multiple_of(discarded_page_bytes()))
         {
-            // It fails only for locked memory, which then stays with this process.
-            let _ = self.span(run).discard();
+            if self.span(run).unlock_and_discard().is_err() {
+                // The memory is still in use, so it still counts.
+                return self.backed.add(run);
+            }
             self.unbacked.add(run);
         }
     }
 
     fn span(&self, (start, bytes): (usize, usize)) -> Span {
-        let (area, offset) = (start / (AREA_BYTES + PAGE_BYTES), start % (AREA_BYTES + PAGE_BYTES));
-        self.areas[area].span().part(offset, bytes).expect("a run lies in one area")
+        let page_bytes = discarded_page_bytes();
+        let (area, offset) = (&self.areas[start / (AREA_BYTES + page_bytes)], start % (AREA_BYTES + page_bytes));
+        area.span().part(area.base().align_offset(page_bytes) + offset, bytes).expect("a run lies in one area")
     }
 
     fn grow(&mut self) -> Option<()> {
-        let area = Mapping::anonymous(AREA_BYTES, true).ok()?;
+        let with_gap = AREA_BYTES + discarded_page_bytes();
+        let area = Mapping::anonymous(with_gap, true).ok()?;
         // The kernel would join small pages to huge ones, and so take back those that were given to it.
         let _ = area.span().keep_small();
-        self.unbacked.add((self.areas.len() * (AREA_BYTES + PAGE_BYTES), AREA_BYTES));
+        self.unbacked.add((self.areas.len() * with_gap, AREA_BYTES));
         self.areas.push(area);
         Some(())
     }
@@ -103,7 +110,10 @@ impl Pages {
 
 /// The memory that a block of this size takes: whole pages, and at least one.
 pub fn footprint(size: u64) -> usize {
-    usize::try_from(size).ok().and_then(|size| size.max(1).checked_next_multiple_of(PAGE_BYTES)).unwrap_or(usize::MAX)
+    usize::try_from(size)
+        .ok()
+        .and_then(|size| size.max(1).checked_next_multiple_of(discarded_page_bytes()))
+        .unwrap_or(usize::MAX)
 }
 
 /// A block's pages. They are free again when it is dropped.
@@ -162,19 +172,19 @@ mod tests {
         #[test]
         fn blocks_never_share_a_byte(steps in prop::collection::vec((0..40_000u64, 0..6usize), 1..200)) {
             let pages = Arc::new(Mutex::new(Pages::default()));
-            pages.lock_unpoisoned().set_limit(32 * PAGE_BYTES);
+            pages.lock_unpoisoned().set_limit(32 * discarded_page_bytes());
             let mut blocks: [Option<Block>; 6] = Default::default();
             for (size, place) in steps {
                 blocks[place] = None;
                 let taken: usize = blocks.iter().flatten().map(|block| footprint(block.size)).sum();
                 blocks[place] = Block::new(&pages, size);
-                prop_assert_eq!(blocks[place].is_some(), taken + footprint(size) <= 32 * PAGE_BYTES);
+                prop_assert_eq!(blocks[place].is_some(), taken + footprint(size) <= 32 * discarded_page_bytes());
                 let mut spans: Vec<_> = blocks.iter().flatten().flat_map(|block| block.spans.clone()).collect();
                 spans.sort_by_key(|span| span.base());
                 prop_assert!(spans.windows(2).all(|pair| pair[0].base().wrapping_add(pair[0].len()) <= pair[1].base()));
                 let bytes: usize = spans.iter().map(|span| span.len()).sum();
                 prop_assert_eq!(bytes as u64, blocks.iter().flatten().map(|block| block.size).sum::<u64>());
-                prop_assert!(pages.lock_unpoisoned().backed_bytes() <= 32 * PAGE_BYTES);
+                prop_assert!(pages.lock_unpoisoned().backed_bytes() <= 32 * discarded_page_bytes());
             }
         }
     }

@@ -13,10 +13,11 @@ use weft_sys::clock;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::socket::Wait;
 use weft_wire::{
-    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, Code, Header, Kind, PAYLOAD_BYTES_MAX, Refusal,
+    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, Code, Header, KNOWS_EPOCHS, Kind, PAYLOAD_BYTES_MAX,
+    Refusal,
 };
 
-use super::index::{Caches, Reservation, Reserved};
+use super::index::{Caches, Reserved};
 use super::pages::Block;
 use crate::connections::plain_tls_or_compressed::Stream;
 use crate::lender::serving::Answer;
@@ -35,7 +36,10 @@ pub struct CacheSession {
     left: VecDeque<Span>,
     left_bytes: u64,
     found: Vec<Arc<Block>>,
-    reserved: Vec<Reservation>,
+    /// The answers to a writer's request, in its order.
+    reserved: Vec<Reserved>,
+    /// The cache that they are for.
+    written_to: Option<(Arc<Caches>, u64)>,
     /// How much of the memory to receive is backed already; `None` if all is.
     backed_bytes: Option<usize>,
     deadline: Option<Instant>,
@@ -52,26 +56,38 @@ impl CacheSession {
         &mut self,
         caches: &Arc<Caches>,
         operation: CacheOperation,
+        has_epoch: bool,
         request: u64,
         payload: &[u8],
     ) -> Result<Answer, Refusal> {
-        let (head, names) = CacheHead::decode(payload)?;
+        let (head, names) = CacheHead::decode(payload, has_epoch)?;
         if operation != CacheOperation::More || self.found.is_empty() {
             *self = Self::default();
+            caches.admit(head)?;
         }
-        if matches!(operation, CacheOperation::Get | CacheOperation::Reserve) && names.len() > BLOCKS_MOVED_MAX {
+        let moves = matches!(operation, CacheOperation::Get | CacheOperation::Reserve | CacheOperation::Replace);
+        if moves && names.len() > BLOCKS_MOVED_MAX {
             return Err(Refusal::new(Code::TooLarge, format!("a request moves at most {BLOCKS_MOVED_MAX} blocks")));
         }
         let (mut reply, mut body) = (Header::new(Kind::Reply, request), Vec::new());
         let mut add_size = |size: Option<u64>| body.extend_from_slice(&size.map_or(0, |size| size + 1).to_le_bytes());
         match operation {
-            CacheOperation::Find => caches.find(head.cache, &names, |_, _| true, |one| add_size(one.map(|b| b.size))),
-            CacheOperation::Drop => names.iter().for_each(|(key, _)| add_size(caches.remove(head.cache, key))),
+            CacheOperation::Find => {
+                caches
+                    .find(head, &names, |_, _| true)
+                    .into_iter()
+                    .for_each(|one| add_size(one.map(|block| block.size)));
+            }
+            CacheOperation::Drop => names.iter().for_each(|name| add_size(caches.remove(head.cache, name.key))),
             CacheOperation::Count => {
                 let counts = caches.counts().remove(&head.cache).unwrap_or_default();
                 body.extend(counts.to_array().into_iter().flat_map(u64::to_le_bytes));
+                reply.tag = KNOWS_EPOCHS;
             }
-            CacheOperation::Reserve => (reply.tag, reply.offset) = self.reserve(caches, head, &names),
+            CacheOperation::Retire => caches.retire(head.cache),
+            CacheOperation::Reserve | CacheOperation::Replace => {
+                (reply.tag, reply.offset) = self.reserve(caches, head, &names, operation == CacheOperation::Replace);
+            }
             CacheOperation::Get => {
                 reply.tag = self.find(caches, head, &names);
                 if reply.tag.trailing_ones() == reply.tag.count_ones() {
@@ -120,33 +136,39 @@ impl CacheSession {
     }
 
     fn find(&mut self, caches: &Caches, head: CacheHead, names: &[BlockName<'_>]) -> u64 {
-        let (mut hits, mut index) = (0, 0);
-        let fits = |size, block: &Block| block.size == size;
-        caches.find(head.cache, names, fits, |block| {
-            if let Some(block) = block {
+        let mut hits = 0;
+        for (index, found) in caches.find(head, names, |size, block| block.size == size).into_iter().enumerate() {
+            if let Some(block) = found {
                 hits |= 1 << index;
-                self.add(block);
-                self.found.push(Arc::clone(block));
+                self.add(&block);
+                self.found.push(block);
             }
-            index += 1;
-        });
+        }
         hits
     }
 
-    fn reserve(&mut self, caches: &Arc<Caches>, head: CacheHead, names: &[BlockName<'_>]) -> (u64, u64) {
+    fn reserve(
+        &mut self,
+        caches: &Arc<Caches>,
+        head: CacheHead,
+        names: &[BlockName<'_>],
+        replaces: bool,
+    ) -> (u64, u64) {
         let (mut to_write, mut there) = (0, 0);
         for (index, name) in names.iter().enumerate() {
-            match caches.reserve(head, *name) {
-                Reserved::There => there |= 1 << index,
+            let reserved = caches.reserve(head, *name, replaces);
+            match &reserved {
+                Reserved::There(_) => there |= 1 << index,
                 Reserved::Room(reservation) => {
                     to_write |= 1 << index;
                     self.add(&reservation.block);
                     self.backed_bytes = self.backed_bytes.or(reservation.block.is_unbacked.then_some(0));
-                    self.reserved.push(reservation);
                 }
                 Reserved::NoRoom => {}
             }
+            self.reserved.push(reserved);
         }
+        self.written_to = Some((Arc::clone(caches), head.cache));
         self.end_if_complete();
         (to_write, there)
     }
@@ -187,7 +209,7 @@ impl CacheSession {
             && let Some(next) = self.left.front()
         {
             // A copy may have ended within a page.
-            let skipped = next.base().align_offset(weft_sys::memory::PAGE_BYTES).min(next.len());
+            let skipped = next.base().align_offset(weft_sys::memory::discarded_page_bytes()).min(next.len());
             let ahead = next.part(skipped, (next.len() - skipped).min(BACKED_AHEAD_BYTES)).expect("within the span");
             // Kernels before 5.14 cannot do this, and take the faults.
             let _ = ahead.unshare();
@@ -197,8 +219,15 @@ impl CacheSession {
     }
 
     fn end_if_complete(&mut self) {
-        if self.left_bytes == 0 {
-            self.reserved.drain(..).for_each(Reservation::complete);
+        if let Some((caches, id)) = self.written_to.take_if(|_| self.left_bytes == 0) {
+            // In reverse, so that the request's first block is the last to be evicted.
+            for reserved in self.reserved.drain(..).rev() {
+                match reserved {
+                    Reserved::There(key) => caches.touch(id, &key),
+                    Reserved::Room(reservation) => reservation.complete(),
+                    Reserved::NoRoom => {}
+                }
+            }
         }
         self.deadline = (self.left_bytes > 0).then(|| clock::now() + PAUSE_MAX);
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
 use weft_sys::clock;
-use weft_sys::lent_memory::LentMemory;
+use weft_sys::lent_memory::{Haste, LentMemory};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_wire::{Code, Range, Refusal, Unflushed};
@@ -283,14 +283,19 @@ impl Extent {
     }
 
     /// Moves a piece to the disk of `folder`; see [`LentMemory::spill`]. Processes on this host then read over TCP.
-    pub(crate) fn spill(&self, folder: &Path) -> io::Result<usize> {
+    pub(crate) fn spill(&self, folder: &Path, haste: Haste) -> io::Result<usize> {
         let revoke = || self.gate.bypasses.release(&self.region_id, self.index);
-        self.lent_memory().map_or(Ok(0), |memory| memory.spill(folder, revoke))
+        self.lent_memory().map_or(Ok(0), |memory| memory.spill(folder, haste, revoke))
     }
 
     /// Moves a piece back to memory; see [`LentMemory::unspill`].
     pub(crate) fn unspill(&self) -> io::Result<usize> {
         self.lent_memory().map_or(Ok(0), LentMemory::unspill)
+    }
+
+    /// Whether the disk has failed to write a part of its content; see [`LentMemory::is_lost`].
+    pub fn is_lost(&self) -> bool {
+        self.lent_memory().is_some_and(LentMemory::is_lost)
     }
 
     /// The bytes that have spilled to the disk.
@@ -362,7 +367,7 @@ impl Extent {
     /// The descriptor through which a process on this host may read the extent, if there is one. It holds the content,
     /// followed by the bitmap of pages that were ever written. See [`LentMemory::share`].
     pub fn share(&self, is_revocable: bool) -> Option<OwnedFd> {
-        self.lent_memory().filter(|_| !self.is_incomplete())?.share(is_revocable)
+        self.lent_memory().filter(|_| !self.is_incomplete() && !self.is_lost())?.share(is_revocable)
     }
 
     /// Whether such a descriptor still shows the content.

@@ -5,6 +5,7 @@
 //! machine's programs need the memory.
 
 pub(crate) mod attachment_generation;
+pub(crate) mod disk_watch;
 pub(crate) mod extent;
 pub(crate) mod revocation;
 pub(crate) mod serving;

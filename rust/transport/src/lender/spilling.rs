@@ -8,24 +8,25 @@
 //! What if a program is faster than this thread for long? With swap, the kernel moves pages itself. Without it, the
 //! kernel kills the node. So there, *quiet* extents, which are hardly written to, spill ahead of need, slowly, until
 //! the rest could spill in time. They stay in the kernel's cache and are read as fast as before. An extent returns to
-//! memory as soon as it is written to again, because the kernel would slow its writer down to the disk's speed.
+//! memory as soon as it is written to again, because the kernel would slow its writer down to the disk's speed. Spilling
+//! ahead of need does wait for the disk, in a second thread, so that a disk that fails then loses nothing.
 //!
 //! It is not a task of the node's event loop, because a program can take a gigabyte in less time than that may need for
 //! a turn. Moving extents to other machines takes seconds, and is left to the node and the coordinator.
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use weft_sys::lent_memory::{LentMemory, PIECE_BYTES};
+use weft_sys::lent_memory::{Haste, LentMemory, PIECE_BYTES};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory_left_for_others::{Memory, free_swap_bytes, memory, own_shared_bytes, stalled};
-use weft_sys::scratch_file::ScratchFile;
 
+use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::{Caches, Extent};
 
 /// The part of all memory that stays available, with its bounds. `agent/memory_offer.py` has the same, and offers less.
@@ -156,7 +157,7 @@ pub struct SpillReport {
     /// The bytes that are on the disk now.
     pub spilled_bytes: u64,
     /// Why extents cannot go to the disk; `None` if they can, as far as is known.
-    pub error: Option<String>,
+    pub error: Option<DiskTrouble>,
 }
 
 /// The thread of one lender. It ends when this is dropped.
@@ -166,20 +167,26 @@ pub(crate) struct Spiller {
 }
 
 struct Shared {
-    folder: PathBuf,
+    disk: Arc<DiskWatch>,
     caches: Arc<Caches>,
     /// In the order in which they were reserved. The newest spill first, and return last.
     extents: Mutex<Vec<(Weak<Extent>, Activity)>>,
-    error: Mutex<Option<String>>,
+    /// The extent of which a piece is to spill ahead of need.
+    ahead: SyncSender<Weak<Extent>>,
+    /// That extent, while its piece waits for the disk.
+    careful: Arc<Mutex<Weak<Extent>>>,
     spilled_bytes: AtomicU64,
 }
 
 impl Spiller {
-    /// Starts the thread, which spills to the disk of `folder`.
-    pub fn start(folder: PathBuf, caches: Arc<Caches>) -> io::Result<Self> {
-        let tried = ScratchFile::on_disk(&folder).and_then(|file| file.reserve_part(0, 1));
-        let error = Mutex::new(tried.err().map(|error| error.to_string()));
-        let shared = Arc::new(Shared { folder, caches, extents: Mutex::default(), error, spilled_bytes: 0.into() });
+    /// Starts the threads, which spill to this disk.
+    pub fn start(disk: Arc<DiskWatch>, caches: Arc<Caches>) -> io::Result<Self> {
+        let ((ahead, quiet), careful) = (sync_channel(0), Arc::default());
+        let (own_disk, own_careful) = (Arc::clone(&disk), Arc::clone(&careful));
+        let thread = std::thread::Builder::new().name("weft-spill-early".to_owned());
+        thread.spawn(move || spill_ahead(&quiet, &own_disk, &own_careful))?;
+        let extents = Mutex::default();
+        let shared = Arc::new(Shared { disk, caches, extents, ahead, careful, spilled_bytes: 0.into() });
         let (waker, woken) = sync_channel(1);
         let own = Arc::clone(&shared);
         std::thread::Builder::new().name("weft-spill".to_owned()).spawn(move || own.run(&woken))?;
@@ -194,7 +201,7 @@ impl Spiller {
     }
 
     pub fn report(&self) -> SpillReport {
-        let error = self.shared.error.lock_unpoisoned().clone();
+        let error = self.shared.disk.trouble();
         SpillReport { spilled_bytes: self.shared.spilled_bytes.load(Ordering::Relaxed), error }
     }
 }
@@ -209,8 +216,10 @@ impl Shared {
     fn look(&self, forecast: &mut Forecast) -> Duration {
         let (root, now) = (Path::new("/"), Instant::now());
         let seen = self.living(now);
+        self.spilled_bytes.store(seen.iter().map(|one| one.extent.spilled_bytes()).sum(), Ordering::Relaxed);
         let all = || seen.iter().map(|one| &*one.extent);
-        self.spilled_bytes.store(all().map(Extent::spilled_bytes).sum(), Ordering::Relaxed);
+        // Moving another piece of it would wait for the disk too.
+        let is_free = |extent: &Extent| !std::ptr::eq(self.careful.lock_unpoisoned().as_ptr(), extent);
         let cached = self.caches.backed_bytes() as u64;
         if seen.is_empty() && cached == 0 {
             return PAUSE_MAX;
@@ -220,21 +229,29 @@ impl Shared {
         // Whether so much lent memory could not leave as fast as a program takes what is available.
         let is_exposed = |lent: u64| lent > memory.available / GROWTH_TIMES && lent > free_swap_bytes(root, memory);
         let step = forecast.next(memory, lent + cached, stalled(root), now);
-        if step == Step::Spill && (self.caches.give_back(PIECE_BYTES) || self.spill(all())) {
+        if step == Step::Spill
+            && (self.caches.give_back(PIECE_BYTES) || self.spill(all().filter(|extent| is_free(extent))))
+        {
             return Duration::ZERO;
         }
         if step == Step::Unspill {
             // With twice as much, so that a quiet extent does not go back and forth.
             let returns = |one: &&Seen| !one.is_quiet || !is_exposed(2 * (lent + PIECE_BYTES as u64));
-            let mut returning = seen.iter().filter(|one| one.extent.spilled_bytes() > 0).filter(returns);
+            let mut returning =
+                seen.iter().filter(|one| one.extent.spilled_bytes() > 0 && is_free(&one.extent)).filter(returns);
             if returning.any(|one| one.extent.unspill().is_ok_and(|moved| moved > 0)) {
                 return Duration::ZERO;
             }
         }
         // Programs of this machine that have mapped an extent would have to read it over TCP.
-        let quiet = seen.iter().filter(|one| one.is_quiet).map(|one| &*one.extent);
-        let unmapped = quiet.filter(|extent| !extent.lent_memory().is_some_and(LentMemory::is_mapped_by_others));
-        if is_exposed(lent) && self.spill(unmapped) {
+        let quiet = seen.iter().filter(|one| one.is_quiet).map(|one| &one.extent);
+        let mut movable = quiet.filter(|extent| extent.lent_memory().is_some_and(LentMemory::can_spill_unnoticed));
+        if is_exposed(lent)
+            && self.disk.trouble().is_none()
+            && let Some(extent) = movable.next_back()
+        {
+            // If the other thread is busy, the next look tries again.
+            let _ = self.ahead.try_send(Arc::downgrade(extent));
             return PAUSE_AHEAD.min(pause(memory));
         }
         let is_all_spilled = all().all(|extent| extent.spilled_bytes() == extent.size_bytes());
@@ -254,17 +271,34 @@ impl Shared {
 
     /// Spills a piece's worth, which may be several small extents. Returns whether anything moved.
     fn spill<'a>(&self, extents: impl DoubleEndedIterator<Item = &'a Extent>) -> bool {
+        if self.disk.trouble().is_some_and(|trouble| trouble.kind == "failed") {
+            return false;
+        }
         let mut moved = 0;
         for extent in extents.rev().filter(|extent| extent.spilled_bytes() < extent.size_bytes()) {
-            let spilled = extent.spill(&self.folder);
-            *self.error.lock_unpoisoned() = spilled.as_ref().err().map(ToString::to_string);
-            let Ok(bytes) = spilled else { break };
+            let Ok(bytes) = extent.spill(self.disk.folder(), Haste::Urgent).inspect_err(|error| self.disk.note(error))
+            else {
+                break;
+            };
             moved += bytes;
             if moved >= PIECE_BYTES {
                 break;
             }
         }
         moved > 0
+    }
+}
+
+/// Spills one piece of each extent that it is given, and waits for the disk each time.
+fn spill_ahead(quiet: &Receiver<Weak<Extent>>, disk: &DiskWatch, careful: &Mutex<Weak<Extent>>) {
+    for extent in quiet.iter().filter_map(|extent| extent.upgrade()) {
+        *careful.lock_unpoisoned() = Arc::downgrade(&extent);
+        if let Err(error) = extent.spill(disk.folder(), Haste::Careful) {
+            disk.note(&error);
+            // While its file has an error, any store would make the extent count as lost.
+            while extent.unspill().is_ok_and(|moved| moved > 0) {}
+        }
+        *careful.lock_unpoisoned() = Weak::new();
     }
 }
 

@@ -15,6 +15,7 @@ use weft_wire::{Code, Refusal};
 
 use crate::Caches;
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
+use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
 use crate::lender::spilling::{SpillReport, Spiller};
@@ -43,8 +44,8 @@ pub struct Store {
     bypasses: Arc<Bypasses>,
     undo_log_file: Arc<UndoLogFile>,
     caches: Arc<Caches>,
-    /// The folder on whose disk extents are files; without one, they stay in memory.
-    extent_folder: RwLock<Option<PathBuf>>,
+    /// The disk to which extents go; without one, they stay in memory. Without a spiller, they are files from the start.
+    disk: RwLock<Option<Arc<DiskWatch>>>,
     spiller: RwLock<Option<Spiller>>,
 }
 
@@ -55,8 +56,12 @@ impl Store {
     }
 
     /// Sets the folder on whose disk the kernel may move the pages of later extents when programs need the memory.
-    pub fn keep_extents_in(&self, folder: PathBuf) {
-        *self.extent_folder.write_unpoisoned() = Some(folder);
+    ///
+    /// # Errors
+    /// Out of threads.
+    pub fn keep_extents_in(&self, folder: PathBuf) -> io::Result<()> {
+        *self.disk.write_unpoisoned() = Some(Arc::new(DiskWatch::start(folder)?));
+        Ok(())
     }
 
     /// Lets later extents spill to the disk of `folder` while the machine's programs need the memory.
@@ -64,15 +69,18 @@ impl Store {
     /// # Errors
     /// Out of threads.
     pub fn spill_to(&self, folder: PathBuf) -> io::Result<()> {
-        *self.spiller.write_unpoisoned() = Some(Spiller::start(folder, Arc::clone(&self.caches))?);
+        let disk = Arc::new(DiskWatch::start(folder)?);
+        *self.spiller.write_unpoisoned() = Some(Spiller::start(Arc::clone(&disk), Arc::clone(&self.caches))?);
+        *self.disk.write_unpoisoned() = Some(disk);
         Ok(())
     }
 
     /// What has spilled.
     pub fn spill_report(&self) -> SpillReport {
+        let off = || Some(DiskTrouble { kind: "off", message: "that is turned off".to_owned() });
         self.spiller.read_unpoisoned().as_ref().map(Spiller::report).unwrap_or_else(|| SpillReport {
             spilled_bytes: 0,
-            error: self.extent_folder.read_unpoisoned().is_none().then(|| "that is turned off".to_owned()),
+            error: self.disk.read_unpoisoned().as_ref().map_or_else(off, |disk| disk.trouble()),
         })
     }
 
@@ -113,6 +121,15 @@ impl Store {
     /// without a flush.
     pub fn spoiled(&self) -> Vec<(String, u32)> {
         self.extents_with(|extent| extent.copying.is_spoiled.load(Ordering::Acquire))
+    }
+
+    /// Extents of which the disk has lost a part. They refuse all requests, and nothing more goes to that disk for now.
+    pub fn lost(&self) -> Vec<(String, u32)> {
+        let lost = self.extents_with(Extent::is_lost);
+        if let Some(disk) = self.disk.read_unpoisoned().as_ref().filter(|_| !lost.is_empty()) {
+            disk.note(&io::Error::other("the disk has failed to write"));
+        }
+        lost
     }
 
     fn extents_with(&self, has: impl Fn(&Extent) -> bool) -> Vec<(String, u32)> {
@@ -157,22 +174,24 @@ impl Store {
         let whole = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
         let memory = whole.and_then(|whole| self.allocate(whole, len)).map_err(no_memory)?;
         self.insert(region_id, index, generation, Memory::Lent(memory))?;
-        if let Some((spiller, extent)) = self.spiller.read_unpoisoned().as_ref().zip(self.find(region_id, index)) {
-            spiller.add(&extent);
+        if let Some(extent) = self.find(region_id, index) {
+            self.disk.read_unpoisoned().iter().for_each(|disk| disk.add(&extent));
+            self.spiller.read_unpoisoned().iter().for_each(|spiller| spiller.add(&extent));
         }
         Ok(())
     }
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
     fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
-        if let Some(folder) = self.extent_folder.read_unpoisoned().as_deref() {
-            match Mapping::on_disk(folder, len) {
+        if self.spiller.read_unpoisoned().is_some() {
+            return LentMemory::spillable("weft-extent", len, content);
+        }
+        let has_failed = |disk: &DiskWatch| disk.trouble().is_some_and(|trouble| trouble.kind == "failed");
+        if let Some(disk) = self.disk.read_unpoisoned().as_deref().filter(|disk| !has_failed(disk)) {
+            match Mapping::on_disk(disk.folder(), len) {
                 Err(error) if error.kind() != io::ErrorKind::OutOfMemory => {}
                 allocated => return Ok(LentMemory::fixed(allocated?, content)),
             }
-        }
-        if self.spiller.read_unpoisoned().is_some() {
-            return LentMemory::spillable("weft-extent", len, content);
         }
         Ok(LentMemory::fixed(Mapping::lendable("weft-extent", len)?, content))
     }

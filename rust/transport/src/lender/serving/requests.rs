@@ -254,8 +254,8 @@ impl Session {
     fn message(&mut self, shared: &Shared, header: &Header, payload: Vec<u8>) -> Result<Answer, Refusal> {
         let Stage::Known(peer) = &self.stage else { unreachable!("only known peers may send messages") };
         Counters::add(&shared.counters.messages, 1);
-        if let Some(operation) = CacheOperation::of_topic(header.tag) {
-            return self.cache.answer(shared.store.caches(), operation, header.request, &payload);
+        if let Some((operation, has_epoch)) = CacheOperation::of_topic(header.tag) {
+            return self.cache.answer(shared.store.caches(), operation, has_epoch, header.request, &payload);
         }
         if let Some(request) = Unflushed::of_topic(header.tag) {
             return Ok(Answer::reply(header.request, shared.answer_writer(request, &payload)?));
@@ -299,7 +299,7 @@ impl Session {
         let extent = handle
             .extent
             .upgrade()
-            .filter(|extent| !extent.is_released())
+            .filter(|extent| !extent.is_released() && !extent.is_lost())
             .ok_or_else(|| lost(shared, &handle.region_id, handle.index.into()))?;
         Ok((handle, extent))
     }

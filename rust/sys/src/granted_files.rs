@@ -1,0 +1,35 @@
+//! Files that another process has opened for this one, which has dropped its privileges or changed its root.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{BorrowedFd, IntoRawFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// This process's `/proc/self/pagemap`.
+pub static PAGEMAP: Granted = Granted(AtomicU64::new(0));
+/// `/dev/userfaultfd`.
+pub static USERFAULTFD: Granted = Granted(AtomicU64::new(0));
+
+/// The id of the process that has the file, and its descriptor. A forked child does not have it.
+#[derive(Debug)]
+pub struct Granted(AtomicU64);
+
+impl Granted {
+    /// Keeps the file open from now on. Only threads that share the caller's table of files may use it.
+    pub fn set(&self, file: OwnedFd) {
+        self.0.store(
+            u64::from(std::process::id()) << 32 | u64::from(file.into_raw_fd().cast_unsigned()),
+            Ordering::Release,
+        );
+    }
+
+    /// A copy of the file if there is one, and otherwise what `open` returns.
+    pub(crate) fn or(&self, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
+        let both = self.0.load(Ordering::Acquire);
+        if both >> 32 != u64::from(std::process::id()) {
+            return open();
+        }
+        // SAFETY: `set` has kept this descriptor open in this process.
+        Ok(unsafe { BorrowedFd::borrow_raw((both as u32).cast_signed()) }.try_clone_to_owned()?.into())
+    }
+}
