@@ -40,7 +40,7 @@ def given_back(cluster: ClusterInfo) -> list[str]:
     """The nodes whose machines need their memory now or needed it before, a sentence for each."""
     return [
         f"{member.node_id} {words}" for member in cluster.members if (words := lending_words(member, member.lend_bytes))
-    ]
+    ] + [f"{one.node_id} cannot spill to its disk: {one.spill_trouble}" for one in cluster.members if one.spill_trouble]
 
 
 def lending_words(node: MemberBody | NodeOverview, lend_bytes: int) -> str:

@@ -87,7 +87,7 @@ def check_coordinator(coordinator: str | None) -> Finding:
 
 
 def check_reachability(coordinator: str | None) -> list[Finding]:
-    """Nodes that cannot reach each other, those of this machine first. Empty if there are none, or no coordinator."""
+    """Nodes that cannot reach each other or cannot spill, those of this machine first. Empty without a coordinator."""
     try:
         with connect(coordinator, patience_s=PATIENCE_S) as cluster:
             members = cluster.describe().members
@@ -98,6 +98,15 @@ def check_reachability(coordinator: str | None) -> list[Finding]:
         Finding(name=f"node {member.node_id}", state="limited", found=member.trouble)
         for member in sorted(members, key=lambda member: member.hostname != here)
         if member.trouble
+    ] + [
+        Finding(
+            name=f"node {member.node_id}",
+            state="limited",
+            found=f"cannot spill to its disk: {member.spill_trouble}",
+            meaning="a program that grows fast on its machine can get the node OOM-killed",
+        )
+        for member in members
+        if member.spill_trouble
     ]
 
 
