@@ -5,5 +5,7 @@ fn main() {
     for name in ["mmap", "munmap", "madvise"] {
         println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap={name}");
     }
+    // A program that defines `malloc` itself must not get this library's own calls.
+    println!("cargo::rustc-cdylib-link-arg=-Wl,-Bsymbolic-functions");
     println!("cargo::rerun-if-changed=build.rs");
 }

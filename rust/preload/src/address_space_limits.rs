@@ -3,10 +3,11 @@
 use std::ffi::c_int;
 use std::ptr::{null, null_mut};
 
-use libc::{MCL_ONFAULT, RLIM_INFINITY, RLIMIT_AS, RLIMIT_DATA, pid_t, rlimit};
+use libc::{MCL_ONFAULT, RLIM_INFINITY, RLIMIT_AS, RLIMIT_DATA, RLIMIT_NOFILE, pid_t, rlimit};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{own_heap, ranges_outside_room, reserved_range};
+use crate::obstacles::{FILES_MIN, warn};
+use crate::{growth, own_heap, ranges_outside_room, reserved_range, set_errno};
 
 /// The pager's tables have a few bytes for each page.
 const TABLES_PART: u64 = 64;
@@ -73,6 +74,15 @@ unsafe extern "C" fn prlimit64(process: pid_t, resource: c_int, new: *const rlim
     let call = |new: *const rlimit, old: *mut rlimit| unsafe {
         libc::syscall(libc::SYS_prlimit64, process, resource, new, old)
     } as c_int;
+    let is_own = process == 0 || process == std::process::id().cast_signed();
+    // SAFETY: the caller gives null or a limit.
+    let is_too_few = || unsafe { new.as_ref() }.is_some_and(|limit| limit.rlim_cur < FILES_MIN);
+    if resource == RLIMIT_NOFILE.cast_signed() && is_own && growth::has_begun() && is_too_few() {
+        // Without a connection to a lender, remote pages would be lost.
+        warn(&format!("RLIMIT_NOFILE cannot be lowered below {FILES_MIN} while the program's memory is paged"));
+        set_errno(libc::EPERM);
+        return -1;
+    }
     let is_for_memory = [RLIMIT_AS, RLIMIT_DATA].map(u32::cast_signed).contains(&resource);
     if !is_for_memory || !reserved_range::is_reserved() {
         return call(new, old);
@@ -82,7 +92,6 @@ unsafe extern "C" fn prlimit64(process: pid_t, resource: c_int, new: *const rlim
     let wanted = unsafe { new.as_ref() }.map(|limit| with_extra(*limit, extra));
     let mut before = rlimit { rlim_cur: 0, rlim_max: 0 };
     let done = call(wanted.as_ref().map_or(null(), |limit| &raw const *limit), &raw mut before);
-    let is_own = process == 0 || process == std::process::id().cast_signed();
     // SAFETY: the caller gives null or a limit.
     if let (0, true, Some(new)) = (done, is_own && resource == RLIMIT_AS.cast_signed(), unsafe { new.as_ref() }) {
         reserved_range::limit(new.rlim_cur);

@@ -2,6 +2,7 @@
 //!
 //! A program may hold memory of the C library's own heap too: a plug-in that is loaded with `RTLD_DEEPBIND` finds the C
 //! library's functions first ([`crate::deep_binding`]). So what is freed goes back to the heap that it came from.
+//! A program that is linked with [another allocator](crate::other_allocator) keeps that one.
 
 use std::ffi::{c_int, c_void};
 use std::ptr::null_mut;
@@ -10,7 +11,8 @@ use libc::size_t;
 use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{next_function, own_heap, program_heap, set_errno, threads};
+use crate::other_allocator::{self, Allocator};
+use crate::{next_function, own_heap, program_heap, set_errno, sticky_advice, threads};
 
 unsafe extern "C" {
     fn __libc_free(at: *mut c_void);
@@ -22,6 +24,7 @@ enum Heap {
     /// That of this library's threads.
     Own,
     Program,
+    Other(&'static Allocator),
     /// The one that a program without `weft run` has.
     CLibrary,
 }
@@ -30,6 +33,8 @@ impl Heap {
     fn of(at: *mut c_void) -> Self {
         if own_heap::has(at.cast()) {
             Self::Own
+        } else if let Some(other) = other_allocator::next() {
+            Self::Other(other)
         } else if program_heap::has(at.cast()) {
             Self::Program
         } else {
@@ -38,9 +43,9 @@ impl Heap {
     }
 }
 
-/// Calls `own` in this library's threads and `program` in all others.
-fn allocate(own: impl FnOnce() -> *mut u8, program: impl FnOnce() -> *mut c_void) -> *mut c_void {
-    or_no_memory(if threads::is_ours() { own().cast() } else { program() })
+/// Calls `own` in this library's threads and `program` in all others, with the program's own allocator if it has one.
+fn allocate(own: impl FnOnce() -> *mut u8, program: impl FnOnce(Option<&Allocator>) -> *mut c_void) -> *mut c_void {
+    or_no_memory(if threads::is_ours() { own().cast() } else { program(other_allocator::next()) })
 }
 
 /// Programs print the reason of a failure, which jemalloc does not always set.
@@ -53,14 +58,20 @@ fn or_no_memory(found: *mut c_void) -> *mut c_void {
 
 #[unsafe(no_mangle)]
 extern "C" fn malloc(size: size_t) -> *mut c_void {
-    // SAFETY: any size is valid.
-    allocate(|| own_heap::allocate(1, size), || unsafe { jemalloc::malloc(size) })
+    allocate(
+        || own_heap::allocate(1, size),
+        // SAFETY: any size is valid.
+        |other| unsafe { other.map_or_else(|| jemalloc::malloc(size), |other| (other.malloc)(size)) },
+    )
 }
 
 #[unsafe(no_mangle)]
 extern "C" fn calloc(count: size_t, each: size_t) -> *mut c_void {
-    // SAFETY: any size is valid.
-    allocate(|| own_heap::allocate_zeros(count.saturating_mul(each)), || unsafe { jemalloc::calloc(count, each) })
+    allocate(
+        || own_heap::allocate_zeros(count.saturating_mul(each)),
+        // SAFETY: any size is valid.
+        |other| unsafe { other.map_or_else(|| jemalloc::calloc(count, each), |other| (other.calloc)(count, each)) },
+    )
 }
 
 #[unsafe(no_mangle)]
@@ -72,7 +83,11 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program => jemalloc::realloc(at, size),
+            Heap::Program => {
+                sticky_advice::before_free(at);
+                jemalloc::realloc(at, size)
+            }
+            Heap::Other(other) => (other.realloc)(at, size),
             Heap::CLibrary => __libc_realloc(at, size),
         }
     };
@@ -98,7 +113,11 @@ unsafe extern "C" fn free(at: *mut c_void) {
     unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::free(at.cast()),
-            Heap::Program => jemalloc::free(at),
+            Heap::Program => {
+                sticky_advice::before_free(at);
+                jemalloc::free(at);
+            }
+            Heap::Other(other) => (other.free)(at),
             Heap::CLibrary => __libc_free(at),
         }
     }
@@ -117,7 +136,16 @@ extern "C" fn aligned_alloc(align: size_t, size: size_t) -> *mut c_void {
         return null_mut();
     };
     // SAFETY: the alignment is valid.
-    allocate(|| own_heap::allocate(align, size), || unsafe { jemalloc::aligned_alloc(align, size) })
+    let program = |other: Option<&Allocator>| unsafe {
+        let Some(other) = other else { return jemalloc::aligned_alloc(align, size) };
+        let mut found = null_mut();
+        if (other.posix_memalign)(&raw mut found, align.max(size_of::<usize>()), size) == 0 {
+            found
+        } else {
+            null_mut()
+        }
+    };
+    allocate(|| own_heap::allocate(align, size), program)
 }
 
 #[unsafe(no_mangle)]
@@ -154,6 +182,8 @@ unsafe extern "C" fn malloc_usable_size(at: *mut c_void) -> size_t {
         Heap::Own => 0,
         // SAFETY: the caller's promise: it is allocated.
         Heap::Program => unsafe { jemalloc::malloc_usable_size(at) },
+        // SAFETY: as above.
+        Heap::Other(other) => unsafe { (other.usable_size)(at) },
         Heap::CLibrary => {
             let usable: unsafe extern "C" fn(*mut c_void) -> size_t = next_function(c"malloc_usable_size");
             // SAFETY: as above.

@@ -26,9 +26,10 @@ use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 
 use crate::messages::{Heard, Said, Use};
+use crate::obstacles::{self, warn};
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
-use crate::{program_heap, replaced, reserved_range, threads, throttle};
+use crate::{own_stacks, program_heap, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -81,11 +82,11 @@ fn used(until: u64) {
         wake_follower();
     }
     let asks_at = ASKS_AT.load(Ordering::Relaxed);
-    if until > asks_at && ASKS_AT.compare_exchange(asks_at, u64::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-        let was_ours = threads::is_ours();
-        threads::set_ours(true);
-        threads::start(follow);
-        threads::set_ours(was_ours);
+    if until > asks_at
+        && ASKS_AT.compare_exchange(asks_at, u64::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+        && let Err(error) = threads::as_ours(|| threads::start(follow))
+    {
+        give_up(&io::Error::other(format!("no thread can be started: {error}")));
     }
     throttle::await_allowed(until, wake_follower);
 }
@@ -127,7 +128,7 @@ pub fn forbids_fork() -> bool {
         return false;
     }
     warn(
-        "the program cannot fork any more: part of its memory is compressed or on other machines, and only a process with CAP_SYS_PTRACE may pass that on to a child. `weft run --swap` can as root",
+        "the program cannot fork: part of its memory is compressed or remote, and only a process with CAP_SYS_PTRACE may pass that on to a child. In Python, call multiprocessing.set_start_method(\"spawn\"). Otherwise fork before the program grows, raise --local, or run `weft run` as root",
     );
     true
 }
@@ -146,8 +147,18 @@ pub fn end() {
     }
 }
 
-fn warn(what: &str) {
-    let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {what}\n").as_bytes());
+/// Whether this process has a pager, or is about to get one.
+pub fn has_begun() -> bool {
+    heap().is_some()
+}
+
+/// Lets the program grow without limit, and says why.
+fn give_up(error: &io::Error) {
+    obstacles::report(&obstacles::explain(error));
+    if let Some(heap) = heap() {
+        let _ = heap.supervisor.say(&Said::Unserved {});
+    }
+    throttle::allow(u64::MAX);
 }
 
 /// The program's memory, as far as it is this process's own.
@@ -172,11 +183,10 @@ struct Served {
 /// The thread that follows the growth.
 extern "C-unwind" fn follow(_: *mut c_void) -> *mut c_void {
     threads::set_ours(true);
-    match connect().and_then(|heap| heap.follow()) {
-        Ok(()) => {}
-        Err(error) => warn(&format!("the program's memory stays on this machine: {error}")),
+    own_stacks::begin();
+    if let Err(error) = obstacles::check_open_files().and_then(|()| connect()).and_then(Heap::follow) {
+        give_up(&error);
     }
-    throttle::allow(u64::MAX);
     null_mut()
 }
 
@@ -213,7 +223,9 @@ impl Heap {
 
     /// Hands memory to the pager as the program grows. Returns only with an error.
     fn follow(&'static self) -> io::Result<()> {
-        let pagemap = Pagemap::open()?;
+        let pagemap = Pagemap::open().map_err(|error| {
+            io::Error::other(format!("it cannot open /proc/self/pagemap ({error}); run `weft run` as root"))
+        })?;
         let mut runs = Vec::new();
         let mut reported = clock::now();
         let (mut known_until, mut grew) = (0, reported);
@@ -385,7 +397,7 @@ impl Heap {
             Heard::Grant { number, grant } => places.renew(number, &grant),
             Heard::Layout { number, region } => places.set_layout(number, region)?,
             Heard::Address { number, lender } => places.set_address(number, &lender),
-            Heard::Local { .. } => {}
+            Heard::Local { .. } | Heard::File {} => {}
         }
         Ok(())
     }

@@ -16,9 +16,13 @@ mod address_space_limits;
 mod allocation_calls;
 mod deep_binding;
 mod growth;
+mod library_search;
+mod loaded_objects;
 mod lock;
 mod mapping_calls;
 mod messages;
+mod obstacles;
+mod other_allocator;
 mod own_heap;
 mod own_mappings;
 mod own_stacks;
@@ -27,6 +31,7 @@ mod program_heap;
 mod ranges_outside_room;
 mod replaced;
 mod reserved_range;
+mod sticky_advice;
 mod supervisor;
 mod temporary_regions;
 mod threads;
@@ -45,10 +50,15 @@ fn set_errno(number: c_int) {
 
 /// The function of this name that a program without this library would call. `F` is the type of that function.
 fn next_function<F: Copy>(name: &CStr) -> F {
+    function(libc::RTLD_NEXT, name)
+}
+
+/// A function of the C library, or the one that takes its place for this handle.
+fn function<F: Copy>(handle: *mut c_void, name: &CStr) -> F {
     const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
     // SAFETY: the callers name functions of the C library, with their signatures.
     unsafe {
-        let found = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
+        let found = libc::dlsym(handle, name.as_ptr());
         assert!(!found.is_null(), "the C library has {name:?}");
         std::mem::transmute_copy(&found)
     }
@@ -61,6 +71,10 @@ extern "C" fn begin() {
     let [supervisor, token, local, space] = setting.split(' ').collect::<Vec<_>>()[..] else { return };
     let (Ok(local), Ok(space)) = (local.parse(), space.parse()) else { return };
     deep_binding::begin();
+    own_stacks::measure_thread_local_data();
+    if !other_allocator::redirect_c_library() {
+        return obstacles::report("it has its own allocator, which this C library cannot be kept from calling");
+    }
     // Where the address space is limited, the program has ordinary memory.
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();

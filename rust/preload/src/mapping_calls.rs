@@ -10,10 +10,12 @@ use libc::{
 };
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{own_mappings, replaced, reserved_range, set_errno, threads};
+use crate::{own_mappings, replaced, reserved_range, set_errno, sticky_advice, threads};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
+/// The addresses that mimalloc suggests for its memory. It takes any other.
+const MIMALLOC_HINTS: std::ops::Range<usize> = 2 << 40..30 << 40;
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn mmap(
@@ -53,7 +55,7 @@ unsafe fn map(
 ) -> *mut c_void {
     let is_plain = flags & !(MAP_NORESERVE | MAP_STACK) == MAP_PRIVATE | MAP_ANONYMOUS
         && protection == PROT_READ | PROT_WRITE
-        && at.is_null();
+        && (at.is_null() || (MIMALLOC_HINTS.contains(&(at as usize)) && (at as usize).is_multiple_of(4 << 20)));
     if is_plain
         && len >= MAPPED_BYTES_MIN
         && !threads::is_ours()
@@ -94,6 +96,7 @@ unsafe fn map_over(
 
 /// Makes memory of the room read as zeros, with these permissions. Returns whether that worked.
 unsafe fn empty(at: *mut c_void, len: size_t, protection: c_int) -> bool {
+    sticky_advice::reset(at, len);
     // SAFETY: the callers' promise: nobody needs the content.
     unsafe {
         libc::syscall(libc::SYS_mprotect, at, len, protection) == 0
@@ -164,6 +167,9 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
+    if reserved_range::has(at.cast()) {
+        sticky_advice::note(advice);
+    }
     // A page that the kernel drops later would come back with what a lender has of it.
     let advice =
         if advice == libc::MADV_FREE && reserved_range::serves(at.cast()) { libc::MADV_DONTNEED } else { advice };

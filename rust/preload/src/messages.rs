@@ -14,6 +14,10 @@ pub enum Said {
     /// The process has outgrown the first part of its share. The token is from its environment, which other users cannot
     /// read.
     Hello { token: String },
+    /// It has dropped privileges or changed its root, and needs `weft run` to open `pagemap` or `userfaultfd` for it.
+    NeedsFile { name: &'static str },
+    /// Its memory stays local, and it has printed why.
+    Unserved {},
     /// What it uses now.
     Use(Use),
     /// It needs a place of this many bytes for pages that leave.
@@ -53,6 +57,8 @@ pub enum Heard {
     Local {
         size_bytes: u64,
     },
+    /// Comes with the file that was asked for, unless `weft run` cannot open it either.
+    File {},
     Place(Box<PlaceInfo>),
     /// There is no place to be had now.
     NoPlace {},

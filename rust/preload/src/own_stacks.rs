@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::own_mappings;
+use crate::{loaded_objects, own_mappings};
 
-/// What the pager's threads need, and the thread-local data of all the program's libraries.
-const STACK_BYTES: usize = 1 << 20;
+/// What the pager's threads need.
+const OWN_BYTES: usize = 1 << 20;
+/// With the thread-local data of the program and its libraries, which the C library puts on each stack.
+static STACK_BYTES: AtomicUsize = AtomicUsize::new(OWN_BYTES);
 /// A few threads serve the process, and one serves each forked child that needs pages.
 const STACKS_MAX: usize = 1024;
 
@@ -33,12 +35,12 @@ impl Stack {
     /// Takes it for a new thread, if no other has it.
     fn take(&self) -> bool {
         if self.base.load(Ordering::Acquire) == 0 {
-            let Some(base) = own_mappings::reserve(STACK_BYTES) else { return false };
+            let Some(base) = own_mappings::reserve(stack_bytes()) else { return false };
             let at = base.wrapping_add(PAGE_BYTES);
-            let is_taken = own_mappings::open(at, STACK_BYTES - PAGE_BYTES)
+            let is_taken = own_mappings::open(at, stack_bytes() - PAGE_BYTES)
                 && self.base.compare_exchange(0, base as usize, Ordering::AcqRel, Ordering::Relaxed).is_ok();
             if !is_taken {
-                own_mappings::unmap(base, STACK_BYTES);
+                own_mappings::unmap(base, stack_bytes());
             }
             return is_taken;
         }
@@ -49,6 +51,17 @@ impl Stack {
         }
         is_taken
     }
+}
+
+/// Makes the stacks large enough for the program's thread-local data. Called before any is used.
+pub fn measure_thread_local_data() {
+    loaded_objects::for_each(|object| {
+        STACK_BYTES.fetch_add(object.thread_local_bytes.next_multiple_of(PAGE_BYTES), Ordering::Relaxed);
+    });
+}
+
+fn stack_bytes() -> usize {
+    STACK_BYTES.load(Ordering::Relaxed)
 }
 
 fn has_ended(thread: i32) -> bool {
@@ -65,12 +78,12 @@ pub unsafe fn give(attributes: *mut libc::pthread_attr_t) {
     if let Some(stack) = STACKS.iter().find(|stack| stack.take()) {
         let at = (stack.base.load(Ordering::Relaxed) + PAGE_BYTES) as *mut c_void;
         // SAFETY: the caller's promise; nothing else uses this memory.
-        unsafe { libc::pthread_attr_setstack(attributes, at, STACK_BYTES - PAGE_BYTES) };
+        unsafe { libc::pthread_attr_setstack(attributes, at, stack_bytes() - PAGE_BYTES) };
     }
 }
 
 fn stack_at(address: usize) -> Option<&'static Stack> {
-    STACKS.iter().find(|stack| address.wrapping_sub(stack.base.load(Ordering::Relaxed)) < STACK_BYTES)
+    STACKS.iter().find(|stack| address.wrapping_sub(stack.base.load(Ordering::Relaxed)) < stack_bytes())
 }
 
 /// Called by a new thread of this library.
@@ -79,6 +92,21 @@ pub fn begin() {
     if let Some(stack) = stack_at(&raw const here as usize) {
         // SAFETY: this has no conditions.
         stack.thread.store(unsafe { libc::gettid() }, Ordering::Release);
+        let end = stack.base.load(Ordering::Relaxed) + stack_bytes();
+        drop_zero_pages(end - (stack_bytes() - OWN_BYTES), end, &raw const here as usize);
+    }
+}
+
+/// Frees the program's thread-local data, which the C library has filled with zeros and this thread never uses.
+fn drop_zero_pages(from: usize, to: usize, frame: usize) {
+    // The last two pages have the C library's record of the thread, which other threads write.
+    for page in (from.max(frame.next_multiple_of(PAGE_BYTES))..to - 2 * PAGE_BYTES).step_by(PAGE_BYTES) {
+        // SAFETY: only this thread uses the page, and it reads as zeros afterwards too.
+        unsafe {
+            if (*(page as *const [u64; PAGE_BYTES / 8])).iter().all(|word| *word == 0) {
+                own_mappings::madvise(page as *mut c_void, PAGE_BYTES, libc::MADV_DONTNEED);
+            }
+        }
     }
 }
 

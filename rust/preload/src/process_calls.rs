@@ -68,6 +68,7 @@ extern "C" fn pthread_detach(id: libc::pthread_t) -> c_int {
 unsafe extern "C" {
     fn _IO_list_lock();
     fn _IO_list_unlock();
+    fn _IO_list_resetlock();
 }
 
 /// Refuses to fork where this process may not serve children: their missing pages would read as zeros.
@@ -79,13 +80,11 @@ fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
         set_errno(libc::EPERM);
         return -1;
     }
-    // SAFETY: the lock can be taken again by the thread that has it. In the child, the C library makes it anew.
+    // SAFETY: the lock can be taken again by the thread that has it.
     unsafe { _IO_list_lock() };
     let child = fork();
-    if child != 0 {
-        // SAFETY: this thread has it.
-        unsafe { _IO_list_unlock() };
-    }
+    // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
+    unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
     child
 }
 

@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use weft_sys::files;
+use weft_sys::granted_files::{PAGEMAP, USERFAULTFD};
 use weft_sys::neighbour::Connection;
+use weft_sys::pagemap::Pagemap;
+use weft_sys::uffd::{Features, Uffd};
 
 use crate::messages::{Heard, Said};
 
@@ -32,18 +35,35 @@ impl Supervisor {
         let socket = rustix::io::fcntl_dupfd_cloexec(connection.as_fd(), FIRST_FILE)?;
         drop(connection);
         let supervisor = Self(Connection::from(socket));
-        let nothing =
-            [0, 1, 2].map(|_| rustix::fs::open("/dev/null", rustix::fs::OFlags::RDWR, rustix::fs::Mode::empty()));
+        // Not /dev/null, which a process lacks after `chroot`.
+        let nothing = [0, 1, 2].map(|_| rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK));
         supervisor.say(&Said::Hello { token: token.to_owned() })?;
         let (first, errors) = supervisor.hear()?;
-        let Heard::Local { size_bytes } = first else { return Err(io::ErrorKind::InvalidData.into()) };
+        let Heard::Local { mut size_bytes } = first else { return Err(io::ErrorKind::InvalidData.into()) };
         // Warnings go where those of `weft run` go, whatever the program does with its own standard error.
         if let Some(errors) = errors {
             rustix::stdio::dup2_stderr(errors)?;
         }
         // They stay open as long as the process runs.
         nothing.into_iter().for_each(std::mem::forget);
+        if Pagemap::open().is_err() {
+            supervisor.ask_for_file("pagemap", &mut size_bytes)?.into_iter().for_each(|file| PAGEMAP.set(file));
+        }
+        if !Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()) {
+            supervisor.ask_for_file("userfaultfd", &mut size_bytes)?.into_iter().for_each(|file| USERFAULTFD.set(file));
+        }
         Ok((supervisor, size_bytes))
+    }
+
+    /// A file that this process may no longer open. Its share may change while it waits.
+    fn ask_for_file(&self, name: &'static str, share_bytes: &mut u64) -> io::Result<Option<OwnedFd>> {
+        self.say(&Said::NeedsFile { name })?;
+        loop {
+            match self.hear()? {
+                (Heard::Local { size_bytes }, _) => *share_bytes = size_bytes,
+                (_, file) => return Ok(file),
+            }
+        }
     }
 
     /// Says something; waits until there is room for it.

@@ -19,6 +19,14 @@ pub fn set_ours(is_ours: bool) {
     IS_OURS.set(is_ours);
 }
 
+/// Calls `body` as code of this library, in any thread.
+pub fn as_ours<T>(body: impl FnOnce() -> T) -> T {
+    let was_ours = IS_OURS.replace(true);
+    let result = body();
+    IS_OURS.set(was_ours);
+    result
+}
+
 /// The body of a thread in C.
 pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
 type Create = unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Body, *mut c_void) -> i32;
@@ -41,11 +49,11 @@ pub fn with_own_stack(create: impl FnOnce(*const libc::pthread_attr_t) -> i32) -
     }
 }
 
-/// Starts a thread of the library from one of the program, without waiting for it. Does nothing if that fails.
+/// Starts a thread of the library from one of the program, without waiting for it.
 ///
 /// The program may hold the loader's lock: OpenBLAS takes 32 MiB while it is loaded. A new Rust thread needs that lock for
 /// a moment.
-pub fn start(body: Body) {
+pub fn start(body: Body) -> std::io::Result<()> {
     // SAFETY: the masks are live values, initialised before use. Errors leave the thread unstarted.
     unsafe {
         let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
@@ -53,9 +61,11 @@ pub fn start(body: Body) {
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         let mut id = 0;
         let create = real_create();
-        if with_own_stack(|attributes| create(&raw mut id, attributes, body, std::ptr::null_mut())) == 0 {
+        let failed = with_own_stack(|attributes| create(&raw mut id, attributes, body, std::ptr::null_mut()));
+        if failed == 0 {
             libc::pthread_detach(id);
         }
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
+        if failed == 0 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(failed)) }
     }
 }

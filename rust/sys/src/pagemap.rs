@@ -57,7 +57,7 @@ impl Pagemap {
     /// # Errors
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { file: File::open("/proc/self/pagemap")? })
+        Ok(Self { file: crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))? })
     }
 
     /// Whether this kernel supports `PAGEMAP_SCAN`.

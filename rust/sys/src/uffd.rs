@@ -282,7 +282,8 @@ impl Uffd {
             Ok(handle) => return Ok((handle, true)),
             Err(error) => error,
         };
-        if let Ok(device) = OpenOptions::new().read(true).write(true).open("/dev/userfaultfd") {
+        let open = || OpenOptions::new().read(true).write(true).open("/dev/userfaultfd");
+        if let Ok(device) = crate::granted_files::USERFAULTFD.or(open) {
             // SAFETY: this request takes its flags by value and accesses no memory.
             let raw = unsafe { libc::ioctl(device.as_raw_fd(), USERFAULTFD_IOC_NEW, flags) };
             if raw >= 0 {

@@ -41,6 +41,8 @@ def run_by_library(
         environment = {
             "LD_PRELOAD": " ".join([str(library), *os.environ.get("LD_PRELOAD", "").split()]),
             "WEFT_RUN": f"{supervisor.socket_name} {supervisor.token} {sizes.local_bytes} {space_bytes}",
+            # tcmalloc then takes its memory with mmap, which the library serves, instead of brk.
+            "TCMALLOC_SKIP_SBRK": "true",
         }
         status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
     if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:

@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import errno
 import os
+import resource
 import shutil
 import signal
 import sys
@@ -36,6 +37,8 @@ _FROM_KERNEL: Final = 128
 _ENDS_S: Final = 2.0
 _LOOKED_S: Final = 0.02
 _HEAD_BYTES: Final = 64
+_OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
+"""The user's limit, before a connection to the cluster raises it."""
 
 
 def run(command: Sequence[str], prepare: Callable[[], None], started: Callable[[], None] = lambda: None) -> int:
@@ -137,6 +140,7 @@ def _become(command: Sequence[str], prepare: Callable[[], None], parent: int, ma
     status = _NOT_EXECUTABLE
     try:
         prepare()
+        _undo_own_settings()
         # The program must not go on without `weft run`, which removes its memory.
         ctypes.CDLL(None).prctl(_SET_DEATH_SIGNAL, signal.SIGKILL, 0, 0, 0)
         if os.getppid() != parent:
@@ -153,6 +157,19 @@ def _become(command: Sequence[str], prepare: Callable[[], None], parent: int, ma
         print(f"weft: {command[0]} could not be started: {error.strerror}", file=sys.stderr, flush=True)  # noqa: T201
     finally:
         os._exit(status)
+
+
+def _undo_own_settings() -> None:
+    """Give the program the limit and the locale that `weft run` was started with."""
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, _OPEN_FILES)
+    # In the C locale, Python sets this variable for itself (PEP 538). The kernel still has the original.
+    with contextlib.suppress(OSError):
+        variables = dict(one.partition(b"=")[::2] for one in Path("/proc/self/environ").read_bytes().split(b"\0"))
+        if b"LC_CTYPE" in variables:
+            os.environb[b"LC_CTYPE"] = variables[b"LC_CTYPE"]
+        else:
+            os.environb.pop(b"LC_CTYPE", None)
 
 
 def _execute(command: Sequence[str]) -> None:

@@ -137,7 +137,8 @@ class Supervisor:
         while not self._has_ended.wait(_LOOK_S):
             with self._lock:
                 served = {process.number: process.here_bytes for process in self._processes}
-            if (unserved := find_unserved(self._sizes.local_bytes, served)) is not None:
+                explained = {process.number for process in self._processes if process.has_given_up}
+            if (unserved := find_unserved(self._sizes.local_bytes, served, explained)) is not None:
                 click.echo(f"weft: {unserved}", err=True)
                 return
 
@@ -209,6 +210,8 @@ class _Process:
         self._waiting = WaitingTime(time.monotonic())
         self._name = _name_of(number)
         self.is_connected = True
+        self.has_given_up = False
+        """Whether it has printed why its memory stays on this machine."""
 
     @property
     def remote_bytes(self) -> int:
@@ -276,6 +279,10 @@ class _Process:
                 self._warn_of_excess()
                 self._warn_of_waiting()
                 self._supervisor.share_out()
+            case "needs_file":
+                self._open_for_it(message["name"])
+            case "unserved":
+                self.has_given_up = True
             case "place":
                 self._make_place(message["size_bytes"])
             case "place_state":
@@ -284,6 +291,21 @@ class _Process:
                 self._children[message["number"]] = (descriptors[0], message["address"], message["size_bytes"])
             case "child_ended":
                 os.close(self._children.pop(message["number"])[0])
+
+    def _open_for_it(self, name: str) -> None:
+        """Send one of the two files that a pager needs to a process that has dropped the privilege to open it."""
+        paths = {
+            "pagemap": (f"/proc/{self.number}/pagemap", os.O_RDONLY),
+            "userfaultfd": ("/dev/userfaultfd", os.O_RDWR),
+        }
+        descriptors = []
+        with contextlib.suppress(OSError, KeyError):
+            descriptors.append(os.open(*paths[name]))
+        try:
+            socket.send_fds(self._connection, [msgspec.json.encode({"file": {}})], descriptors)
+        finally:
+            for descriptor in descriptors:
+                os.close(descriptor)
 
     def _warn_of_excess(self) -> None:
         """Say once that more of the program is here than should be, because there is no place for it."""

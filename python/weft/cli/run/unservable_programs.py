@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import re
 import shutil
 import stat
 from pathlib import Path
@@ -26,6 +27,9 @@ _NOTES: Final = 4
 _GO_BUILD: Final = b"\x04\0\0\0Go\0\0"
 _SCRIPT_DEPTH_MAX: Final = 4
 _CAPABILITIES: Final = "security.capability"
+_SANITIZER: Final = re.compile(rb"\0(lib[at]san)\.so\.\d+\0")
+_NAMES_BYTES_MAX: Final = 256 << 10
+"""The names of the libraries that a program needs are near the start of its file."""
 _OWN_HEAPS: Final = {"java": "Java", "node": "Node.js"}
 """Programs that take their heap from the kernel in ways that no library sees."""
 
@@ -45,6 +49,11 @@ def find_obstacle(program: Path) -> str | None:
             f"this process may not reserve {SPACE_BYTES_MIN >> 30} GiB of addresses; `ulimit -v unlimited` or "
             "`sysctl vm.overcommit_memory=0` allows it"
         )
+    return find_obstacle_in_file(program)
+
+
+def find_obstacle_in_file(program: Path) -> str | None:
+    """What keeps the library from serving this program on any machine; None if nothing does."""
     return _find_obstacle_in(program, _SCRIPT_DEPTH_MAX)
 
 
@@ -80,6 +89,8 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
             if not head.startswith(_ELF) or head[4] != _BITS_64:
                 return f"{program} is not a program for 64 bits"
             segments = _read_segments(file, head)
+            file.seek(0)
+            sanitizer = _SANITIZER.search(file.read(_NAMES_BYTES_MAX))
     except OSError:
         # It can be run, but not read; the loader knows better.
         return None
@@ -88,6 +99,8 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
     loader = segments[_INTERPRETER].rstrip(b"\0").decode(errors="replace")
     if "ld-linux" not in loader:
         return f"{program} uses the loader {loader}, and the library needs that of the GNU C library"
+    if sanitizer is not None:
+        return f"{program} is built with a sanitizer ({sanitizer[1].decode()}), which must be the first library"
     language = "Go" if _GO_BUILD in segments.get(_NOTES, b"") else _OWN_HEAPS.get(program.resolve().name)
     if language is not None:
         return f"{program} has a heap of {language}, which no library can serve"

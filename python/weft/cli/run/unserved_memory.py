@@ -5,11 +5,12 @@ A shell or a script may start any of them. PostgreSQL and others have their data
 """
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from weft.cli.run.program import descendants
+from weft.cli.run.unserved_causes import find_cause
 from weft.model.sizes import format_size
 
 _TIMES_OF_SHARE: Final = 2
@@ -26,10 +27,10 @@ class _Use(NamedTuple):
     shared_bytes: int
 
 
-def find_unserved(local_bytes: int, served: Mapping[int, int]) -> str | None:
+def find_unserved(local_bytes: int, served: Mapping[int, int], explained: Set[int] = frozenset()) -> str | None:
     """A sentence about a process below this one that has far more than `local_bytes` here; None if there is none.
 
-    `served` has the part that the library keeps count of, by process.
+    `served` has the part that the library keeps count of, by process. The `explained` ones have printed a reason.
     """
     most_bytes = _TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX
     for process in descendants(os.getpid()):
@@ -39,12 +40,10 @@ def find_unserved(local_bytes: int, served: Mapping[int, int]) -> str | None:
                 f"{use.name} has {format_size(use.shared_bytes)} on this machine that its processes share: the library "
                 "serves only what one process has for itself; `weft run --swap` serves all"
             )
-        if use.private_bytes - served.get(process, 0) > most_bytes:
-            return (
-                f"{use.name} has {format_size(use.private_bytes)} on this machine: the library serves neither the "
-                "heaps of Java, Node.js, .NET and Go nor static programs, nor what a child has from its parent; "
-                "`weft run --swap` serves all"
-            )
+        is_unserved = process not in explained and use.private_bytes - served.get(process, 0) > most_bytes
+        if is_unserved and (cause := find_cause(_PROCESSES / str(process), is_connected=process in served)) is not None:
+            local = format_size(use.private_bytes)
+            return f"{use.name} has {local} on this machine: {cause}; `weft run --swap` serves all"
     return None
 
 

@@ -1,0 +1,75 @@
+"""Finds out from /proc why the preload library does not serve a running process."""
+
+import re
+from collections import Counter
+from pathlib import Path
+from typing import Final
+
+from weft.cli.run.unservable_programs import LIBRARY, find_obstacle_in_file
+
+_RUNTIMES: Final = {"/libjvm.so": "Java", "/libnode.so": "Node.js", "/libcoreclr.so": ".NET"}
+_ALLOCATORS: Final = re.compile(r"/lib(jemalloc|tcmalloc|mimalloc)")
+_MAPPING: Final = re.compile(
+    r"^[0-9a-f]+-[0-9a-f]+ (?P<rights>\S+) \S+ \S+ \S+ *(?P<name>.*)\n(?:.*\n)*?Anonymous: +(?P<kib>\d+)", re.MULTILINE
+)
+_FORKED_WITHOUT_EXEC: Final = 0x40
+"""`PF_FORKNOEXEC` among a task's flags."""
+_OPEN_FILES_MIN: Final = 32
+"""`FILES_MIN` of `rust/preload/src/obstacles.rs`."""
+
+
+def find_cause(process: Path, *, is_connected: bool) -> str | None:
+    """Why most of the memory of the process with this folder in /proc is not served; None if it has exited."""
+    try:
+        maps = (process / "smaps").read_text(errors="replace")
+        if not maps:
+            return None
+        if (obstacle := find_obstacle_in_file((process / "exe").resolve())) is not None:
+            return obstacle
+        if LIBRARY.name not in maps:
+            return _why_not_loaded(process)
+        if (runtime := next((name for file, name in _RUNTIMES.items() if file in maps), None)) is not None:
+            return f"it has a heap of {runtime}, which no library can serve"
+        return (None if is_connected else _why_not_connected(process)) or _describe_memory(process, maps)
+    except PermissionError:
+        return "it runs with other privileges, so `weft run` cannot inspect it"
+    except OSError:
+        return None
+
+
+def _why_not_loaded(process: Path) -> str:
+    variables = (process / "environ").read_bytes().split(b"\0")
+    if not any(one.startswith(b"LD_PRELOAD=") and LIBRARY.name.encode() in one for one in variables):
+        return (
+            "it was started with an LD_PRELOAD that lacks Weft's library, so add to that variable and do not replace it"
+        )
+    return f"its loader ignored LD_PRELOAD, because it is setuid or its user cannot read {LIBRARY}"
+
+
+def _why_not_connected(process: Path) -> str | None:
+    if (process / "ns/net").readlink() != Path("/proc/self/ns/net").readlink():
+        return "it is in another network namespace, from which it cannot reach `weft run`"
+    limit = re.search(r"^Max open files +(\d+)", (process / "limits").read_text(), re.MULTILINE)
+    if limit is not None and int(limit[1]) < _OPEN_FILES_MIN:
+        return f"it may open only {limit[1]} files (RLIMIT_NOFILE)"
+    return None
+
+
+def _describe_memory(process: Path, maps: str) -> str:
+    """Name the kind of mapping that has the most memory."""
+    sizes = Counter[str]()
+    for mapping in _MAPPING.finditer(maps):
+        name = mapping["name"]
+        kind = name if name in ("[heap]", "[stack]") else "file" if name.startswith("/") else "anonymous"
+        sizes["code" if kind == "anonymous" and "x" in mapping["rights"] else kind] += int(mapping["kib"])
+    allocator = "its allocator" if (found := _ALLOCATORS.search(maps)) is None else f"its allocator, {found[1]},"
+    flags = int((process / "stat").read_text(errors="replace").rpartition(")")[2].split()[6])
+    return {
+        "[heap]": f"{allocator} takes memory with brk, which the library does not serve",
+        "[stack]": "that is its stack, which the library does not serve",
+        "file": "that is a private mapping of a file, which the library does not serve",
+        "code": "it has mapped that memory as executable, and the library does not serve such mappings",
+        "anonymous": "it is a forked child, and what it has from its parent stays local"
+        if flags & _FORKED_WITHOUT_EXEC
+        else f"{allocator} does not get that memory through the library's malloc or a plain mmap",
+    }[max(sizes, key=sizes.__getitem__, default="anonymous")]

@@ -1,0 +1,161 @@
+//! The executable and its libraries as the loader has mapped them, and the slots through which they call each other.
+
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ops::Range;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use libc::{Elf64_Rela, Elf64_Sym, dl_phdr_info, size_t};
+use weft_sys::memory::kernel_page_bytes;
+
+// <elf.h>
+const DT_STRTAB: i64 = 5;
+const DT_SYMTAB: i64 = 6;
+const DT_RELA: i64 = 7;
+const DT_RELASZ: i64 = 8;
+const DT_PLTRELSZ: i64 = 2;
+const DT_JMPREL: i64 = 23;
+#[cfg(target_arch = "x86_64")]
+const KINDS: [u64; 2] = [6, 7]; // R_X86_64_GLOB_DAT, R_X86_64_JUMP_SLOT
+#[cfg(target_arch = "aarch64")]
+const KINDS: [u64; 2] = [1025, 1026]; // R_AARCH64_GLOB_DAT, R_AARCH64_JUMP_SLOT
+// <dlfcn.h>
+const RTLD_DL_SYMENT: c_int = 1;
+const RTLD_DL_LINKMAP: c_int = 2;
+
+/// One entry of an object's dynamic section.
+#[repr(C)]
+struct Dynamic {
+    tag: i64,
+    value: usize,
+}
+
+/// An object, for the duration of [`for_each`].
+pub struct Object {
+    pub base: usize,
+    pub end: usize,
+    /// The size of its thread-local data, with padding.
+    pub thread_local_bytes: usize,
+    /// The part that the loader makes read-only.
+    sealed: Range<usize>,
+    /// Its dynamic section; null if it has none.
+    entries: *const Dynamic,
+}
+
+/// A slot that holds the address of a symbol.
+pub struct Import<'a> {
+    pub name: &'a CStr,
+    pub slot: *mut usize,
+    /// Whether the object defines the symbol too.
+    pub is_defined: bool,
+}
+
+/// Calls `visit` with each loaded object.
+pub fn for_each(mut visit: impl FnMut(&Object)) {
+    unsafe extern "C" fn each(info: *mut dl_phdr_info, _: size_t, visit: *mut c_void) -> c_int {
+        // SAFETY: the loader gives the headers of a loaded object, and `visit` is the reference from below.
+        let (info, visit) = unsafe { (&*info, &mut *visit.cast::<&mut dyn FnMut(&Object)>()) };
+        // SAFETY: as above.
+        let headers = unsafe { std::slice::from_raw_parts(info.dlpi_phdr, usize::from(info.dlpi_phnum)) };
+        let base = info.dlpi_addr as usize;
+        let range = |one: &libc::Elf64_Phdr| base + one.p_vaddr as usize..base + (one.p_vaddr + one.p_memsz) as usize;
+        let of_kind = |kind| headers.iter().find(|header| header.p_type == kind);
+        visit(&Object {
+            base,
+            end: headers.iter().map(|header| range(header).end).max().unwrap_or(base),
+            thread_local_bytes: of_kind(libc::PT_TLS)
+                .map_or(0, |header| (header.p_memsz + 2 * header.p_align) as usize),
+            sealed: of_kind(libc::PT_GNU_RELRO).map_or(0..0, range),
+            entries: of_kind(libc::PT_DYNAMIC).map_or(0, |header| range(header).start) as *const Dynamic,
+        });
+        0
+    }
+    let mut visit: &mut dyn FnMut(&Object) = &mut visit;
+    // SAFETY: `each` gets the reference that it expects.
+    unsafe { libc::dl_iterate_phdr(Some(each), (&raw mut visit).cast()) };
+}
+
+/// What `dladdr1` says about an address.
+fn describe(at: *const c_void, flag: c_int) -> Option<(libc::Dl_info, *mut c_void)> {
+    // SAFETY: the function writes the two values, and only compares the address.
+    unsafe {
+        let (mut info, mut more) = (std::mem::zeroed(), null_mut());
+        (libc::dladdr1(at, &raw mut info, &raw mut more, flag) != 0).then_some((info, more))
+    }
+}
+
+/// Where the object begins that has this address; 0 if none has it.
+pub fn base_of(at: *const c_void) -> usize {
+    describe(at, RTLD_DL_LINKMAP).map_or(0, |(info, _)| info.dli_fbase as usize)
+}
+
+/// The handle for `dlinfo` of the object that has this address.
+pub fn handle_of(at: *const c_void) -> Option<*mut c_void> {
+    describe(at, RTLD_DL_LINKMAP).map(|(_, handle)| handle)
+}
+
+/// Whether a function's address is its code. An executable that takes the address of an imported function has a stub.
+pub fn is_definition(at: *const c_void) -> bool {
+    // SAFETY: with this flag, the second value is null or a symbol of a loaded object.
+    let symbol = describe(at, RTLD_DL_SYMENT).and_then(|(_, symbol)| unsafe { symbol.cast::<Elf64_Sym>().as_ref() });
+    symbol.is_some_and(|symbol| symbol.st_shndx != 0)
+}
+
+impl Object {
+    /// The slots of its global offset table.
+    pub fn imports(&self) -> impl Iterator<Item = Import<'_>> {
+        let (names, symbols) = (self.value(DT_STRTAB), self.value(DT_SYMTAB));
+        // The kernel's own library has addresses that the loader leaves as they are.
+        let is_relocated = names > self.base && symbols > self.base;
+        let tables =
+            [(DT_RELA, DT_RELASZ), (DT_JMPREL, DT_PLTRELSZ)].map(|(at, size)| (self.value(at), self.value(size)));
+        let tables = tables.into_iter().filter(move |(at, _)| is_relocated && *at != 0);
+        // SAFETY: the dynamic section names tables of this size.
+        let entries = tables.flat_map(|(at, size)| unsafe {
+            std::slice::from_raw_parts(at as *const Elf64_Rela, size / size_of::<Elf64_Rela>())
+        });
+        entries.filter(|entry| KINDS.contains(&(entry.r_info & 0xffff_ffff))).map(move |entry| {
+            // SAFETY: such an entry names a symbol, and that a string.
+            let (symbol, name) = unsafe {
+                let symbol = &*(symbols as *const Elf64_Sym).add((entry.r_info >> 32) as usize);
+                (symbol, CStr::from_ptr((names as *const c_char).add(symbol.st_name as usize)))
+            };
+            Import { name, slot: (self.base + entry.r_offset as usize) as *mut usize, is_defined: symbol.st_shndx != 0 }
+        })
+    }
+
+    /// The words of its read-only data that have this value.
+    pub fn sealed_words_equal_to(&self, value: usize) -> impl Iterator<Item = *mut usize> {
+        let words = self.sealed.start.div_ceil(size_of::<usize>())..self.sealed.end / size_of::<usize>();
+        // SAFETY: the range is mapped, and the words are aligned.
+        words.map(|word| (word * size_of::<usize>()) as *mut usize).filter(move |at| unsafe { at.read() } == value)
+    }
+
+    /// Changes a slot. Returns whether the kernel allows it.
+    ///
+    /// # Safety
+    /// The slot is this object's, and `address` is a valid value for it.
+    pub unsafe fn write(&self, slot: *mut usize, address: usize) -> bool {
+        let page_bytes = kernel_page_bytes();
+        let page = slot as usize / page_bytes * page_bytes;
+        // The loader protects only pages that the sealed part fills to their end.
+        let is_sealed = self.sealed.contains(&(slot as usize)) && page + page_bytes <= self.sealed.end;
+        // SAFETY: the page is the object's own table, which other threads only read.
+        unsafe {
+            if is_sealed && libc::mprotect(page as *mut c_void, page_bytes, libc::PROT_READ | libc::PROT_WRITE) != 0 {
+                return false;
+            }
+            AtomicUsize::from_ptr(slot).store(address, Ordering::Relaxed);
+            if is_sealed {
+                libc::mprotect(page as *mut c_void, page_bytes, libc::PROT_READ);
+            }
+        }
+        true
+    }
+
+    fn value(&self, tag: i64) -> usize {
+        // SAFETY: the section ends with an entry whose tag is 0.
+        let entries = (0..).map_while(|index| unsafe { self.entries.wrapping_add(index).as_ref() });
+        entries.take_while(|entry| entry.tag != 0).find(|entry| entry.tag == tag).map_or(0, |entry| entry.value)
+    }
+}
