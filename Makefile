@@ -214,14 +214,15 @@ test-lowest: build $(LOWEST)/installed  ## the API, the journals and a whole clu
 # The programs, and what SQLite's test program is built with.
 PROGRAMS := ffmpeg g++ gawk git nodejs perl php-cli postgresql python3-sklearn r-base-core redis-server tcl-dev xz-utils
 
-$(BUILD)/programs:
+$(BUILD)/programs: tests/suites/sweep/programs.toml | $(BUILD)/installed
 	@mkdir -p $(BUILD)
 	@echo "weft: installing the programs that are tested"
 	@apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $(PROGRAMS) dpkg-dev \
-	  >$(BUILD)/programs.log 2>&1 || { tail $(BUILD)/programs.log; exit 1; }
+	  $$($(PYTHON) -m tests.suites.sweep --packages) >$(BUILD)/programs.log 2>&1 || { tail $(BUILD)/programs.log; exit 1; }
 	@touch $@
 
-test-programs: build $(BUILD)/tools $(BUILD)/programs  ## suites of CPython, Perl, PHP, SQLite, Redis and glibc under weft run, then programs with half of their memory; as root, on Debian
+test-programs: build $(BUILD)/tools $(BUILD)/programs  ## over 200 Debian programs and the suites of CPython, Perl, PHP, SQLite, Redis and glibc under weft run, then programs with half of their memory; as root, on Debian
+	@$(PYTHON) -m tests.suites.sweep
 	@$(PYTHON) -m tests.suites
 	@$(PYTHON) -m tests.suites.half_memory
 

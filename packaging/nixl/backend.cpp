@@ -3,8 +3,10 @@
 // A registration becomes one item, which travels in NIXL's metadata. A transfer narrows that item to each of its
 // descriptors, and starts them as one vector. An agent that only serves needs no connection of its own.
 
+#include <chrono>
 #include <cstdio>
 #include <cstdlib>
+#include <future>
 #include <memory>
 #include <mutex>
 #include <stdexcept>
@@ -55,18 +57,20 @@ struct Transfer : nixlBackendReqH {
 class WeftBackend : public nixlBackendEngine {
 public:
     explicit WeftBackend(const nixlBackendInitParams *parameters) : nixlBackendEngine(parameters) {
-        engine_ = uccl_engine_create(0, false);
+        engine_ = weft_engine_create_reachable();
         char *address = nullptr;
         if (!engine_ || uccl_engine_get_metadata(engine_, &address)) {
             failed(NIXL_ERR_BACKEND, "starting NIXL's back end");
             initErr = true;
             return;
         }
-        address_ = peers_[localAgent].address = address;
+        address_ = address;
+        peers_[localAgent] = std::make_shared<Peer>(address_);
         std::free(address);
     }
 
     ~WeftBackend() override {
+        connecting_.clear();
         peers_.clear();
         if (engine_) uccl_engine_destroy(engine_);
     }
@@ -129,7 +133,7 @@ public:
     // An agent that was restarted has another address, and gets a new connection.
     nixl_status_t loadRemoteConnInfo(const std::string &agent, const std::string &address) override {
         const std::lock_guard lock(mutex_);
-        if (Peer &peer = peers_[agent]; peer.address != address) peer = {address, nullptr};
+        if (auto &peer = peers_[agent]; !peer || peer->address != address) peer = std::make_shared<Peer>(address);
         return NIXL_SUCCESS;
     }
 
@@ -138,6 +142,8 @@ public:
     }
 
     nixl_status_t disconnect(const std::string &agent) override {
+        // Closing waits briefly for notifications, so it happens after the lock is released.
+        const std::shared_ptr<Peer> last = find(agent);
         const std::lock_guard lock(mutex_);
         if (agent != localAgent) peers_.erase(agent);
         return NIXL_SUCCESS;
@@ -192,7 +198,10 @@ public:
         if (state < 0) return failed(NIXL_ERR_REMOTE_DISCONNECT, "a transfer");
         if (!one.notifies) return NIXL_SUCCESS;
         one.notifies = false;
-        return notify(one.connection, one.notification);
+        // The handle stays in progress until the peer has the notification.
+        one.release();
+        one.is_posted = notify(one.connection, one.notification, &one.number) == NIXL_SUCCESS;
+        return one.is_posted ? checkXfer(handle) : NIXL_ERR_REMOTE_DISCONNECT;
     }
 
     nixl_status_t releaseReqH(nixlBackendReqH *handle) const override {
@@ -200,9 +209,24 @@ public:
         return NIXL_SUCCESS;
     }
 
+    // Never waits for the peer: engines call this from their scheduler, also for a peer that hangs.
     nixl_status_t genNotif(const std::string &agent, const std::string &message) const override {
-        const Connection found = connection(agent);
-        return found ? notify(found, message) : NIXL_ERR_REMOTE_DISCONNECT;
+        const std::shared_ptr<Peer> peer = find(agent);
+        if (!peer) return NIXL_ERR_REMOTE_DISCONNECT;
+        {
+            const std::lock_guard lock(peer->mutex);
+            if (peer->connection) return notify(peer->connection, message, nullptr);
+            if (peer->unsent.size() >= UNSENT_MAX) return NIXL_ERR_REMOTE_DISCONNECT;
+            peer->unsent.push_back(message);
+            if (peer->unsent.size() > 1) return NIXL_SUCCESS;
+        }
+        const auto made = std::async(std::launch::async, [this, peer] { return bool(connection(*peer)); }).share();
+        {
+            const std::lock_guard lock(mutex_);
+            std::erase_if(connecting_, [](const auto &one) { return is_ready(one, {}); });
+            connecting_.push_back(made);
+        }
+        return is_ready(made, REFUSAL_WAIT) && !made.get() ? NIXL_ERR_REMOTE_DISCONNECT : NIXL_SUCCESS;
     }
 
     nixl_status_t getNotifs(notif_list_t &list) override {
@@ -219,40 +243,71 @@ public:
 private:
     static constexpr size_t PART_BYTES_MAX = size_t{1} << 30;
 
+    // Most notifications that wait for a connection.
+    static constexpr size_t UNSENT_MAX = 1024;
+    // Long enough to learn that nothing listens at a peer's address.
+    static constexpr std::chrono::milliseconds REFUSAL_WAIT{20};
+
     struct Peer {
+        explicit Peer(std::string at) : address(std::move(at)) {}
         // As "host:port?device".
-        std::string address;
+        const std::string address;
+        // Held while connecting, and locked before `mutex`, which guards the rest.
+        std::mutex connecting;
+        std::mutex mutex;
         Connection connection;
+        std::vector<std::string> unsent;
     };
 
-    nixl_status_t notify(const Connection &to, const std::string &message) const {
-        if (uccl_engine_send_notif_v(to.get(), localAgent.data(), localAgent.size(), message.data(), message.size()))
+    static bool is_ready(const std::shared_future<bool> &result, std::chrono::milliseconds wait) {
+        return result.wait_for(wait) == std::future_status::ready;
+    }
+
+    nixl_status_t notify(const Connection &to, const std::string &message, uint64_t *transfer) const {
+        if (weft_post_notif(to.get(), localAgent.data(), localAgent.size(), message.data(), message.size(), transfer))
             return failed(NIXL_ERR_REMOTE_DISCONNECT, "a notification");
         return NIXL_SUCCESS;
     }
 
-    // The connection to an agent, made at its first use; empty if the agent is unknown or does not answer.
-    Connection connection(const std::string &agent) const {
+    std::shared_ptr<Peer> find(const std::string &agent) const {
         const std::lock_guard lock(mutex_);
         const auto found = peers_.find(agent);
-        if (found == peers_.end()) return nullptr;
-        Peer &peer = found->second;
+        return found == peers_.end() ? nullptr : found->second;
+    }
+
+    // The connection to an agent, made at its first use; empty if the agent is unknown or does not answer.
+    Connection connection(const std::string &agent) const {
+        const std::shared_ptr<Peer> peer = find(agent);
+        return peer ? connection(*peer) : nullptr;
+    }
+
+    // Sends the notifications that have waited for it. If connecting fails, they are dropped.
+    Connection connection(Peer &peer) const {
+        const std::lock_guard alone(peer.connecting);
         if (peer.connection) return peer.connection;
         const std::string address = peer.address.substr(0, peer.address.find('?'));
         const size_t colon = address.rfind(':');
-        if (colon == std::string::npos) return nullptr;
-        const int port = std::atoi(address.c_str() + colon + 1);
-        if (uccl_conn_t *made = uccl_engine_connect(engine_, address.substr(0, colon).c_str(), "", port, false))
+        std::string host = address.substr(0, colon);
+        if (host.starts_with('[')) host = host.substr(1, host.size() - 2);
+        const int port = colon == std::string::npos ? -1 : std::atoi(address.c_str() + colon + 1);
+        uccl_conn_t *made = uccl_engine_connect(engine_, host.c_str(), "", port, false);
+        const std::lock_guard lock(peer.mutex);
+        if (made) {
             peer.connection.reset(made, uccl_engine_conn_destroy);
-        else
+            for (const std::string &message : peer.unsent) notify(peer.connection, message, nullptr);
+        } else {
             failed(NIXL_ERR_REMOTE_DISCONNECT, "connecting");
+        }
+        peer.unsent.clear();
         return peer.connection;
     }
 
     uccl_engine_t *engine_ = nullptr;
     std::string address_;
     mutable std::mutex mutex_;
-    mutable std::unordered_map<std::string, Peer> peers_;
+    mutable std::unordered_map<std::string, std::shared_ptr<Peer>> peers_;
+    // Destroying one waits for its thread.
+    mutable std::vector<std::shared_future<bool>> connecting_;
 };
 
 }  // namespace

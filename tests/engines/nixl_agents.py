@@ -4,6 +4,8 @@ python nixl_agents.py WEFT|UCCL
 """
 
 import multiprocessing
+import os
+import signal
 import sys
 import time
 from multiprocessing.connection import Connection
@@ -62,6 +64,10 @@ def main() -> None:
     np.invert(memory, out=memory)
     assert move("WRITE") == "DONE"
     assert here.recv() == ([b"READ", b"WRITE"], True)
+    if BACKEND == "WEFT":
+        os.kill(other.pid, signal.SIGSTOP)
+        # It would raise if it waited for the stopped agent to confirm it.
+        me.send_notif("prefill", b"heartbeat")
     other.kill()
     other.join()
     try:

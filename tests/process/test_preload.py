@@ -186,6 +186,7 @@ def test_memory_that_the_library_cannot_serve_is_reported(pool: Pool) -> None:
     child = grow(pool, "take_unserved")
     child.line_with("`weft run --swap` serves all", WHOLE_S)
     assert "python3 has 1" in child.last_line
+    assert "mapped that memory as executable" in child.last_line
     child.say("")
     child.end()
 
@@ -195,7 +196,7 @@ def test_program_without_the_right_to_serve_children_cannot_fork(pool: Pool) -> 
     bare = ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
     child = start(pool, *bare, "python3", str(PROGRAMS / "growing.py"), str(HELD_MIB), "grow_in_child")
     assert child.wait(WHOLE_S) != 0
-    assert any("CAP_SYS_PTRACE" in line for line in child.lines), child.lines
+    assert any("CAP_SYS_PTRACE" in line and "spawn" in line for line in child.lines), child.lines
 
 
 def test_recipe(pool: Pool, tmp_path: Path) -> None:

@@ -36,8 +36,11 @@ typedef struct notify_msg {
     char msg[WEFT_MESSAGE_BYTES];
 } notify_msg_t;
 
-/* Creates an endpoint. The arguments have no effect. Returns NULL if it cannot listen, or if there is no secret. */
+/* Creates an endpoint at WEFT_HOST, by default 127.0.0.1. The arguments have no effect. Returns NULL if it cannot listen, or
+ * if there is no secret. */
 uccl_engine_t *uccl_engine_create(int num_cpus, bool in_python);
+/* The same, but by default at the address of the interface with the default route, where other machines reach it. */
+uccl_engine_t *weft_engine_create_reachable(void);
 /* Destroys an endpoint; its connections must not be used afterwards. */
 void uccl_engine_destroy(uccl_engine_t *engine);
 
@@ -106,6 +109,11 @@ void weft_xfer_release(uccl_conn_t *conn, uint64_t transfer);
 /* Sends a notification of any size; the peer has it when this returns. */
 int uccl_engine_send_notif_v(uccl_conn_t *conn, const char *name, size_t name_size, const void *message,
                              size_t message_size);
+/* Starts a notification and returns at once; it copies both parts. It sets *transfer for weft_xfer_state and
+ * weft_xfer_release. If transfer is NULL, nothing is to be released, and the call fails if an earlier such notification has
+ * failed or 1024 are unconfirmed. */
+int weft_post_notif(uccl_conn_t *conn, const char *name, size_t name_size, const void *message, size_t message_size,
+                    uint64_t *transfer);
 /* Takes the oldest notification; free both parts with free(). Returns 1 if there was one, 0 if not. */
 int uccl_engine_get_notif_v(uccl_engine_t *engine, char **name, size_t *name_size, char **message,
                             size_t *message_size);

@@ -26,6 +26,10 @@ pub const SPIN: Duration = Duration::from_micros(100);
 const ADVERT_LASTS: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 /// The tag of all sends and receives from C, where they have no tags and match by order.
 const TAG: u64 = 0;
+/// Most posted notifications that a peer has not confirmed.
+const POSTED_MAX: usize = 1024;
+/// How long closing a connection waits for them.
+const LINGER: Duration = Duration::from_secs(1);
 /// How long accepting waits before it checks whether it was stopped.
 const LOOK: Duration = Duration::from_millis(50);
 
@@ -71,8 +75,8 @@ pub struct Engine {
 
 impl Engine {
     /// Listens on 127.0.0.1, or on WEFT_HOST.
-    pub fn start() -> Result<Self, String> {
-        let settings = Settings::read(None, None)?;
+    pub fn start(default_host: Option<IpAddr>) -> Result<Self, String> {
+        let settings = Settings::read(None, default_host)?;
         let incarnation = random()?;
         let name = format!("c-{}-{:04x}", std::process::id(), incarnation & 0xffff);
         let endpoint = settings.listen(name, incarnation)?;
@@ -110,7 +114,7 @@ impl Engine {
     }
 
     fn conn(&self, link: Arc<Link>) -> Conn {
-        Conn { endpoint: Arc::clone(&self.endpoint), link, transfers: Mutex::default() }
+        Conn { endpoint: Arc::clone(&self.endpoint), link, transfers: Mutex::default(), posted: Mutex::default() }
     }
 
     /// An item for part of a registration, given by its address.
@@ -157,6 +161,8 @@ pub struct Conn {
     pub link: Arc<Link>,
     /// By the number that C knows, which is that of the first transfer.
     transfers: Mutex<HashMap<u64, Vec<Arc<Transfer>>>>,
+    /// The notifications that nobody waits for, oldest first.
+    posted: Mutex<VecDeque<Arc<Transfer>>>,
 }
 
 impl Conn {
@@ -261,6 +267,29 @@ impl Conn {
         self.result(&transfer).map(drop)
     }
 
+    /// Starts a notification, and returns the number of its transfer.
+    pub fn begin_notifying(&self, name: &[u8], message: &[u8]) -> Result<u64, Failure> {
+        Ok(self.keep(vec![self.endpoint.notify(&self.link, name, message, default_deadline(message.len() as u64))?]))
+    }
+
+    /// Starts a notification that nobody waits for. Fails instead if an earlier one has failed, or too many are pending.
+    pub fn post_notification(&self, name: &[u8], message: &[u8]) -> Result<(), Failure> {
+        let (mut posted, mut failure) = (self.posted.lock_unpoisoned(), None);
+        while let Some(status) = posted.front().map(|oldest| oldest.wait(Instant::now())).filter(Status::is_terminal) {
+            posted.pop_front();
+            if let Status::Failed(reason) = status {
+                failure = Some(reason);
+            }
+        }
+        if posted.len() >= POSTED_MAX {
+            let detail = format!("{POSTED_MAX} notifications are unconfirmed; the peer may be stopped");
+            failure = Some(Failure::new("busy", &self.link.peer.name, detail));
+        }
+        failure.map_or(Ok(()), Err)?;
+        posted.push_back(self.endpoint.notify(&self.link, name, message, default_deadline(message.len() as u64))?);
+        Ok(())
+    }
+
     /// Waits until a transfer has ended, and returns the bytes that it moved.
     fn result(&self, transfer: &Transfer) -> Result<u64, Failure> {
         match transfer.wait(transfer.deadline() + Duration::from_secs(1)) {
@@ -273,6 +302,9 @@ impl Conn {
 
 impl Drop for Conn {
     fn drop(&mut self) {
+        if let Some(last) = self.posted.lock_unpoisoned().back() {
+            last.wait(Instant::now() + LINGER);
+        }
         self.endpoint.disconnect(&self.link);
     }
 }

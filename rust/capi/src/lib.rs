@@ -21,6 +21,7 @@ macro_rules! with {
 mod coordinator;
 mod handles;
 mod notifications;
+mod own_address;
 mod page_reader;
 mod pager;
 mod peer_finder;
@@ -53,7 +54,12 @@ pub extern "C" fn weft_last_error() -> *const c_char {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn uccl_engine_create(_num_cpus: c_int, _in_python: bool) -> *mut Engine {
-    handle(Engine::start())
+    handle(Engine::start(None))
+}
+
+#[unsafe(no_mangle)]
+pub extern "C" fn weft_engine_create_reachable() -> *mut Engine {
+    handle(Engine::start(Some(own_address::own_address())))
 }
 
 #[unsafe(no_mangle)]
@@ -70,7 +76,11 @@ pub unsafe extern "C" fn uccl_engine_get_metadata(engine: *mut Engine, metadata:
     if metadata.is_null() {
         return fail_with("the pointer for the metadata is null", -1);
     }
-    let text = format!("{}?0\0", engine.endpoint.address());
+    let mut address = engine.endpoint.address();
+    if address.ip().is_unspecified() {
+        address.set_ip(own_address::own_address());
+    }
+    let text = format!("{address}?0\0");
     // SAFETY: `metadata` is not null and points to room for a pointer, as the header requires.
     unsafe { metadata.write(copied(text.as_bytes())) };
     0

@@ -30,6 +30,25 @@ pub unsafe extern "C" fn uccl_engine_send_notif_v(
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn weft_post_notif(
+    conn: *mut Conn,
+    name: *const c_char,
+    name_size: usize,
+    message: *const c_void,
+    message_size: usize,
+    transfer: *mut u64,
+) -> c_int {
+    let conn = with!(conn, -1);
+    // SAFETY: the caller's buffers have these sizes; null counts as an empty one.
+    let (name, message) = unsafe { (bytes(name.cast(), name_size), bytes(message.cast(), message_size)) };
+    // SAFETY: null, or room for a number, as the header requires.
+    match unsafe { transfer.as_mut() } {
+        Some(transfer) => status(conn.begin_notifying(name, message).map(|number| *transfer = number)),
+        None => status(conn.post_notification(name, message)),
+    }
+}
+
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn uccl_engine_get_notif_v(
     engine: *mut Engine,
     name: *mut *mut c_char,

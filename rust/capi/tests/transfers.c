@@ -42,7 +42,7 @@ static int own(int out, int in) {
     uccl_conn_t *conn = uccl_engine_accept(engine, ip, sizeof ip, &gpu);
     CHECK(conn && strcmp(ip, "127.0.0.1") == 0);
     CHECK(uccl_engine_start_listener(conn) == 0);
-    CHECK(uccl_engine_send_notif_v(conn, "ready", 5, memory, 100000) == 0);
+    CHECK(weft_post_notif(conn, "ready", 5, memory, 100000, NULL) == 0);
     CHECK(read(in, &word, 1) == 1);
     CHECK(memory[1000] == 'w' && memory[1999] == 'w' && memory[2000] == (char)(2000 * 7));
     CHECK(memory[501000] == 'v' && memory[501999] == 'v' && memory[999] == (char)(999 * 7));
@@ -134,7 +134,8 @@ static int use(int in, int out) {
     }
     CHECK(found == 1 && name_size == 5 && message_size == 100000 && message[99999] == (char)(99999 * 7));
     free(name), free(message);
-    CHECK(uccl_engine_send_notif_v(conn, "done", 4, NULL, 0) == 0);
+    CHECK(weft_post_notif(conn, "done", 4, NULL, 0, &transfer) == 0);
+    settled(conn, transfer, 1);
     CHECK(write(out, "x", 1) == 1);
     memset(memory, 's', 50), memset(memory + 50, 't', 10);
     CHECK(uccl_engine_send(conn, mr, memory, 50, &transfer) == 0);

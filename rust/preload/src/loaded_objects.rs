@@ -14,6 +14,7 @@ const DT_SYMTAB: i64 = 6;
 const DT_RELA: i64 = 7;
 const DT_RELASZ: i64 = 8;
 const DT_PLTRELSZ: i64 = 2;
+const DT_STRSZ: i64 = 10;
 const DT_JMPREL: i64 = 23;
 #[cfg(target_arch = "x86_64")]
 const KINDS: [u64; 2] = [6, 7]; // R_X86_64_GLOB_DAT, R_X86_64_JUMP_SLOT
@@ -122,6 +123,14 @@ impl Object {
             };
             Import { name, slot: (self.base + entry.r_offset as usize) as *mut usize, is_defined: symbol.st_shndx != 0 }
         })
+    }
+
+    /// Whether it defines or imports a symbol whose name ends so.
+    pub fn has_name(&self, name: &CStr) -> bool {
+        let (names, wanted) = (self.value(DT_STRTAB), name.to_bytes_with_nul());
+        // SAFETY: the dynamic section names a table of this size, if the loader has relocated its address.
+        let table = || unsafe { std::slice::from_raw_parts(names as *const u8, self.value(DT_STRSZ)) };
+        names > self.base && table().windows(wanted.len()).any(|one| one == wanted)
     }
 
     /// The words of its read-only data that have this value.

@@ -14,7 +14,7 @@ pub enum Said {
     /// The process has outgrown the first part of its share. The token is from its environment, which other users cannot
     /// read.
     Hello { token: String },
-    /// It has dropped privileges or changed its root, and needs `weft run` to open `pagemap` or `userfaultfd` for it.
+    /// It has dropped privileges or changed its root, and needs `weft run` to open `pagemap`, `mem` or `userfaultfd`.
     NeedsFile { name: &'static str },
     /// Its memory stays local, and it has printed why.
     Unserved {},

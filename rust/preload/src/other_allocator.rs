@@ -62,16 +62,21 @@ fn look_for_next() -> Option<&'static Allocator> {
     if IS_LOOKING.replace(true) {
         return None;
     }
-    // `dlsym` allocates when it finds nothing.
+    // Before glibc 2.34, `dlsym` allocates.
     let found = threads::as_ours(|| {
         let next = Allocator::find(libc::RTLD_NEXT);
-        let object = base_of(next.malloc as *const c_void);
-        // SAFETY: the names end with a zero. `dlerror` clears what the program must not take for its own error.
-        let has_mark = MARKS.iter().any(|name| unsafe {
-            let mark = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
-            libc::dlerror();
-            !mark.is_null() && base_of(mark) == object
+        let base = base_of(next.malloc as *const c_void);
+        // No look-up may fail: its message would take the lock of `setlocale`, which may be the caller.
+        let mut named = [false; MARKS.len()];
+        let c_library = base_of(crate::next_function(c"gnu_get_libc_version"));
+        loaded_objects::for_each(|object| {
+            if object.base == base && base != c_library {
+                named = MARKS.map(|name| object.has_name(name));
+            }
         });
+        // SAFETY: the names end with a zero.
+        let is_its_own = |name: &CStr| base_of(unsafe { libc::dlsym(libc::RTLD_NEXT, name.as_ptr()) }) == base;
+        let has_mark = MARKS.into_iter().zip(named).any(|(name, is_named)| is_named && is_its_own(name));
         has_mark.then_some(next)
     });
     NEXT.get_or_init(|| found).as_ref()

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use weft_sys::files;
-use weft_sys::granted_files::{PAGEMAP, USERFAULTFD};
+use weft_sys::granted_files::{MEMORY, PAGEMAP, USERFAULTFD};
+use weft_sys::memory::OwnMemory;
 use weft_sys::neighbour::Connection;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Features, Uffd};
@@ -46,11 +47,14 @@ impl Supervisor {
         }
         // They stay open as long as the process runs.
         nothing.into_iter().for_each(std::mem::forget);
-        if Pagemap::open().is_err() {
-            supervisor.ask_for_file("pagemap", &mut size_bytes)?.into_iter().for_each(|file| PAGEMAP.set(file));
-        }
-        if !Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()) {
-            supervisor.ask_for_file("userfaultfd", &mut size_bytes)?.into_iter().for_each(|file| USERFAULTFD.set(file));
+        for (name, granted, can_open) in [
+            ("pagemap", &PAGEMAP, Pagemap::open().is_ok()),
+            ("mem", &MEMORY, OwnMemory::open().is_ok()),
+            ("userfaultfd", &USERFAULTFD, Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults())),
+        ] {
+            if !can_open && let Some(file) = supervisor.ask_for_file(name, &mut size_bytes)? {
+                granted.set(file);
+            }
         }
         Ok((supervisor, size_bytes))
     }

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// This process's `/proc/self/pagemap`.
 pub static PAGEMAP: Granted = Granted(AtomicU64::new(0));
+/// This process's `/proc/self/mem`.
+pub static MEMORY: Granted = Granted(AtomicU64::new(0));
 /// `/dev/userfaultfd`.
 pub static USERFAULTFD: Granted = Granted(AtomicU64::new(0));
 

@@ -69,7 +69,7 @@ impl OwnMemory {
     /// # Errors
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
-        Ok(Self(File::open("/proc/self/mem")?))
+        Ok(Self(crate::granted_files::MEMORY.or(|| File::open("/proc/self/mem"))?))
     }
 
     /// Copies the bytes from `address` on; missing pages are faulted in.

@@ -21,6 +21,7 @@ from typing import Any, Final, Self
 import click
 import msgspec
 
+from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.shares import share_out
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.unserved_memory import find_unserved
@@ -293,14 +294,7 @@ class _Process:
                 os.close(self._children.pop(message["number"])[0])
 
     def _open_for_it(self, name: str) -> None:
-        """Send one of the two files that a pager needs to a process that has dropped the privilege to open it."""
-        paths = {
-            "pagemap": (f"/proc/{self.number}/pagemap", os.O_RDONLY),
-            "userfaultfd": ("/dev/userfaultfd", os.O_RDWR),
-        }
-        descriptors = []
-        with contextlib.suppress(OSError, KeyError):
-            descriptors.append(os.open(*paths[name]))
+        descriptors = open_for_process(self.number, name)
         try:
             socket.send_fds(self._connection, [msgspec.json.encode({"file": {}})], descriptors)
         finally:

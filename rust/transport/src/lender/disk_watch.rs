@@ -8,6 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use weft_sys::lent_memory::PIECE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::scratch_file::ScratchFile;
 
@@ -30,8 +31,13 @@ pub struct DiskTrouble {
 impl From<&io::Error> for DiskTrouble {
     fn from(error: &io::Error) -> Self {
         let kind = match error.kind() {
-            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "full",
-            io::ErrorKind::Unsupported | io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound => "unsuitable",
+            // The kernel's ENOSPC is a failure: a thinly provisioned disk returns it although its file system has space.
+            io::ErrorKind::StorageFull if error.raw_os_error().is_none() => "full",
+            io::ErrorKind::QuotaExceeded => "full",
+            io::ErrorKind::Unsupported
+            | io::ErrorKind::PermissionDenied
+            | io::ErrorKind::NotFound
+            | io::ErrorKind::ReadOnlyFilesystem => "unsuitable",
             _ => "failed",
         };
         Self { kind, message: error.to_string() }
@@ -81,9 +87,9 @@ impl DiskWatch {
 
     /// Notes that the disk did not take an extent. Nothing more goes there until a trial succeeds.
     pub fn note(&self, error: &io::Error) {
-        // A thinly provisioned disk fails with ENOSPC although its file system has space.
-        let is_lack = error.kind() == io::ErrorKind::StorageFull && error.raw_os_error().is_none();
-        *if is_lack { &self.shared.lack } else { &self.shared.failure }.lock_unpoisoned() = Some(error.into());
+        let trouble = DiskTrouble::from(error);
+        let place = if trouble.kind == "failed" { &self.shared.failure } else { &self.shared.lack };
+        *place.lock_unpoisoned() = Some(trouble);
     }
 
     pub fn trouble(&self) -> Option<DiskTrouble> {
@@ -111,8 +117,8 @@ impl Shared {
             extent.lent_memory().inspect(|memory| memory.sync());
         }
         if self.failure.lock_unpoisoned().is_some() {
-            let tried =
-                reserved_file(&self.folder).and_then(|file| file.write(0, &[1; 4096]).and_then(|()| file.sync()));
+            let tried = reserved_file(&self.folder)
+                .and_then(|file| file.write(0, &vec![1; PIECE_BYTES]).and_then(|()| file.sync()));
             *self.failure.lock_unpoisoned() = tried.err().map(|error| (&error).into());
         }
     }

@@ -1,0 +1,93 @@
+/* Things that programs do, one for each argument, in order. Each prints nothing unless it goes wrong. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <locale.h>
+#include <pthread.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/resource.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define CHECK(what) ((what) ? (void)0 : (printf("failed: %s\n", #what), exit(1)))
+enum { MIB = 1 << 20, BLOCKS = 48 };
+#ifdef THREAD_LOCAL
+__thread volatile char scratch[4 * MIB];
+#endif
+static unsigned *blocks[BLOCKS];
+
+static void grow(void) {
+    for (unsigned block = 0, seed = 1; block < BLOCKS; block++) {
+        blocks[block] = malloc(MIB);
+        for (int word = 0; word < MIB / 4; word++) blocks[block][word] = seed = seed * 1664525 + 1013904223;
+    }
+}
+
+static void check(void) {
+    for (unsigned block = 0, seed = 1; block < BLOCKS; block++)
+        for (int word = 0; word < MIB / 4; word++) CHECK(blocks[block][word] == (seed = seed * 1664525 + 1013904223));
+}
+
+/* Waits until most blocks are evicted. */
+static void shrink(void) {
+    for (int resident = BLOCKS; resident > BLOCKS / 2; usleep(10000)) {
+        resident = 0;
+        for (int block = 0; block < BLOCKS; block++) {
+            unsigned char is_resident;
+            CHECK(mincore((void *)((size_t)(blocks[block] + 2048) & ~4095ul), 4096, &is_resident) == 0);
+            resident += is_resident & 1;
+        }
+    }
+}
+
+static void in_child(void *(*body)(void *), void *argument) {
+    int status;
+    if (fork() == 0) {
+        pthread_t thread;
+        pthread_create(&thread, NULL, body, argument);
+        pthread_join(thread, &argument);
+        _exit(argument != NULL);
+    }
+    CHECK(wait(&status) > 0 && status == 0);
+}
+
+static void *open_file(void *_) { return (void *)(size_t)fclose(fopen("/dev/null", "r")); }
+static void *has_sevens(void *at) { return ((char *)at)[MIB / 2] == 7 ? NULL : at; }
+static char *map(void) { return mmap(NULL, MIB, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0); }
+
+static void reuse_advised_memory(void) {
+    for (int kind = 0; kind < 3; kind++) {
+        char *old = map();
+        CHECK((kind == 2 ? mlock(old, 65536) : madvise(old, MIB, kind ? MADV_WIPEONFORK : MADV_DONTFORK)) == 0);
+        CHECK(munmap(old, MIB) == 0);
+        in_child(has_sevens, memset(map(), 7, MIB));
+    }
+    char *old = aligned_alloc(4096, MIB);
+    CHECK(madvise(old, MIB, MADV_DONTFORK) == 0);
+    free(old);
+    in_child(has_sevens, memset(aligned_alloc(4096, MIB), 7, MIB));
+}
+
+static int limit(int resource, rlim_t value) { return setrlimit(resource, &(struct rlimit){value, value}); }
+
+int main(int count, char **words) {
+    for (char **word = words + 1; *word; word++) {
+#define ON(name) if (strcmp(*word, name) == 0)
+        ON("grow") grow();
+        ON("check") check();
+        ON("shrink") shrink();
+        ON("fork-thread") in_child(open_file, NULL);
+        ON("advise") reuse_advised_memory();
+        ON("dlopen") CHECK(dlopen("libplug.so", RTLD_NOW | RTLD_DEEPBIND) && dlopen("$ORIGIN/lib/libplug.so", RTLD_NOW | RTLD_DEEPBIND));
+        ON("locale") CHECK(setlocale(LC_ALL, "C.UTF-8") && setlocale(LC_ALL, "C"));
+        ON("chroot") CHECK(chroot(".") == 0);
+        ON("setuid") CHECK(setgid(65534) == 0 && setuid(65534) == 0);
+        ON("few-files") limit(RLIMIT_NOFILE, 8);
+        ON("no-threads") CHECK(limit(RLIMIT_NPROC, 0) == 0);
+        ON("no-file-size") CHECK(limit(RLIMIT_FSIZE, 0) == 0);
+        ON("little-data") CHECK(limit(RLIMIT_DATA, 256 * MIB) == 0);
+    }
+    puts("right");
+}

@@ -1,0 +1,1 @@
+"""Hundreds of Debian programs, each with a small task, without and under `weft run`."""
