@@ -280,6 +280,14 @@ class Actions:
             clock = self.chance.choice(self.cluster.programs).clock
         clock.jump(self.chance.choice([-3_600_000, -30_000, -500, 500, 30_000, 3_600_000]))
 
+    def start_with_wrong_clock(self) -> None:
+        """Restart a coordinator while its clock is wrong, as after a boot before NTP, and correct the clock later."""
+        host = self._host()
+        host.kill()
+        host.clock.jump(self.chance.choice([-86_400_000, -3_600_000, 3_600_000, 86_400_000]))
+        host.start()
+        self._later(self._while_s(), host.clock.set_right)
+
     def slow_disk(self) -> None:
         """Make syncs slower, up to longer than a request may take."""
         host = self._host()
@@ -565,6 +573,7 @@ WEIGHTS: Final[dict[str, float]] = {
     "harm_journal": 1.5,
     "cut_coordinator": 2,
     "jump_clock": 2,
+    "start_with_wrong_clock": 0.5,
     "slow_disk": 0.7,
     "fail_disk": 0.5,
     "fail_memory": 3,

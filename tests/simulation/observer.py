@@ -4,6 +4,7 @@ Invariants later compare these promises with the cluster. The observer sees ever
 because a promise counts even if its receiver never got it.
 """
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -23,13 +24,15 @@ from weft.testing.network import Exchange
 
 LOGGED = frozenset({"POST /nodes", "POST /regions", "DELETE /nodes/", "POST /cluster", "attach", "detach"})
 """Requests that leave an event in the log whenever they succeed."""
+BEATS_PER_S_MAX = 40
+"""Answered heartbeats of one node within a second. A busy node sends about ten, and one in a loop hundreds."""
 
 
 class Observer:
     """Records promises, and checks some of them at once."""
 
     def __init__(
-        self, hosts: Sequence[Host], machines: Mapping[str, SimulatedMachine], note: Callable[[str], None]
+        self, hosts: Sequence[Host], machines: Mapping[str, SimulatedMachine], now_s: Callable[[], float]
     ) -> None:
         self.breaches: list[str] = []
         self.dispatches = {host.place: Dispatches(self.breaches) for host in hosts}
@@ -40,7 +43,8 @@ class Observer:
         self.heartbeat_count = 0
         self.drops = 0
         self.floors_promised: dict[tuple[str, str], int] = {}
-        self._machines, self._note = machines, note
+        self._machines, self._now_s = machines, now_s
+        self._beats_s: defaultdict[NodeId, deque[float]] = defaultdict(lambda: deque(maxlen=BEATS_PER_S_MAX + 1))
         self._hosts = {host.place: host for host in hosts}
 
     def on_response(self, exchange: Exchange, response: Response) -> None:
@@ -87,10 +91,14 @@ class Observer:
             dispatches.on_ring(msgspec.json.decode(response.body), replicas)
 
     def _on_heartbeat(self, exchange: Exchange, host: Host) -> None:
-        """After an answered heartbeat, the node must not be offline any more."""
+        """After an answered heartbeat, the node must not be offline any more. Its heartbeat rate is bounded."""
         self.heartbeat_count += 1
         state = host.state
         node_id = NodeId(exchange.request.target.split("/")[2])
+        beats_s = self._beats_s[node_id]
+        beats_s.append(self._now_s())
+        if len(beats_s) > BEATS_PER_S_MAX and beats_s[-1] - beats_s[0] < 1.0:
+            self.breaches.append(f"{node_id} sent more than {BEATS_PER_S_MAX} heartbeats within a second")
         node = state.nodes.get(node_id) if state is not None else None
         if node is not None and node.status is NodeStatus.OFFLINE:
             self.breaches.append(f"{node_id} beat, was answered, and is still offline")
@@ -133,7 +141,7 @@ class ObservedCluster(Cluster):
 
     def __init__(self, seed: int = 0, **settings: Any) -> None:
         super().__init__(seed, **settings)
-        self.observer = Observer(self.hosts, self.machines, self.trace.note)
+        self.observer = Observer(self.hosts, self.machines, self.loop.time)
         self.network.watch = self.observer.on_response
         self.on_dropped = self.observer.on_dropped
 

@@ -19,7 +19,7 @@ from weft.availability.cursors import Cursors
 from weft.availability.layer import commit_to, puts_at_once, read_blob
 from weft.availability.layers.concurrent_fetches import gather_all
 from weft.availability.shipping import Shipping
-from weft.availability.state import AvailabilityState, Routing
+from weft.availability.state import SHIPPED_AHEAD_BATCHES_MAX, AvailabilityState, Routing
 from weft.availability.watched_layer import PUT_AGAIN_MS, WatchedLayer, spell_failure
 from weft.model.availability import ReconcilePolicy, Role
 from weft.model.batch import SealedBatch
@@ -88,11 +88,15 @@ class Follower:
     async def _step(self) -> None:
         """Put the next batch, or as many of a backlog as the layer takes at once, and move the cursor."""
         now = self._state.now
-        cursor, count, is_behind = now.available, 1, self._is_primary and now.lag > 0
+        is_behind = self._is_primary and now.lag > 0
+        # Batches that writes wait for go one by one: if only the later of two arrived, the layers would have a gap.
+        # More than that pile up only when writes do not wait, and one by one they might never catch up.
+        overdue = now.unshipped if now.unshipped > SHIPPED_AHEAD_BATCHES_MAX else 0
         if self._is_primary:
-            # New batches go one by one: if only the later of two arrived, the layers would have a gap.
-            cursor, backlog = now.in_primary, now.lag or self._shipping.inherited - now.in_primary
-            count = max(1, min(backlog, max(puts_at_once(self._layer), self._policy.at_once)))
+            cursor, backlog = now.in_primary, now.lag or max(overdue, self._shipping.inherited - now.in_primary)
+        else:
+            cursor, backlog = now.available, int(min(overdue, now.lag_max - now.lag))
+        count = max(1, min(backlog, max(puts_at_once(self._layer), self._policy.at_once)))
         if is_behind and now.lag_max == math.inf and self.failure_count == 0:
             self._state.update(lag_max=now.lag)
         batches = await self._shipping.read(cursor, count)

@@ -1,16 +1,21 @@
 """Founds and destroys the cluster, and opens the log and its terms."""
 
+from typing import Final
+
 from msgspec import UNSET
 
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import mark_endpoints_changed
 from weft.core.node import describe_joining
-from weft.core.state import Draft, Ledger, View
+from weft.core.state import GENERATIONS_PER_MS, Draft, Ledger, View
 from weft.model.cluster import Cluster
 from weft.model.commands import DestroyCluster, FoundCluster, OpenLedger, OpenTerm
 from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists
 from weft.model.events import ClusterDestroyed, ClusterFounded, Event, LedgerOpened, TermOpened
 from weft.model.ids import NodeId, Term
+
+_TERM_GAP_MS: Final = 10_000
+"""Leaves ten million generations to the previous term, for the numbers that it gave out without logging them."""
 
 
 def existing_cluster(view: View) -> Cluster:
@@ -29,6 +34,8 @@ def decide_open_ledger(view: View, command: OpenLedger, context: DecisionContext
 
 def decide_open_term(view: View, command: OpenTerm, context: DecisionContext) -> tuple[Event, ...]:
     """Begin the next term, for the writer that appends this event."""
+    if 0 < command.above <= view.generation:
+        return ()
     term = view.ledger.term if view.ledger is not None else 0
     abandoned = command.abandoned or UNSET
     return (
@@ -37,9 +44,22 @@ def decide_open_term(view: View, command: OpenTerm, context: DecisionContext) ->
             writer=command.writer,
             address=command.address,
             abandoned=abandoned,
-            at_ms=context.now_ms,
+            at_ms=_term_time_ms(view, command, context),
         ),
     )
+
+
+def _term_time_ms(view: View, command: OpenTerm, context: DecisionContext) -> int:
+    """The time from which a new term's generations are derived: now, unless the clock is behind earlier generations.
+
+    Then the term skips ahead by a random amount, so that two terms begun from one backup do not share generations.
+    """
+    highest_ms = max(view.generation, command.above) // GENERATIONS_PER_MS
+    if context.now_ms >= highest_ms:
+        return context.now_ms
+    # A region that seems to be newer than the term would continue its own count, which a restored log repeats.
+    highest_ms = max([highest_ms, *(region.created_at_ms for region in view.regions.values())])
+    return highest_ms + _TERM_GAP_MS + int.from_bytes(context.chance[:4]) % _TERM_GAP_MS
 
 
 def decide_found(view: View, command: FoundCluster, context: DecisionContext) -> tuple[Event, ...]:

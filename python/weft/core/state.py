@@ -36,7 +36,7 @@ Key = TypeVar("Key")
 Row = TypeVar("Row")
 
 _ABSENT: Final = object()
-_GENERATIONS_PER_MS: Final = 1_000
+GENERATIONS_PER_MS: Final = 1_000
 """More than a log has events in a millisecond. A JSON number keeps 53 bits, which is enough until the year 2255."""
 
 
@@ -81,8 +81,8 @@ class TermGenerations(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     Nodes ignore a target that is older than theirs. If generations were only counted, a log that was restored from
     yesterday's backup would give out numbers that nodes have seen already. So a term begins with the time of day in
-    microseconds, which is higher than all that was given out before, however much of the log is missing. Both are 0
-    where an earlier version began the term.
+    microseconds, which is higher than all that was given out before, however much of the log is missing. If the clock
+    is behind, the term skips ahead of it (`core/cluster.py`). Both are 0 where an earlier version began the term.
     """
 
     offset: int = 0
@@ -90,12 +90,12 @@ class TermGenerations(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     def at_term(self, at_ms: int, sequence: int) -> "TermGenerations":
         """The generations of the term that this event begins. They grow even if the clock was set back."""
-        offset = max(self.offset, at_ms * _GENERATIONS_PER_MS - sequence)
+        offset = max(self.offset, at_ms * GENERATIONS_PER_MS - sequence)
         return TermGenerations(offset=offset, first=Generation(sequence + offset))
 
     def has_begun(self, at_ms: int) -> bool:
         """Whether the term had begun at that time."""
-        return at_ms * _GENERATIONS_PER_MS >= self.first
+        return at_ms * GENERATIONS_PER_MS >= self.first
 
 
 class ReceiptMarks(NamedTuple):

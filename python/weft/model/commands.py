@@ -29,12 +29,14 @@ class OpenLedger(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 class OpenTerm(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Begin a term as the writer. Batches of earlier writers are refused from then on.
 
-    `abandoned` names branches of the log that an operator gives up, by their first batches.
+    `abandoned` names branches of the log that an operator gives up, by their first batches. `above` is a generation
+    that a node has seen and this log does not know.
     """
 
     writer: str
     address: str = ""
     abandoned: tuple[Digest, ...] = ()
+    above: int = 0
 
 
 class FoundCluster(msgspec.Struct, frozen=True, kw_only=True, tag=True):

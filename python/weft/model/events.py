@@ -36,7 +36,8 @@ class TermOpened(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
 
     `address` is the writer's URL, which followers give to their callers; empty if the journal is not shared.
     `abandoned` is set when an operator chose this branch of a log: the digests of the first batches of the others.
-    `at_ms` is left out of terms that earlier versions began.
+    `at_ms` is the time from which the term's generations are derived; it is ahead of the clock if that was set back.
+    It is left out of terms that earlier versions began.
     """
 
     term: Term

@@ -58,6 +58,7 @@ class HeartbeatHandlers:
             self._pools.node_events.count("heartbeat", node_id, outcome_of(error))
             raise
         self._pools.node_events.count("heartbeat", node_id, "ok")
+        await self._writer.skip_generations(body.generation)
         self._reachability.see(node_id, seen.unreachable, reached=self._distances.see(node_id, seen.peers))
         self._caches.take_report(node_id, body)
         await self._extents.take_report(node_id, report)

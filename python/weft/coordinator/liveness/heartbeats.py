@@ -260,6 +260,9 @@ class Heartbeats:
             )
         lends_otherwise = lend_bytes is not None and lend_bytes != node.lend_bytes
         is_news = node.status is NodeStatus.OFFLINE or lends_otherwise or (draining and not node.drained)
+        if node.incarnation == report.incarnation and is_news:
+            # The node is alive even if the log refuses its news, or takes long to accept them.
+            self.notice(node_id)
         if node.incarnation != report.incarnation or is_news:
             command = AdmitBeat(
                 node_id=node_id, incarnation=report.incarnation, lend_bytes=lend_bytes, draining=draining

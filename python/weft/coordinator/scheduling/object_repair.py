@@ -30,7 +30,7 @@ from weft.api.heartbeat import OBJECT_REPORTS_MAX, CopyOrder, StoreReport, Store
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.placement_nodes import Roster
-from weft.coordinator.writer.writer import Writer, internal_cause
+from weft.coordinator.writer.writer import GENERATION_SEEN_MAX, Writer, internal_cause
 from weft.core.hash_ring import FilteredRing, Ring
 from weft.core.object_placement import takers
 from weft.core.object_repair_index import Need, Replication
@@ -198,8 +198,12 @@ class ObjectRepair:
         """Take in a node's report about its objects, and submit the changes that follow from it."""
         record = self._records.get(node_id)
         if record is None or record.incarnation != incarnation:
-            record = self._records[node_id] = _StoreRecord(incarnation, self._next(), self._next())
+            seen = max(said.plan, said.inventory)
+            record = self._records[node_id] = _StoreRecord(incarnation, self._next(seen), self._next(seen))
             self._stale_targets[node_id] = None
+        elif said.plan > record.target.plan:
+            # The record was made from a delayed heartbeat, and the node ignores plans below the one that it has.
+            record.target = msgspec.structs.replace(record.target, plan=self._next(said.plan))
         record.free_bytes, record.used_bytes = said.free_bytes, said.used_bytes
         self._changed_nodes[node_id] = None
         is_news = bool(said.findings)
@@ -413,7 +417,9 @@ class ObjectRepair:
         is_same = (before.copies, before.drops, before.checks) == (copies, drops, checks)
         if is_same and ended.isdisjoint([*drops, *checks, *(copy.hash for copy in copies)]):
             return
-        record.target = msgspec.structs.replace(before, plan=self._next(), copies=copies, drops=drops, checks=checks)
+        record.target = msgspec.structs.replace(
+            before, plan=self._next(before.plan), copies=copies, drops=drops, checks=checks
+        )
         self._beats.answer(node_id)
 
     def _follow(self) -> None:
@@ -462,11 +468,14 @@ class ObjectRepair:
         """The objects that a node holds, or held when it went offline, according to the log, and has not listed."""
         return [object_hash for object_hash in self.replication.held_by(node_id) if object_hash not in named]
 
-    def _next(self) -> Generation:
-        """A new generation, higher than any of this term and all earlier ones."""
+    def _next(self, seen: int) -> Generation:
+        """A new generation for a node, higher than those of earlier terms and than `seen`, which the node has.
+
+        The log does not have these numbers, so only the node knows how far an earlier term got.
+        """
         state = self._writer.state
         assert state.ledger is not None, "a ledger is opened before heartbeats are answered"
         # Terms that earlier versions began have no first generation.
         begin = max(state.generations.first, state.ledger.term * _TERM_SPAN)
         self._last_generation = max(self._last_generation, begin) + 1
-        return Generation(self._last_generation)
+        return Generation(max(self._last_generation, min(seen, GENERATION_SEEN_MAX) + 1))

@@ -57,6 +57,8 @@ APPEND_ATTEMPTS_MAX: Final = 4
 coincidence."""
 REPLAY_BATCHES_MAX: Final = 1_024
 """Batches read at once during a replay, to bound its memory."""
+GENERATION_SEEN_MAX: Final = 2**53 - 2**48
+"""A higher generation in a node's report is ignored: it would leave no room in the 53 bits of a JSON number."""
 
 Listener = Callable[[Draft, list[Event]], None]
 
@@ -115,6 +117,7 @@ class Writer:
         self._shipping: Shipping | None = None
         self._closing = False
         self._term = Term(0)
+        self._last_sealed: Digest | None = None
         self._doubted = False
         self._held_back = ""
         self._lease_holds: Callable[[], bool] = _always
@@ -237,6 +240,17 @@ class Writer:
         self._lease_holds = lease_holds or _always
         self._term = ledger.term
         return True
+
+    async def skip_generations(self, seen: int) -> None:
+        """Continue in a new term above a generation that a node has seen, if this log has not reached it.
+
+        This happens when the log was restored from a backup and the clock is behind the terms that it lacks. Nodes
+        would ignore every target until the clock has caught up. Raises as `submit` does.
+        """
+        ledger = self.state.ledger
+        if ledger is not None and self.state.generation < seen <= GENERATION_SEEN_MAX:
+            command = OpenTerm(writer=ledger.writer, address=ledger.address, above=seen)
+            await self.submit(command, internal_cause("generations"))
 
     def doubt(self) -> None:
         """Read the end of the log before answering anything else, because another coordinator may have begun a term."""
@@ -364,6 +378,7 @@ class Writer:
                 if not self._halve(waiting, len(sealed.body)):
                     return
                 continue
+            self._last_sealed = sealed.digest
             try:
                 await self._journal.append(sealed, self.state.marks.position)
             except JournalFailed as error:
@@ -457,6 +472,8 @@ class Writer:
 
     def _merge(self, draft: Draft, sealed: SealedBatch) -> None:
         self.state.merge(draft)
+        if self.is_leader and sealed.digest == self._last_sealed:
+            self._term = sealed.batch.term  # Changes only after `skip_generations`.
         # Another writer ships its own batches. Shipping them here would store them in the primary twice.
         if self._shipping is not None and sealed.batch.term == self._term:
             self._shipping.offer(sealed)
