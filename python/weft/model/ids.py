@@ -49,7 +49,14 @@ def parse_node_id(value: str | int, field: str = "node_id") -> NodeId:
         return NodeId(str(value))
     if _NODE_ID.fullmatch(value) is None:
         raise InvalidField("a node id is 1 to 256 letters, digits, dots, dashes or underscores", field=field)
+    refuse_dot_segment(value, field)
     return NodeId(value)
+
+
+def refuse_dot_segment(name: str, field: str = "name") -> None:
+    """Refuse a new name that HTTP clients and proxies would remove from the path of a URL."""
+    if name in (".", ".."):
+        raise InvalidField(f"{name!r} cannot be a name, because no URL could address it; choose another", field=field)
 
 
 def spell_node_id(node_id: NodeId) -> str | int:

@@ -13,7 +13,7 @@ from weft.core.region import can_lend
 from weft.model.cache import CacheCounts, CacheName, CacheRecord
 from weft.model.commands import DefineCache, DeleteCache
 from weft.model.constants import COUNT_MAX
-from weft.model.ids import NodeId, parse_region_name
+from weft.model.ids import NodeId, parse_region_name, refuse_dot_segment
 from weft.model.node import NodeStatus
 from weft.serve import Call
 from weft.telemetry import Metrics
@@ -42,6 +42,7 @@ class CacheHandlers:
     async def define_cache(self, call: Call) -> CacheInfo:
         """POST /caches."""
         name = CacheName(parse_region_name(call.body.name, noun="cache"))
+        refuse_dot_segment(name)
         await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), call.cause)
         return self._describe(existing_cache(self._writer.state, name))
 
