@@ -238,12 +238,14 @@ impl Endpoint {
     /// what the two processes learned about each other in the greeting.
     ///
     /// # Errors
-    /// As [`Link::connect`].
+    /// As [`Link::connect`], and if the network drops large packets.
     pub fn measure(&self, address: SocketAddr, deadline: Instant) -> Result<(Duration, Facts), Failure> {
         self.check_open()?;
         let greeting = Greeting { port: 0, ..self.router.greeting() };
         let link = Arc::new(self.link_to(0, address, &greeting, deadline)?);
-        Ok((link.ping(deadline)?, self.facts(&link)))
+        let round_trip = link.ping(deadline)?;
+        link.probe_path(deadline)?;
+        Ok((round_trip, self.facts(&link)))
     }
 
     /// Waits until `until` for the next peer that connected here, and returns a link to the address on which it

@@ -19,6 +19,8 @@ use crate::link::Link;
 const PINGS: usize = 5;
 /// The topic of a message that needs only an answer.
 const TOPIC_PING: u64 = 0;
+/// More than a jumbo frame, so that TCP sends at least one segment of the largest size.
+const PROBE_BYTES: usize = 10_000;
 
 impl Link {
     /// Sends a request to the peer and returns its answer. Sent only once: after an error other than a refusal, the
@@ -53,6 +55,19 @@ impl Link {
         }
         self.asked(caller_lane, borrowed);
         Ok(best)
+    }
+
+    /// Checks that full-sized packets arrive. A path with a wrong MTU passes handshakes and pings, and no page.
+    ///
+    /// # Errors
+    /// `timed_out` if they do not, or the connection's error.
+    pub fn probe_path(self: &Arc<Self>, deadline: Instant) -> Result<(), Failure> {
+        match self.request(TOPIC_PING, &[0; PROBE_BYTES], deadline) {
+            Err(failure) if clock::now() >= deadline => {
+                Err(Failure { detail: "small packets arrive, but large packets do not".to_owned(), ..failure })
+            }
+            outcome => outcome.map(drop),
+        }
     }
 
     /// A lane for a request: a kept one, an idle data lane if that is TCP, or a new one. Also returns whether it was
