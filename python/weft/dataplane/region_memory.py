@@ -9,19 +9,18 @@ Native threads serve the faults and never take the GIL, so any Python code may t
 written through an exclusive mapping to the lenders; unflushed writes are lost with the process.
 """
 
-import functools
 import math
 import operator
 import os
 import threading
-import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 
-from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window
+from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window, WindowExport
+from weft.dataplane.missing_privilege import explain_bad_addresses, refuse_arrays
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.saved_array import fetch_before_saving
 from weft.dataplane.stats import FaultStats
@@ -122,7 +121,7 @@ class RegionMemory(Closeable):
             fault_timeout_ms=fault_timeout_ms,
         )
         if window.user_mode_only and not inline_faults:
-            _warn_of_missing_privilege()
+            explain_bad_addresses()
         return cls(window, region=region, mode=mode)
 
     @property
@@ -176,7 +175,8 @@ class RegionMemory(Closeable):
     @property
     def buffer(self) -> memoryview:
         """The bytes as a memoryview, without a copy. The memory cannot be closed while the view exists."""
-        return memoryview(self._open_window())  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
+        export = WindowExport(self._open_window())
+        return memoryview(export)  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
 
     def keep_alive(self, keeper: object) -> None:
         """Make every buffer and array of the memory keep `keeper` alive, because the memory ends with it."""
@@ -219,8 +219,6 @@ class RegionMemory(Closeable):
                 f"an array of {wanted} {element} takes {wanted_bytes} bytes, and region {self._region!r} has "
                 f"{self._size_bytes - offset} from offset {offset} on"
             )
-        # frombuffer holds the export as long as the array exists. ndarray(buffer=…) would release it at once, and the
-        # window could be closed under the array.
         array = numpy.frombuffer(buffer, dtype=element, count=count, offset=offset).reshape(wanted)
         if self.user_mode_only:
             array = fetch_before_saving(array, self._fetch_addresses)
@@ -228,10 +226,15 @@ class RegionMemory(Closeable):
         return array
 
     @contextmanager
-    def arrays(self, *, is_new: bool = False) -> Iterator[None]:
-        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written."""
+    def arrays(self, *, is_new: bool = False, file_io: bool = True) -> Iterator[None]:
+        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written.
+
+        Raises NoPrivilege if system calls cannot use this memory, unless `file_io` is false.
+        """
         import numpy
 
+        if file_io and self.user_mode_only:
+            raise refuse_arrays(self._region)
         # Where NumPy 1 has it, and where NumPy 2 has it.
         core = numpy._core if hasattr(numpy, "_core") else numpy.core  # noqa: SLF001
         interface = core._multiarray_umath._ARRAY_API  # noqa: SLF001
@@ -518,15 +521,3 @@ def _checked_offset(offset: int) -> int:
 
 def _rdma_fields(record: RdmaRecord | None) -> tuple[int, int, str, int] | None:
     return None if record is None else (record.queue_pair, record.lid, record.gid, record.packet_sequence)
-
-
-@functools.cache
-def _warn_of_missing_privilege() -> None:
-    """Warn once per process, because the difference would otherwise appear as an unexplained EFAULT."""
-    warnings.warn(
-        "this process lacks a privilege for missing pages: a system call such as read(2) directly into one "
-        "fails with EFAULT. Call prefetch() on such ranges first, or grant the privilege: as root, `sysctl -w "
-        "vm.unprivileged_userfaultfd=1`, or give this user /dev/userfaultfd (`weft doctor` shows what is allowed)",
-        RuntimeWarning,
-        stacklevel=5,
-    )

@@ -29,6 +29,7 @@ mod tls;
 mod transfer;
 mod unpack;
 mod window;
+mod window_export;
 
 use pyo3::prelude::*;
 
@@ -67,6 +68,7 @@ mod _native {
         transfer::{Notifier, Transfer},
         unpack::{BounceConnection, UnpackBlock},
         window::Window,
+        window_export::WindowExport,
     };
 
     #[pymodule_init]

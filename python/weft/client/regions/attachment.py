@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, SupportsIndex
 
-from weft.client.regions import forked_children
+from weft.client.regions import forked_children, notebook_cells, worker_exit
 from weft.client.regions.holder_lock import HolderLock
 from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes, flush_with_failover, start_renewal
 from weft.client.regions.region_transports import Lender
@@ -63,6 +63,7 @@ class Attachment:
         self._finish = weakref.finalize(self, finish, memory, lease, self._renewal, self._lock, os.getpid())
         memory.keep_alive(self)
         forked_children.remember(self)
+        worker_exit.remember(self, self._finish)
 
     @property
     def has_arrays(self) -> bool:
@@ -123,7 +124,7 @@ class Attachment:
         """The bytes from `offset` on as an array, without a copy. Pages are fetched as elements are touched."""
         return self._memory.numpy(dtype, shape, offset)
 
-    def arrays(self) -> AbstractContextManager[None]:
+    def arrays(self, *, file_io: bool = True) -> AbstractContextManager[None]:
         """Make NumPy keep the data of new arrays in this memory, also for code that knows nothing of Weft.
 
             with memory.arrays():
@@ -135,12 +136,15 @@ class Attachment:
         of the attachment. Attaching the region again in this process then gives the same attachment. Raises MemoryError
         when the region is full. The attachment must be `exclusive`, and have no other buffers: any part of it may be
         used. What arrays leave in the region has no meaning for a later program.
+
+        Raises NoPrivilege for a user without access to /dev/userfaultfd, whose system calls cannot use remote pages.
+        `file_io=False` promises that no array is read from or written to a file or socket, and needs no privilege.
         """
         if self.mode != "exclusive":
             raise BadArgument(f"arrays need an attachment in mode 'exclusive', not {self.mode!r}")
         self._has_arrays = True
         # The first writer of a region finds zeros in it.
-        return self._memory.arrays(is_new=self._generation == 1)
+        return self._memory.arrays(is_new=self._generation == 1, file_io=file_io)
 
     def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
         """Read a range. Raises PageUnavailable instead of a signal."""
@@ -221,6 +225,7 @@ class Attachment:
         )
 
     def __enter__(self) -> Self:
+        notebook_cells.forget(self._attachment_id)
         return self
 
     def __exit__(

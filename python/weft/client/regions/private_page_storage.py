@@ -37,7 +37,7 @@ def _serve(region: str, pages: PrivatePages, make_place: Callable[[int], Attachm
             place = _make_some(size_bytes, make_place)
             place.memory.become_place(pages)
             places.append(place)
-        except WeftError as refusal:
+        except Exception as refusal:  # Whatever went wrong, the pager waits for an answer.
             pages.refuse_place()
             _log.warning(
                 "region %r: what this program changes stays in this machine's memory, which may exceed its budget: %s",

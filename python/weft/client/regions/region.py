@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from weft.api.regions import CompressedUse, FaultsBody, LayoutInfo, RegionInfo
 from weft.client.local_nodes import prefer_loopback
+from weft.client.regions import notebook_cells
 from weft.client.regions.attachment import Attachment, kept_by_arrays
 from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
 from weft.client.regions.holder_lock import forget, is_abandoned
@@ -135,7 +136,7 @@ class Region:
         number of attachments; private keeps writes to itself, in temporary regions if they do not fit here. If the
         exclusive holder died on this machine, it is detached; `takeover` fences off any other, for when that program is
         gone. `salvage` attaches a region although part of it is lost: touching that part is a SIGBUS, and `read`
-        raises.
+        raises. A notebook cell that runs again gets the exclusive attachment that an earlier cell left open.
 
         Raises AttachmentConflict naming the holder, RegionSealed, RegionNotSealed, NoPrivilege, RegionNotReady for a
         damaged region, and the errors of lenders. So problems that are known now do not appear at a later touch.
@@ -152,7 +153,9 @@ class Region:
             fault_timeout_ms=fault_timeout_ms,
             congestion=congestion,
         )
-        return self._attach(mode, mapping, takeover=takeover, salvage=salvage)
+        attachment = self._attach(mode, mapping, takeover=takeover, salvage=salvage)
+        notebook_cells.remember(attachment.attachment_id, attachment)
+        return attachment
 
     def _attach(self, mode: Mode, mapping: _Mapping, *, takeover: bool, salvage: bool) -> Attachment:
         session = self._session
@@ -165,9 +168,10 @@ class Region:
                 lambda: coordinator.attach(self.name, mode, session.holder, takeover=takeover)
             )
         except AttachmentConflict:
-            if mode != "exclusive" or (kept := self._kept_by_arrays()) is None:
+            if mode != "exclusive" or (kept := self._left_by_earlier_cell()) is None:
                 raise
             kept.set_local(mapping.local_bytes)
+            session.attachments.add(kept)
             return kept
         self._info = opened.region
         lease = CoordinatorLease(session, opened, only)
@@ -233,7 +237,7 @@ class Region:
 
         Raises RegionInUse while attached, unless forced; TimedOut when a running lender does not release the memory.
         """
-        self._session.ask(self._session.coordinator.delete_region(self.name, force=force))
+        self._ask_without_dead_holders(lambda: self._session.coordinator.delete_region(self.name, force=force))
         self._session.ask(self._session.coordinator.await_deletion(self.name))
 
     def _place_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
@@ -254,10 +258,13 @@ class Region:
 
         return make_place
 
-    def _kept_by_arrays(self) -> Attachment | None:
-        """The attachment that arrays of this process keep open after its block, as in a notebook's earlier cell."""
-        found = (kept_by_arrays.get(held.attachment_id) for held in self.refresh().info.attachments)
-        return next((kept for kept in found if kept is not None and not kept.detached), None)
+    def _left_by_earlier_cell(self) -> Attachment | None:
+        """The attachment that an earlier cell of a notebook left open, or that arrays keep open after its block."""
+        for held in self.refresh().info.attachments:
+            for kept in (kept_by_arrays.get(held.attachment_id), notebook_cells.of_earlier_cell(held.attachment_id)):
+                if kept is not None and not kept.detached:
+                    return kept
+        return None
 
     def _ask_without_dead_holders(self, flow: Callable[[], Flow[Answer]]) -> Answer:
         """Send the request. On a conflict, detach processes that died on this machine and send it again."""

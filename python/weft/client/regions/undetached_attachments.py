@@ -88,4 +88,14 @@ def _flush(memory: RegionMemory, lease: Lease) -> None:
             file=sys.stderr,
             flush=True,
         )
+        _losing_processes.add(os.getpid())
         fail_at_exit()
+
+
+_losing_processes: set[int] = set()
+"""By process id, because a forked child does not inherit its parent's failure."""
+
+
+def has_lost_writes() -> bool:
+    """Whether this process could not store the writes of an attachment that was never detached."""
+    return os.getpid() in _losing_processes

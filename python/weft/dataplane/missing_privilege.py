@@ -1,0 +1,42 @@
+"""Explains failures of a process whose system calls cannot use remote pages.
+
+Without access to /dev/userfaultfd, the kernel reports only the faults of the program's own code. Most programs never
+notice, so nothing is printed until a call is affected.
+"""
+
+import errno
+import functools
+import sys
+from types import TracebackType
+from typing import Final
+
+from weft.model.errors import NoPrivilege
+from weft.model.remedy import ALLOW_PAGE_FAULTS
+
+_BAD_ADDRESS: Final = (
+    "weft: without access to /dev/userfaultfd, a system call fails on pages of a region that are not local. Call "
+    f"prefetch() on the range first, or pass a copy; or run once: {ALLOW_PAGE_FAULTS}"
+)
+
+
+def refuse_arrays(region: str) -> NoPrivilege:
+    """The error for `arrays`: NumPy takes a failed `read(2)` for the end of the file, and returns wrong data."""
+    return NoPrivilege(
+        f"this user's system calls cannot use region {region!r}, so numpy.fromfile would return wrong data in "
+        f"arrays(). If no array is read from or written to a file or socket, use arrays(file_io=False); otherwise "
+        f"run once: {ALLOW_PAGE_FAULTS}",
+        region=region,
+    )
+
+
+@functools.cache
+def explain_bad_addresses() -> None:
+    """Add the cause and the remedy to the traceback if the program exits with an uncaught EFAULT."""
+    previous = sys.excepthook
+
+    def explain(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+        if isinstance(error, OSError) and error.errno == errno.EFAULT:
+            error.add_note(_BAD_ADDRESS)
+        previous(kind, error, trace)
+
+    sys.excepthook = explain
