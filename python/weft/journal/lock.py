@@ -10,20 +10,22 @@ from weft.model.errors import JournalFailed, JournalLocked
 from weft.model.remedy import with_remedy
 from weft.runtime.closing import Closeable
 from weft.runtime.files import try_lock
+from weft.runtime.presence import Presence, holder_elsewhere
 
 
 class ProcessLock(Closeable):
     """Held from `take` to `close`. The file is never removed, because two processes could then lock two files."""
 
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, presence: Presence) -> None:
         self._descriptor = descriptor
+        self._presence = presence
 
     @classmethod
     def take(cls, path: Path) -> "ProcessLock":
         """Take the lock and record the process id. Raises `JournalLocked` naming the file and the other process."""
         try:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            is_ours = try_lock(descriptor)
+            is_ours = try_lock(descriptor) and holder_elsewhere(path) is None
         except OSError as error:
             raise _refused(path, error) from error
         if not is_ours:
@@ -43,10 +45,11 @@ class ProcessLock(Closeable):
         except OSError as error:
             os.close(descriptor)
             raise _refused(path, error) from error
-        return cls(descriptor)
+        return cls(descriptor, Presence(path))
 
     def close(self) -> None:
         if self._descriptor >= 0:
+            self._presence.close()
             os.close(self._descriptor)
             self._descriptor = -1
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from weft.runtime.files import try_lock
+from weft.runtime.presence import holder_elsewhere
 
 
 def adopt(folder: Path, remark: Callable[[str], None]) -> None:
@@ -31,7 +32,7 @@ def _is_unused(path: Path) -> bool:
     with contextlib.suppress(OSError):
         descriptor = os.open(path / "lock", os.O_RDONLY | os.O_CLOEXEC)
         try:
-            return try_lock(descriptor)
+            return try_lock(descriptor) and holder_elsewhere(path / "lock") is None
         finally:
             os.close(descriptor)
     return False

@@ -43,6 +43,7 @@ from weft.model.errors import (
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size, is_content_hash
 from weft.runtime.closing import Closeable
 from weft.runtime.files import sync_directory, try_lock
+from weft.runtime.presence import Presence, holder_elsewhere
 
 STORE_SPARE_BYTES: Final = 256 * MIB
 """Free space that objects leave on a disk, because a full disk breaks everything else on it."""
@@ -274,6 +275,7 @@ class Store(Closeable):
     def close(self) -> None:
         """Unlock the directory. Safe to repeat."""
         if self._descriptor >= 0:
+            self._presence.close()
             os.close(self._descriptor)
             self._descriptor = -1
 
@@ -283,7 +285,7 @@ class Store(Closeable):
             for folder in (self._objects, self._incoming):
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor = os.open(self.directory / "lock", os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            is_ours = try_lock(descriptor)
+            is_ours = try_lock(descriptor) and holder_elsewhere(self.directory / "lock") is None
         except OSError as error:
             raise Misconfigured(
                 f"objects cannot be kept in {self.directory}: {error.strerror}; give another place with --objects",
@@ -295,6 +297,7 @@ class Store(Closeable):
                 f"another process keeps objects in {self.directory}; give this one a place of its own with --objects",
                 variable="--objects",
             )
+        self._presence = Presence(self.directory / "lock")
         return descriptor
 
     def _find_objects(self) -> None:
@@ -487,7 +490,9 @@ class IncomingObject:
         if not self._open:
             return
         self._open = False
-        os.close(self._descriptor)
+        # NFS and FUSE report delayed write errors here. The descriptor is closed anyway, and the content is not needed.
+        with contextlib.suppress(OSError):
+            os.close(self._descriptor)
         # A file that cannot be removed now is removed when the store is next opened.
         with contextlib.suppress(OSError):
             self._store._disk.remove(self.path)  # noqa: SLF001 — as above.

@@ -33,6 +33,7 @@ from typing import Final, NamedTuple
 from weft.model.digest_encoding import sha3_hex
 from weft.model.errors import BlobDamaged, BlobMissing, LayerFailed, LayerUnknown, Misconfigured
 from weft.runtime.files import sync_directory, try_lock, write_synced
+from weft.runtime.presence import Presence, holder_elsewhere
 
 FILE_NAME: Final = "blobs.log"
 LOCK_NAME: Final = "lock"
@@ -90,6 +91,7 @@ class BlobLog:
                 lock = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 opened.callback(os.close, lock)
                 self._take_lock(lock, directory)
+                opened.callback(Presence(directory / "lock").close)
                 self._file = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 opened.callback(os.close, self._file)
                 self.size_bytes = self._begin()
@@ -211,7 +213,7 @@ class BlobLog:
             self.refuses = f"the disk failed in the middle of a record ({error.strerror}); restart the server"
 
     def _take_lock(self, lock: int, directory: Path) -> None:
-        if not try_lock(lock):
+        if not try_lock(lock) or holder_elsewhere(directory / "lock") is not None:
             raise Misconfigured(
                 f"{directory} is used by another witness; stop that one, or give this one its own directory",
                 variable="--data",

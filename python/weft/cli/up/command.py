@@ -25,6 +25,7 @@ from weft.cli.up.background import LOG_FILE, RunningLog, stop_running
 from weft.cli.up.discovery import OtherClusters, announce, watch_for_copies
 from weft.cli.up.joining import (
     Flags,
+    await_cluster,
     check_invitation,
     follow_coordinator,
     has_own_log,
@@ -35,6 +36,7 @@ from weft.cli.up.joining import (
 from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
+from weft.cli.up.own_scope import in_own_scope
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.dataplane import measure_memory
 from weft.model.constants import COORDINATOR_PORT
@@ -42,6 +44,7 @@ from weft.model.errors import WeftError
 from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.restarting import keep_running
 
 _OPTIONS = (
     click.option(
@@ -69,7 +72,11 @@ def up_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @click.command()
 @up_options
-@click.option("--foreground", is_flag=True, help="Stay, and end with Ctrl-C; for services and containers.")
+@click.option(
+    "--foreground",
+    is_flag=True,
+    help="Run in the foreground, and wait for the first machine if it starts later; for services and job scripts.",
+)
 @click.option("--again", is_flag=True, help="Return to the cluster of before, and fail if there was none.")
 @click.option("--ready-fd", type=int, hidden=True)
 def up(
@@ -94,7 +101,7 @@ def up(
                 f"{directory} has no settings of a cluster, so this would begin a new one; if they are on another "
                 "disk, mount it first; otherwise run `weft up` without --again"
             )
-        invited = parse_flags(flags)
+        invited = await_cluster(flags) if foreground else parse_flags(flags)
         pid = running_pid(directory)
         if pid is None:
             earlier_cluster.finish(directory)
@@ -117,7 +124,7 @@ def up(
             stop_running(directory, pass_on)
         earlier = config.read_machine(directory)
         if earlier is None and ready_fd is None:
-            _warn_of_container(directory)
+            _warn_of_first_start(directory, begins=invited is None)
         begins = invited is None and (earlier is None or earlier.coordinator is None) and not foreground
         others = OtherClusters() if begins and config.is_discovery_on(os.environ) else None
         try:
@@ -140,8 +147,10 @@ def up(
                 click.echo(line)
 
 
-def _warn_of_container(directory: Path) -> None:
-    """Say that what this machine is about to begin ends with its container."""
+def _warn_of_first_start(directory: Path, *, begins: bool) -> None:
+    """Warn if another user runs Weft here already, or if the data directory is lost with this container."""
+    if begins and (advice := config.advice_for_second_user(os.environ)) is not None:
+        click.echo(f"weft: this starts a second cluster, which you may not want. {advice}", err=True)
     if config.ends_with_container(directory):
         click.echo(
             f"weft: {directory} ends with this container, and the next one would begin another cluster: mount a volume "
@@ -196,11 +205,12 @@ def pass_on(line: str) -> None:
 
 def start_in_background(directory: Path) -> None:
     """Start `weft up --foreground` without this terminal, and wait until it is ready. Raises CommandFailed."""
+    scope = in_own_scope()
     reading, writing = os.pipe()
     with open(reading, "rb") as ready:  # noqa: PTH123 - it is a descriptor.
         try:
             subprocess.Popen(  # noqa: S603 - this Python and this program
-                [sys.executable, "-P", "-m", "weft.cli", "up", "--foreground", "--ready-fd", str(writing)],
+                [*scope, sys.executable, "-P", "-m", "weft.cli", "up", "--foreground", "--ready-fd", str(writing)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -269,7 +279,8 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
 
     def on_ready() -> None:
         if settings.coordinator is None and config.is_discovery_on(os.environ):
-            background.add(asyncio.create_task(announce(node, settings, tell)))
+            announcing = keep_running("announcing the cluster", lambda: announce(node, settings, tell))
+            background.add(asyncio.create_task(announcing))
             if has_own_log(directory):
                 background.add(asyncio.create_task(watch_for_copies(tell)))
         _notify_service_manager()

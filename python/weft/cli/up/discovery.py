@@ -32,6 +32,10 @@ _CLUSTERS_MAX: Final = 64
 _TRY_S: Final = 1.0
 
 
+class NoClusterYet(CommandFailed):
+    """The cluster to join does not answer, perhaps because its first machine has not started yet."""
+
+
 def find_cluster(secret: str) -> config.Invitation:
     """Find the coordinator of the cluster with this secret, and return how to join it. Raises CommandFailed."""
     found = search(_SEARCH_S, until=lambda one: one.is_of(secret))
@@ -42,7 +46,7 @@ def find_cluster(secret: str) -> config.Invitation:
             click.echo(f"weft: found the cluster of {announcement.node} at {url}")
             return config.Invitation(url, secret)
     others = f"; the clusters of {_names(found)} have other secrets" if found else ""
-    raise CommandFailed(
+    raise NoClusterYet(
         f"no cluster with this secret was found on the local network{others}. If `weft up` runs there, the network "
         "may keep machines from finding each other: add the address, as in --join SECRET@HOST"
     )

@@ -15,6 +15,7 @@ from typing import Final
 from weft.cli.failure import CommandFailed
 from weft.model.remedy import with_remedy
 from weft.runtime.files import try_lock
+from weft.runtime.presence import holder_elsewhere
 
 FOLDER: Final = "earlier"
 _LEAVING: Final = ".leaving"
@@ -94,7 +95,7 @@ def _lock_files(directory: Path, locks: ExitStack) -> None:
         for path in directory.glob(pattern):
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
             locks.callback(os.close, descriptor)
-            if not try_lock(descriptor):
+            if not try_lock(descriptor) or holder_elsewhere(path) is not None:
                 raise CommandFailed(
                     f"a coordinator or a node that `weft up` did not start uses {directory}; end it, or set "
                     "WEFT_DATA_DIR to another directory"

@@ -5,6 +5,8 @@ files are set aside, so the next cluster never gets an old secret or log.
 """
 
 import os
+import socket
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,13 +18,15 @@ from msgspec import Struct, structs
 from weft import config
 from weft.cli.failure import CommandFailed
 from weft.cli.up import earlier_cluster
-from weft.cli.up.discovery import find_cluster
+from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.client import connect as connect_to
 from weft.model.errors import Misconfigured, Unauthorized, WeftError
 from weft.model.sizes import parse_size
 
 _JOURNAL = "journal.sqlite"
+_HEAD_S = 600.0
+"""How long `--foreground --join` waits for the first machine, which a scheduler may start minutes later."""
 
 
 class Flags(Struct, frozen=True, kw_only=True):
@@ -56,6 +60,26 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     if text and "@" not in text and config.is_discovery_on(os.environ):
         return find_cluster(text)
     return config.parse_invitation(text)
+
+
+def await_cluster(flags: Flags) -> config.Invitation | None:
+    """As `parse_flags`, and wait for a cluster that is not there yet. Job scripts start all machines at once."""
+    ends_s, invited, has_said = time.monotonic() + _HEAD_S, None, False
+    while True:
+        try:
+            invited = invited or parse_flags(flags)
+            if invited is not None and not is_here(config.data_directory(os.environ), invited):
+                check_invitation(invited)
+            return invited
+        except (NoClusterYet, Misconfigured) as error:
+            # The name of a pod or a cloud machine gets its address only when that runs.
+            is_unresolved = isinstance(error.__cause__, socket.gaierror)
+            if time.monotonic() >= ends_s or not (isinstance(error, NoClusterYet) or is_unresolved):
+                raise
+            if not has_said:
+                click.echo(f"weft: waiting up to {_HEAD_S / 60:.0f} minutes for the cluster: {error.message}", err=True)
+            has_said = True
+            time.sleep(1)
 
 
 def is_here(directory: Path, invited: config.Invitation) -> bool:
@@ -113,7 +137,7 @@ def check_invitation(invited: config.Invitation) -> None:
         except WeftError as error:
             if not error.temporary:
                 return  # It answers, and its cluster is only about to be founded.
-            raise CommandFailed(
+            raise NoClusterYet(
                 f"no coordinator answers at {invited.url}; is `weft up` running there, and does its firewall let this "
                 "port through?"
             ) from error

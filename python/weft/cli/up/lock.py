@@ -4,7 +4,8 @@ The lock is a record lock, for which the kernel names the holder's process id. T
 0 for a process of another container, negative for one of another machine (NFS), and on some systems the number of an
 unrelated process here. So the holder also writes down the machine, the boot and the time at which it started, and
 `running_pid` returns a number only if a process here has the same. A signal to 0 or -1 would reach every process of
-the caller's job, or of the machine.
+the caller's job, or of the machine. A free lock proves nothing either, on a shared disk whose locks are local to each
+machine (`weft.runtime.presence`).
 """
 
 import errno
@@ -20,6 +21,7 @@ import msgspec
 from weft import config
 from weft.cli.failure import CommandFailed
 from weft.runtime.child_process import boot_id, start_ticks
+from weft.runtime.presence import Presence, holder_elsewhere
 
 LOCK_FILE: Final = "up.lock"
 _FLOCK: Final = "hh4xqqi4x"
@@ -57,9 +59,11 @@ class RunningLock:
                 raise _unusable(path, error) from error
             raise CommandFailed("weft is up on this machine already; `weft down` ends it") from error
         self._write_record(node)
+        self._presence = Presence(path)
 
     def release(self) -> None:
         """Release the lock."""
+        self._presence.close()
         os.close(self._descriptor)
 
     def _write_record(self, node: str) -> None:
@@ -80,13 +84,19 @@ def running_pid(directory: Path) -> int | None:
     path = directory / LOCK_FILE
     pid = lock_pid(directory)
     if pid is None:
+        if (elsewhere := holder_elsewhere(path)) is not None:
+            raise _out_of_reach(directory, f"the machine or container {elsewhere}")
         return None
     record = _read_record(path)
     # A holder that has only just taken the lock, or found the disk full, has not written its record.
     if pid >= _PID_MIN and (_is_process(pid, record) or _is_open_in(pid, path)):
         return pid
     host = "another machine" if record is None else f"the machine or container {record.host}"
-    raise CommandFailed(
+    raise _out_of_reach(directory, host)
+
+
+def _out_of_reach(directory: Path, host: str) -> CommandFailed:
+    return CommandFailed(
         f"weft runs with the data directory {directory} on {host}, out of reach from here: run this command there, "
         "or set WEFT_DATA_DIR here to a directory of its own"
     )

@@ -85,7 +85,9 @@ class _Child:
         assert self.process.stdout is not None
         markers = [one.encode() for one in (self.part.ready, self.part.waiting) if one is not None]
         while chunk := await self.process.stdout.read(1 << 16):
-            self._write(chunk)
+            # If nothing reads the pipe any more, the process blocks at its next line of output.
+            with contextlib.suppress(OSError):
+                self._write(chunk)
             self._tail = (self._tail + chunk)[-_TAIL_BYTES:]
             if any(marker in self._tail for marker in markers):
                 self.ready.set()
@@ -146,7 +148,11 @@ class Supervisor:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_LONGEST_S)
             began_s = clock()
-            children[place] = await self._start(child.part)
+            try:
+                children[place] = await self._start(child.part)
+            except OSError as error:
+                # The machine may be out of memory or processes just now. The next round tries again.
+                self._write(f"weft up: {name} could not be started: {error.strerror}\n".encode())
 
 
 async def _is_ready(child: _Child, stopped: "asyncio.Task[bool]") -> bool:
