@@ -280,7 +280,8 @@ def invariant_lenders_keep_generations(judge: Judge) -> None:
         if memory.held_bytes > machine.lend_bytes:
             raise BrokenError(f"{machine.name} holds {memory.held_bytes} bytes and lends {machine.lend_bytes}")
         for region_id, generation in memory.gates.items():
-            judge.grows("the gate", f"{region_id} on {machine.name}/{machine.incarnation}", generation)
+            place = f"{machine.name}/{machine.incarnation}/{memory.gates_closed[region_id]}"
+            judge.grows("the gate", f"{region_id} on {place}", generation)
 
 
 def invariant_lost_extents_stay_lost(judge: Judge) -> None:

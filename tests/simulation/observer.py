@@ -25,7 +25,8 @@ from weft.testing.network import Exchange
 LOGGED = frozenset({"POST /nodes", "POST /regions", "DELETE /nodes/", "POST /cluster", "attach", "detach"})
 """Requests that leave an event in the log whenever they succeed."""
 BEATS_PER_S_MAX = 40
-"""Answered heartbeats of one node within a second. A busy node sends about ten, and one in a loop hundreds."""
+"""Answered heartbeats of one node within a second, besides one for each batch, which may have news for it. A node in
+a loop sends hundreds."""
 
 
 class Observer:
@@ -44,6 +45,7 @@ class Observer:
         self.drops = 0
         self.floors_promised: dict[tuple[str, str], int] = {}
         self._machines, self._now_s = machines, now_s
+        self._beat_positions: dict[NodeId, int] = {}
         self._beats_s: defaultdict[NodeId, deque[float]] = defaultdict(lambda: deque(maxlen=BEATS_PER_S_MAX + 1))
         self._hosts = {host.place: host for host in hosts}
 
@@ -95,10 +97,12 @@ class Observer:
         self.heartbeat_count += 1
         state = host.state
         node_id = NodeId(exchange.request.target.split("/")[2])
-        beats_s = self._beats_s[node_id]
-        beats_s.append(self._now_s())
+        beats_s, position = self._beats_s[node_id], 0 if state is None else state.marks.position
+        if position == self._beat_positions.get(node_id):
+            beats_s.append(self._now_s())
+        self._beat_positions[node_id] = position
         if len(beats_s) > BEATS_PER_S_MAX and beats_s[-1] - beats_s[0] < 1.0:
-            self.breaches.append(f"{node_id} sent more than {BEATS_PER_S_MAX} heartbeats within a second")
+            self.breaches.append(f"{node_id} sent more than {BEATS_PER_S_MAX} heartbeats without news in a second")
         node = state.nodes.get(node_id) if state is not None else None
         if node is not None and node.status is NodeStatus.OFFLINE:
             self.breaches.append(f"{node_id} beat, was answered, and is still offline")

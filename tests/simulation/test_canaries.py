@@ -242,3 +242,8 @@ def _acknowledging_early(original: Callable[..., None]) -> Callable[..., None]:
         disk.lies = True
 
     return broken
+
+
+def test_heartbeats_in_a_loop_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(repair.ObjectRepair, "has_news", lambda *_: True)
+    assert "heartbeats without news" in first_violation(steps=20)

@@ -7,6 +7,7 @@ effect without an extent of the region. Releasing the last extent of a region fo
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -50,6 +51,8 @@ class LenderDouble:
         self.contents: dict[tuple[str, int], ExtentDouble] = {}
         self.held: dict[tuple[str, int], int] = {}
         self.gates: dict[str, int] = {}
+        self.gates_closed = Counter[str]()
+        """How often the last extent of each region was released. A later extent begins with a new gate."""
         self.served: list[Served] = []
         self.stock = stock
         self.steps = 0
@@ -152,6 +155,7 @@ class LenderDouble:
         self.contents.pop((region_id, index), None)
         if not any(held == region_id for held, _ in self.held):
             self.gates.pop(region_id, None)
+            self.gates_closed[region_id] += 1
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         """Do nothing: there is no transport to choose."""
