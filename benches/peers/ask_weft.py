@@ -8,8 +8,8 @@ from collections.abc import Callable
 import numpy as np
 
 from benches.peers.timing import FILLED, WALK_BYTES, Operation, beside, end_with_parent, finish, measure_all, operations
-from weft.dataplane import Peer
-from weft.dataplane.endpoint import Advert, Endpoint
+from weft.dataplane import Advert, Peer
+from weft.dataplane.endpoint import Endpoint
 
 SECRET = b"a bench's secret"
 

@@ -43,6 +43,7 @@ from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.restarting import keep_running
 from weft.runtime.system_clock import SystemClock
 
 
@@ -84,6 +85,7 @@ def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
             coordinator=_remembered_url() if remembered else coordinator,
             **flags,
         )
+        config.clean_native_settings(os.environ)
         _use_tls(settings)
         with contextlib.ExitStack() as stack:
             store = stack.enter_context(_open_store(settings)) if settings.objects is not None else None
@@ -99,9 +101,9 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, find
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     http = FollowingHttp(settings.url, find_url, AsyncHttpxHttp)
-    renewing = asyncio.create_task(_renew_certificate(), name="certificate")
+    renewing = asyncio.create_task(keep_running("watching the certificate", _renew_certificate), name="certificate")
     clock, logind = AsyncSystemClock(), Logind() if settings.lend_bytes else None
-    following = asyncio.create_task(logind.run(), name="logind") if logind is not None else None
+    following = asyncio.create_task(keep_running("watching logind", logind.run), name="logind") if logind else None
     try:
         await Agent(
             settings,

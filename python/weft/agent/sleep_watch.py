@@ -1,9 +1,10 @@
 """Moves a node's extents to other machines before its machine sleeps or shuts down.
 
 systemd-logind announces both on the system bus, whichever desktop or command asked for them, and waits while a process
-holds a *delay lock*: for 5 s, unless `InhibitDelayMaxSec` says otherwise (https://systemd.io/INHIBITOR_LOCKS). The
-network still works then, which it may not when the node gets SIGTERM. What has not moved by then stays in the sleeping
-machine's memory, and is served again when it wakes.
+holds a *delay lock*: for 5 s, unless `InhibitDelayMaxSec` says otherwise (https://systemd.io/INHIBITOR_LOCKS). Before a
+shutdown the network still works then, which it may not when the node gets SIGTERM. Before a suspend, NetworkManager
+disconnects on the same signal, so usually nothing moves. What has not moved stays in the sleeping machine's memory, and
+is served again when it wakes.
 """
 
 import asyncio
@@ -64,6 +65,11 @@ async def watch_sleep(
         if power.going_down.is_set():
             power.allow()
         await power.awake.wait()
+        if held_bytes and not heartbeats.moved.is_set():
+            status_log.remark(
+                "regions did not move before this machine slept, and were unavailable meanwhile (NetworkManager "
+                "disconnects at once); run `weft down` before a suspend, or create regions with replicas=2"
+            )
         heartbeats.resume_lending()
 
 

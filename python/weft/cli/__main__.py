@@ -92,8 +92,6 @@ def main() -> None:
             stream.reconfigure(errors="replace")
     clean_streams()
     warnings.showwarning = show_warning
-    # Commands copy pages themselves, which needs no privilege. `weft doctor` says what other programs lack.
-    warnings.filterwarnings("ignore", "this process lacks a privilege")
     if _COMPLETION_VARIABLE in os.environ:
         from weft.cli.completion import add_completion
 

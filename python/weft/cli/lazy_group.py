@@ -4,6 +4,7 @@ The modules of all commands take a quarter of a second to import, which is longe
 """
 
 import gc
+import sys
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from importlib import import_module
@@ -45,11 +46,10 @@ class LazyGroup(click.Group):
         if self._sections is None:
             super().format_commands(ctx, formatter)
             return
-        width = formatter.width - max(map(len, self._modules)) - 6
         for title, names in self._sections.items():
             commands = [(name, command) for name in names if (command := self.get_command(ctx, name)) is not None]
             with formatter.section(title):
-                formatter.write_dl([(name, command.get_short_help_str(width)) for name, command in commands])
+                formatter.write_dl([(name, command.get_short_help_str()) for name, command in commands])
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """The names of all commands, without importing any."""
@@ -61,7 +61,7 @@ class LazyGroup(click.Group):
             module, _, attribute = self._modules[cmd_name].partition(":")
             gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
             try:
-                self.add_command(getattr(import_module(module), attribute), cmd_name)
+                self.add_command(_with_whole_summaries(getattr(import_module(module), attribute)), cmd_name)
             finally:
                 gc.enable()
         return super().get_command(ctx, cmd_name)
@@ -79,3 +79,11 @@ class LazyGroup(click.Group):
             if len(args[0]) < _LETTERS_MIN or not near:
                 raise
             ctx.fail(f"{error.message} Did you mean {near[0]!r}?")
+
+
+def _with_whole_summaries(command: click.Command) -> click.Command:
+    """Make lists of commands wrap the first sentence of each help text, which click would truncate."""
+    command.short_help = command.get_short_help_str(limit=sys.maxsize)
+    for inner in getattr(command, "commands", {}).values():
+        _with_whole_summaries(inner)
+    return command

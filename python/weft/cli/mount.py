@@ -12,6 +12,7 @@ from typing import Final
 import click
 
 from weft.cli.connection import connect, coordinator_option
+from weft.cli.detach import detach
 from weft.cli.failure import CommandFailed
 from weft.client.mount import mount as show_files
 from weft.coordinator_client.coordinator_api import PATIENCE_S
@@ -26,8 +27,9 @@ _FUSE: Final = "/dev/fuse"
 @click.option(
     "--allow-other", is_flag=True, help="Let other users, and containers, use the files, as far as permissions allow."
 )
+@click.option("-d", "--background", is_flag=True, help="Return when the files are there; `umount FOLDER` removes them.")
 @coordinator_option
-def mount(what: tuple[str, ...], allow_other: bool, coordinator: str | None) -> None:
+def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinator: str | None) -> None:
     """Show regions and objects as files, until Ctrl-C or `umount`.
 
     FOLDER then has `regions/` and `objects/`; with a NAME, only the region of that name, or the objects whose names
@@ -39,6 +41,7 @@ def mount(what: tuple[str, ...], allow_other: bool, coordinator: str | None) -> 
     name, folder = what[0] if len(what) == 2 else None, Path(what[-1]).expanduser()
     if (obstacle := find_mount_obstacle()) is not None:
         raise CommandFailed(f"`weft mount` does not work here: {obstacle}")
+    ready = detach() if background else None
     ended = threading.Event()
 
     def end(_signal: int, _frame: FrameType | None) -> None:
@@ -49,8 +52,11 @@ def mount(what: tuple[str, ...], allow_other: bool, coordinator: str | None) -> 
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, end)
         with show_files(cluster, folder, name, allow_other=allow_other) as mounted:
-            click.echo(f"{folder} shows {name or 'regions/ and objects/'}; Ctrl-C or `umount {folder}` ends this")
+            keys = "" if background else "Ctrl-C or "
+            click.echo(f"{folder} shows {name or 'regions/ and objects/'}; {keys}`umount {folder}` ends this")
             sys.stdout.flush()
+            if ready is not None:
+                ready()
             while not ended.wait(_LOOKED_S) and not mounted.is_over:
                 pass
             if not mounted.unmount():

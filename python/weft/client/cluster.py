@@ -19,6 +19,7 @@ from weft.api.regions import RegionInfo, RegionList
 from weft.client.cache import PATIENCE_MS, Cache
 from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
+from weft.client.pickled_address import Origin, origin_of, url_from
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
 from weft.client.security import configure_tls, secret_bytes
@@ -26,6 +27,7 @@ from weft.client.session import Session
 from weft.client.transfers.member import Member, join
 from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.coordinator_client.http import SyncHttpxHttp
+from weft.coordinator_client.token_source import TokenSource
 from weft.model.grant import http_token
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
@@ -56,19 +58,21 @@ def connect(
     WEFT_TLS_CERT and the related variables, memory is reached over TLS. Raises BadArgument for an empty secret.
     """
     raise_open_files_limit()
+    config.clean_native_settings(os.environ)
     configure_tls(os.environ)
     key = secret_bytes(secret)
-    if token is None:
-        token = http_token(key) if key is not None else config.client_token(os.environ)
+    tokens = TokenSource(http_token(key) if token is None and key is not None else token)
     base_url = config.parse_web_address(url, "url") if url is not None else config.coordinator_url(os.environ)
-    return Cluster(
+    cluster = Cluster(
         SyncHttpxHttp(base_url),
         url=base_url,
         secret=key,
-        token=token,
-        holder=holder or f"{socket.gethostname()}:{os.getpid()}",
+        token=tokens.current,
+        holder=holder or None,
         patience_s=patience_s,
     )
+    cluster._given = (holder or None, token, patience_s)  # noqa: SLF001 - this is its constructor.
+    return cluster
 
 
 class Cluster(Session):
@@ -76,6 +80,9 @@ class Cluster(Session):
 
     Made by `connect`; tests create one with their own ports.
     """
+
+    _given: tuple[str | None, str | None, float] = (None, None, PATIENCE_S)
+    """The holder, token and patience that the program passed to `connect`."""
 
     @cached_property
     def objects(self) -> Objects:
@@ -199,14 +206,23 @@ class Cluster(Session):
         return self.ask(self.coordinator.health(patience_s))
 
     def __reduce__(self) -> tuple[object, ...]:
-        # A secret that the program gave is passed on. Otherwise the worker looks it up as its parent did.
-        return _reconnect, (self._url, self._secret, self._holder)
+        # What the program gave is passed on. The worker looks up the rest as its parent did.
+        return _reconnect, (self._url, self._secret, *self._given, origin_of(self._url, self._secret))
 
     def __repr__(self) -> str:
         return f"<Cluster at {self._url}>"
 
 
-def _reconnect(url: str, secret: bytes | None, holder: str) -> Cluster:
-    """Connect in the process that unpickles the cluster. A default holder name is replaced by one for this process."""
-    named = None if holder.startswith(f"{socket.gethostname()}:") else holder
-    return connect(url, secret=secret, holder=named)
+def _reconnect(
+    url: str,
+    secret: bytes | None,
+    holder: str | None,
+    token: str | None = None,
+    patience_s: float = PATIENCE_S,
+    origin: Origin | None = None,
+) -> Cluster:
+    """Connect in the process that unpickles the cluster. Pickles of earlier versions have three arguments."""
+    if holder is not None and holder.startswith(f"{socket.gethostname()}:"):
+        holder = None  # Earlier versions pickled the default name too.
+    url = url if origin is None else url_from(origin, url)
+    return connect(url, secret=secret, token=token, holder=holder, patience_s=patience_s)

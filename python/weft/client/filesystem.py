@@ -47,6 +47,15 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         super().__init__(url=url, secret=secret, token=token, **options)
         self._cluster: Cluster = connect(url, secret=secret, token=token)
 
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        """The name in a path, also as libraries write it: `weft:///data/a`, `weft://data//a`, `weft://./data/a`."""
+        if isinstance(path, list):
+            return [cls._strip_protocol(one) for one in path]
+        # pathlib turns `weft://` into `weft:/`.
+        steps = super()._strip_protocol(path).removeprefix("weft:/").split("/")
+        return "/".join(step for step in steps if step not in ("", "."))
+
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
         """What is in a folder, or the file itself. Raises FileNotFoundError."""
         folder = self._strip_protocol(path).strip("/")
@@ -236,6 +245,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             self._file_info(path)
             return self._cluster.open(path)
         if mode in ("wb", "xb"):
+            parse_object_name(path)  # Before anything is written; errors of `close` are often ignored.
             if mode == "xb" and self.exists(path):
                 raise FileExistsError(path)
             return _NewObject(self._cluster, path, is_stored_when_closed=autocommit)

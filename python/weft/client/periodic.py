@@ -1,7 +1,7 @@
 """Runs small periodic tasks, such as renewing a lease, in one daemon thread beside the program.
 
 A task is a function that returns the seconds until its next run, or None when it is finished. Tasks handle their own
-errors. An exception that escapes is a defect: it is logged, and ends only that task.
+errors. An exception that escapes is a defect: it is logged, and the task runs again after a pause.
 """
 
 import heapq
@@ -16,6 +16,8 @@ _log = logging.getLogger(__name__)
 
 # How long `stop` waits for a running task. The thread is a daemon and may outlive it.
 _STOP_S = 1.0
+# The pause after an exception. Giving up instead would let a lease expire under a running program.
+_AGAIN_S = 5.0
 
 
 class PeriodicTasks:
@@ -47,7 +49,7 @@ class PeriodicTasks:
             try:
                 again_s = task()
             except Exception:
-                _log.exception("a task of %s failed and will not run again", self._name)
-                continue
+                _log.exception("a task of %s failed, and runs again in %g s", self._name, _AGAIN_S)
+                again_s = _AGAIN_S
             if again_s is not None:
                 heapq.heappush(self._due, (time.monotonic() + again_s, order, task))

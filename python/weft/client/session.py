@@ -1,8 +1,10 @@
 """What regions, objects and members of one cluster share: the coordinator, the secret and an endpoint."""
 
 import os
+import socket
 import threading
 import weakref
+from collections.abc import Callable
 from typing import TypeVar
 
 from weft import config
@@ -32,8 +34,8 @@ class Session(Closeable):
         *,
         url: str,
         secret: bytes | None,
-        token: str | None,
-        holder: str,
+        token: str | Callable[[], str | None] | None,
+        holder: str | None,
         patience_s: float = PATIENCE_S,
         clock: SyncClock | None = None,
         chance: Chance | None = None,
@@ -66,8 +68,8 @@ class Session(Closeable):
 
     @property
     def holder(self) -> str:
-        """The holder's name in attachments made here."""
-        return self._holder
+        """The holder's name in attachments made here. The default names the current process, also in a forked child."""
+        return self._holder or f"{socket.gethostname()}:{os.getpid()}"
 
     @property
     def secret(self) -> bytes:

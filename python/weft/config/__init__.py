@@ -56,6 +56,8 @@ from weft.config.layers import (
     read_layer_settings,
 )
 from weft.config.machine import MachineSettings, node_name, read_machine, store_machine
+from weft.config.native_settings import clean_native_settings
+from weft.config.other_user import advice_for_second_user
 from weft.config.reading import clean, parse_path, path_of, text_of
 from weft.config.secret_files import read_text
 from weft.config.service_environment import settings_of, with_whole_paths

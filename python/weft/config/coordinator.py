@@ -135,7 +135,7 @@ def read_coordinator_settings(
             "set WEFT_SECRET or WEFT_TOKENS first, or bind to 127.0.0.1",
             variable="WEFT_SECRET",
         )
-    wanted = open_to_others or "LLORCH_API_TOKEN" in env or token_file is not None
+    wanted = open_to_others or "WEFT_TOKENS" in env or "LLORCH_API_TOKEN" in env or token_file is not None
     secret = given if given is not None else create_secret(directory)
     return CoordinatorSettings(
         host=bind_host,

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import re
 import secrets
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -21,6 +22,7 @@ SECRET_FILE: Final = "secret"  # noqa: S105 — the name of a file, not what is 
 SECRET_FILE_BYTES: Final = 32
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV})
 """What file systems without hard links answer, such as exFAT, and shared folders of virtual machines."""
+_ASSIGNMENT: Final = re.compile(r"^(export\s+)?(WEFT_TOKENS|LLORCH_API_TOKEN)=")
 TOKEN_LENGTH_MIN: Final = 32
 """The shortest token that other machines may use. 32 random bytes have 43 letters in base64 and 64 in hex."""
 
@@ -185,17 +187,28 @@ def read_tokens(env: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(
         token
         for variable in ("WEFT_TOKENS", "LLORCH_API_TOKEN")
-        for token in split_tokens(text_of(env, variable), variable)
+        for token in split_tokens(_unquoted_list(text_of(env, variable, with_quotes=True)), variable)
     )
 
 
 def read_token_file(path: Path) -> tuple[str, ...]:
-    """Read bearer tokens from a file, separated by commas or newlines. Raises `Misconfigured` if there are none."""
-    text = read_text(path, "LLORCH_API_TOKEN_FILE", is_private=False)
-    tokens = split_tokens(text.replace("\n", ","), "LLORCH_API_TOKEN_FILE")
+    """Read bearer tokens from a file, separated by commas or newlines. Raises `Misconfigured` if there are none.
+
+    It may be an environment file: lines that begin with # are comments, and the variable's name may precede a token.
+    """
+    text = read_text(path, "LLORCH_API_TOKEN_FILE", is_private=False, with_quotes=True)
+    # A token that was commented out must not stay valid with a # in front.
+    lines = [_ASSIGNMENT.sub("", line.strip()) for line in text.splitlines() if not line.lstrip().startswith("#")]
+    tokens = tuple(token for line in lines for token in split_tokens(_unquoted_list(line), "LLORCH_API_TOKEN_FILE"))
     if not tokens:
         raise Misconfigured(f"LLORCH_API_TOKEN_FILE: {path} holds no token", variable="LLORCH_API_TOKEN_FILE")
     return tokens
+
+
+def _unquoted_list(text: str) -> str:
+    """Remove quotes around a whole list, as in `"a,b"`. Those of `"a","b"` belong to its items."""
+    inner = clean(text)
+    return text if text[:1] and text[0] in inner and inner != text else inner
 
 
 def split_tokens(text: str, variable: str) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ path and the body have a field of the same name, the value goes to the path; pas
 """
 
 import difflib
+import os
 import re
 from collections.abc import Mapping
 from types import NoneType
@@ -19,11 +20,13 @@ from msgspec import Struct
 
 from weft.api.errors import INVALID_PARAMS, NO_SUCH_FIELD, VERSION_HEADER
 from weft.api.routes import PATH_HEADER, ROUTES, Route
+from weft.config import advice_for_second_user
 from weft.coordinator_client.interfaces import Request, Response
 from weft.model.errors import (
     BadArgument,
     Failed,
     InvalidField,
+    MissingToken,
     RouteNotFound,
     Unavailable,
     WeftError,
@@ -59,7 +62,7 @@ class ApiCall(Struct, Generic[T], frozen=True, kw_only=True):
 
 def as_request(call: ApiCall[Any], request_id: str, at: str | None = None) -> Request:
     """The HTTP request of a call."""
-    target = call.route.path.format_map({name: quote(value, safe="") for name, value in call.path.items()})
+    target = call.route.path.format_map({name: _segment(value) for name, value in call.path.items()})
     if call.query:
         target += "?" + urlencode(call.query)
     headers = {"accept": "application/json", "weft-request-id": request_id}
@@ -73,6 +76,11 @@ def as_request(call: ApiCall[Any], request_id: str, at: str | None = None) -> Re
         headers["content-type"] = "application/json"
         body = msgspec.json.encode(call.body)
     return Request(method=call.route.method, target=target, headers=headers, body=body, at=at)
+
+
+def _segment(value: str) -> str:
+    """A value as one segment of a path. Unescaped, `.` and `..` would address another route."""
+    return value.replace(".", "%2E") if value in (".", "..") else quote(value, safe="")
 
 
 def parse(call: ApiCall[T], response: Response) -> T:
@@ -119,6 +127,8 @@ def refusal(response: Response) -> WeftError:
     code = InvalidField.code if envelope.code == INVALID_PARAMS else envelope.code
     if code == RouteNotFound.code or NO_SUCH_FIELD in sentence:
         sentence += _differing_version(response)
+    if code == MissingToken.code:
+        sentence = advice_for_second_user(os.environ) or sentence
     return from_code(code, sentence, facts)
 
 

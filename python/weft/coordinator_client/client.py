@@ -26,6 +26,7 @@ from weft.coordinator_client.interfaces import AsyncClock, AsyncStreamingHttp, C
 from weft.coordinator_client.operations import AsyncOperations, Operations
 from weft.coordinator_client.retry import perform
 from weft.coordinator_client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
+from weft.coordinator_client.token_source import TokenSource
 from weft.model.errors import WeftError
 from weft.runtime.closing import Closeable
 
@@ -46,7 +47,7 @@ class Client(Operations, Closeable):
         clock: SyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
-        self._token = token if token is not None else config.client_token(os.environ)
+        self._token = TokenSource(token)
         self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
         self._url = url if http else _base_url(url)
         self._http = http or SyncHttpxHttp(_base_url(url))
@@ -58,7 +59,9 @@ class Client(Operations, Closeable):
 
     def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
-        flow = _call_flow(operation, values, body, self._token, self._patience_s if patience_s is None else patience_s)
+        flow = _call_flow(
+            operation, values, body, self._token.current(), self._patience_s if patience_s is None else patience_s
+        )
         return run(flow, self._http, self._clock, self._chance)
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
@@ -67,7 +70,7 @@ class Client(Operations, Closeable):
         Reconnects when a connection ends. Raises errors that last longer than the patience, and PositionCompacted when
         the log no longer reaches back that far.
         """
-        stream = EventStream(since, follow=follow, token=self._token)
+        stream = EventStream(since, follow=follow, token=self._token.current())
         last_received_s = self._clock.now_s()
         while True:
             try:
@@ -102,7 +105,7 @@ class AsyncClient(AsyncOperations):
         clock: AsyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
-        self._token = token if token is not None else config.client_token(os.environ)
+        self._token = TokenSource(token)
         self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
         self._url = url if http else _base_url(url)
         self._http = http or AsyncHttpxHttp(_base_url(url))
@@ -114,12 +117,14 @@ class AsyncClient(AsyncOperations):
 
     async def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
-        flow = _call_flow(operation, values, body, self._token, self._patience_s if patience_s is None else patience_s)
+        flow = _call_flow(
+            operation, values, body, self._token.current(), self._patience_s if patience_s is None else patience_s
+        )
         return await run_async(flow, self._http, self._clock, self._chance)
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
         """Yield every event after a position in the log; see `Client.events`."""
-        stream = EventStream(since, follow=follow, token=self._token)
+        stream = EventStream(since, follow=follow, token=self._token.current())
         last_received_s = self._clock.now_s()
         while True:
             try:

@@ -5,7 +5,7 @@ does no I/O. `weft.coordinator_client.retry` sends each request and retries it.
 answers, that time is added.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import NoneType
 from typing import Any, TypeVar
 
@@ -70,7 +70,7 @@ _DELETION_PAUSE_S = 0.05
 class CoordinatorApi:
     """The coordinator's operations, with an optional bearer token and a default deadline of `patience_s`."""
 
-    def __init__(self, token: str | None = None, patience_s: float = PATIENCE_S) -> None:
+    def __init__(self, token: str | Callable[[], str | None] | None = None, patience_s: float = PATIENCE_S) -> None:
         self._token = token
         self._patience_s = patience_s
 
@@ -424,7 +424,8 @@ class CoordinatorApi:
 
     def _ask(self, operation: str, reply: type[T], patience_s: float | None, *in_path: str, **rest: Any) -> Flow[T]:
         path = dict(zip(path_names(operation), in_path, strict=True))
-        call = ApiCall(operation=operation, reply=reply, path=path, token=self._token, **rest)
+        token = self._token() if callable(self._token) else self._token
+        call = ApiCall(operation=operation, reply=reply, path=path, token=token, **rest)
         limit_s = (self._patience_s if patience_s is None else patience_s) + call.wait_ms / 1000
         return (yield from perform(call, (yield from now()) + limit_s))
 

@@ -11,7 +11,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
-from weft.config import is_loopback, read_authorities
+from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable
 from weft.runtime.http_pool import HttpPool
@@ -172,10 +172,13 @@ def _settings(is_tls: bool) -> dict[str, Any]:
     }
 
 
+_LARGE_PACKETS = "; if small requests such as /health work, the network drops large packets: check the MTU"
+
+
 def remedy_without_answer(url: str) -> str:
     """What to do where nothing answers at a coordinator's URL."""
     if is_loopback(httpx.URL(url).host):
-        return "start one with `weft up`, or set WEFT_COORDINATOR"
+        return advice_for_second_user(os.environ) or "start one with `weft up`, or set WEFT_COORDINATOR"
     return "is Weft running on that machine, and is the port open to this one? If it moved, set WEFT_COORDINATOR"
 
 
@@ -208,6 +211,7 @@ def _failure(error: httpx.HTTPError | OSError, request: Request, url: str, timeo
         case httpx.TimeoutException():
             return TimedOut(
                 f"the coordinator at {url} did not answer {request.method} {request.target} in {timeout_s:.0f} s"
+                + ("" if is_loopback(httpx.URL(url).host) else _LARGE_PACKETS)
             )
         case _:
             return Disconnected(

@@ -9,12 +9,14 @@ coordinator, so idle clients can never push out nodes, however many there are. B
 (`weft.serve.request`).
 
 What if a client continues to send after it was refused? Up to a MiB is read and dropped, so that the client gets to
-reading the error.
+reading the error. What if it offers another protocol, as Java's HttpClient offers HTTP/2? The offer is ignored. The
+parser would skip the body of such a request, so its head is parsed again without the `Upgrade` header.
 """
 
 import asyncio
 from typing import Any, Final
 
+import httptools
 import msgspec
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
@@ -32,6 +34,7 @@ WATCH_SEND_MS_MAX: Final = 30_000
 
 _DROPPED_BYTES_MAX: Final = 1 << 20
 """How much of a refused request is still read. If the connection closed at once, the client might not see the error."""
+_INVALID: Final = "Invalid HTTP request received."
 
 
 class IdleConnections:
@@ -70,6 +73,8 @@ class Connection(HttpToolsProtocol):
         self._chunk_bytes = 0
         self._is_in_head = False
         self._is_too_large = False
+        self._head_again: bytes | None = None
+        """The head of a request that offers an upgrade, without the offer."""
         self._dropped_bytes = -1
         """Bytes received after a refusal; negative before one."""
         self._deadline: asyncio.TimerHandle | None = None
@@ -99,7 +104,8 @@ class Connection(HttpToolsProtocol):
             return
         self._chunk_bytes = len(data)
         self._unparsed_bytes += self._chunk_bytes
-        super().data_received(data)
+        self._unset_keepalive_if_required()
+        self._parse(data)
         if self.transport.is_closing() or self._dropped_bytes >= 0:
             return
         if self._unparsed_bytes > HEAD_BYTES_MAX:
@@ -126,6 +132,11 @@ class Connection(HttpToolsProtocol):
             # This stops the parser, and uvicorn then calls `send_400_response`.
             self._is_too_large = True
             raise _too_large()
+        if self.parser.should_upgrade() and (method := self.parser.get_method()) != b"CONNECT":
+            start = b"%b %b HTTP/%b\r\n" % (method, self.url, self.parser.get_http_version().encode())
+            lines = [b"%b: %b\r\n" % header for header in self.headers if header[0] != b"upgrade"]
+            self._head_again = b"".join([start, *lines, b"\r\n"])
+            return
         self.idle.remove(self)
         super().on_headers_complete()
 
@@ -137,7 +148,8 @@ class Connection(HttpToolsProtocol):
     def on_message_complete(self) -> None:
         """End a request."""
         self._unparsed_bytes = 0
-        super().on_message_complete()
+        if self._head_again is None:
+            super().on_message_complete()
 
     def send_400_response(self, msg: str) -> None:
         """Refuse invalid data, or a head that is too large."""
@@ -178,6 +190,22 @@ class Connection(HttpToolsProtocol):
     def _is_idle(self) -> bool:
         """Whether no request is running."""
         return self.cycle is None or self.cycle.response_complete
+
+    def _parse(self, data: bytes) -> None:
+        while data:
+            try:
+                self.parser.feed_data(data)
+                return
+            except httptools.HttpParserError:
+                self.logger.warning(_INVALID)
+                self.send_400_response(_INVALID)
+                return
+            except httptools.HttpParserUpgrade as upgrade:
+                head, self._head_again = self._head_again, None
+                if head is None:
+                    return
+                data = head + data[upgrade.args[0] :]
+                self.parser = httptools.HttpRequestParser(self)
 
     def _head_size_bytes(self) -> int:
         return len(self.url) + sum(len(name) + len(value) + 4 for name, value in self.headers)

@@ -11,6 +11,7 @@ import logging
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Final, Protocol, TypeVar
 
 from weft.agent.objects.plan import COPIES_AT_ONCE_MAX, ReplicaFinding, WantedCopy
@@ -18,7 +19,7 @@ from weft.agent.objects.staging import STAGING_SLOTS_MAX, Staging
 from weft.agent.objects.store import Store
 from weft.agent.objects.transfers import Transfers
 from weft.dataplane import Lender, Message, retry_transfer
-from weft.dataplane.object_messages import TOPIC, decode_request, encode, refusal
+from weft.dataplane.object_messages import TOPIC, Answer, decode_request, encode, refusal
 from weft.model.errors import Busy, Closed, ObjectCorrupt, ObjectNotFound, PeerInternal, WeftError
 from weft.model.ids import NodeId
 from weft.model.object import ObjectHash, chunk_count
@@ -70,36 +71,46 @@ class ObjectServer:
 
     def _receive(self) -> None:
         while not self._stopping.is_set():
-            if not self._free_workers.acquire(timeout=_LOOK_MS / 1_000):
-                continue
             try:
-                message = self._inbox.receive(_LOOK_MS)
+                if self._free_workers.acquire(timeout=_LOOK_MS / 1_000):
+                    self._dispatch_next()
+                    self._expire()
             except Closed:
-                self._free_workers.release()
                 return
-            if message is None or message.ticket is None:
-                self._free_workers.release()
-            else:
-                self._dispatch(message, message.ticket)
-            self._expire()
+            except Exception:
+                # The node stays online without this thread, and none of its objects could be read.
+                _log.exception("the object service met an unexpected error, and continues")
+                self._stopping.wait(_LOOK_MS / 1_000)
 
-    def _dispatch(self, message: Message, ticket: Ticket) -> None:
-        if message.topic != TOPIC:
-            self._free_workers.release()
-            self._inbox.refuse(ticket, "not_supported", f"this node does not know the topic {message.topic:#x}")
-            return
-        self._workers.submit(self._work, message, ticket)
+    def _dispatch_next(self) -> None:
+        """Pass the next message to the worker that the caller has reserved, or release that worker."""
+        is_passed = False
+        try:
+            message = self._inbox.receive(_LOOK_MS)
+            if message is None or message.ticket is None:
+                return
+            if message.topic != TOPIC:
+                detail = f"this node does not know the topic {message.topic:#x}"
+                self._inbox.refuse(message.ticket, "not_supported", detail)
+                return
+            self._workers.submit(self._work, message, message.ticket)
+            is_passed = True
+        finally:
+            if not is_passed:
+                self._free_workers.release()
 
     def _work(self, message: Message, ticket: Ticket) -> None:
         try:
-            self._answer(message, ticket)
+            self._answer(
+                ticket, lambda: self._transfers.handle(message.sender, decode_request(message.payload), ticket)
+            )
             self._serve_waiting()
         finally:
             self._free_workers.release()
 
-    def _answer(self, message: Message, ticket: Ticket) -> None:
+    def _answer(self, ticket: Ticket, handle: Callable[[], Answer | None]) -> None:
         try:
-            answer = self._transfers.handle(message.sender, decode_request(message.payload), ticket)
+            answer = handle()
         except WeftError as error:
             answer = refusal(error)
         except Exception as error:
@@ -110,9 +121,7 @@ class ObjectServer:
 
     def _serve_waiting(self) -> None:
         while (turn := self._transfers.next_waiting()) is not None:
-            answer = self._transfers.handle(turn.sender, turn.request, turn.reply_to)
-            if answer is not None:
-                self._inbox.answer(turn.reply_to, encode(answer))
+            self._answer(turn.reply_to, partial(self._transfers.handle, turn.sender, turn.request, turn.reply_to))
 
     def _expire(self) -> None:
         for late in self._transfers.expire():

@@ -46,8 +46,22 @@ def doctor(coordinator: str | None, as_json: bool) -> None:
         print_json({"ready": not blocked, "findings": findings})
     else:
         show(console(), findings)
-        click.echo(f"\nnot ready: {', '.join(blocked)}" if blocked else "\nthis machine is ready for Weft")
+        click.echo(f"\n{conclusion(findings)}")
     raise SystemExit(1 if blocked else 0)
+
+
+def conclusion(findings: list[Finding]) -> str:
+    """The last line. It says that the machine is ready only if nothing above it is missing."""
+    if blocked := [finding.name for finding in findings if finding.blocks]:
+        return f"not ready: {', '.join(blocked)}"
+    absent = [finding.name for finding in findings if finding.state == "missing"]
+    if not absent:
+        return "this machine is ready for Weft"
+    optional = ", ".join(name for name in absent if name != "coordinator")
+    rest = f"; optional and missing: {optional}" if optional else ""
+    if "coordinator" in absent:
+        return f"no cluster yet: this machine supports regions, and needs `weft up` or `weft up --join`{rest}"
+    return f"regions, caches and objects work on this machine{rest}"
 
 
 def examine(coordinator: str | None) -> list[Finding]:

@@ -55,7 +55,7 @@ def whole_hash(text: str) -> ObjectHash:
     try:
         return parse_object_hash(text)
     except InvalidField as error:
-        raise ObjectNotFound(f"no object is named {text!r}", hash=text) from error
+        raise _no_name(text) from error
 
 
 def no_object(text: str, digits_min: int) -> ObjectNotFound:
@@ -65,4 +65,14 @@ def no_object(text: str, digits_min: int) -> ObjectNotFound:
         return ObjectNotFound(
             f"no object is named {text!r}; if this is the beginning of a hash, give {wanted}", hash=text
         )
+    if re.fullmatch(r"[0-9a-fA-F]+", text) is None:
+        return _no_name(text)
     return ObjectNotFound(f"there is no object {text}: it was never put, or it was removed", hash=text)
+
+
+def _no_name(text: str) -> ObjectNotFound:
+    return ObjectNotFound(
+        f"no object is named {text!r}. A file gets a name only with `weft put FILE --name NAME`; without one, use the "
+        "hash that `put` returned (`weft object names` and `weft object list` show both)",
+        hash=text,
+    )

@@ -4,7 +4,7 @@ import os
 
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.security import configure_tls, secret_bytes
-from weft.config import create_secret, data_directory, find_secret, rdma_choice, text_of
+from weft.config import clean_native_settings, create_secret, data_directory, find_secret, rdma_choice, text_of
 from weft.dataplane import endpoint as dataplane
 from weft.dataplane import prepare_rdma
 from weft.dataplane.connector import Connector
@@ -53,6 +53,7 @@ def client_endpoint(*, name: str, secret: bytes, cluster_id: bytes) -> tuple[dat
 
 def transport_settings() -> tuple[str | None, str | None]:
     """The congestion control and the transport from the environment. Also starts RDMA if it is allowed."""
+    clean_native_settings(os.environ)
     congestion = text_of(os.environ, "WEFT_TCP_CONGESTION") or None
     transport = text_of(os.environ, "WEFT_TRANSPORT") or None
     if transport not in (None, *dataplane.TRANSPORTS):

@@ -29,6 +29,7 @@ from weft.receipts import SEED_BYTES, Domain, SigningKey
 from weft.receipts.optimistic import issue_optimistic
 from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Http, Random
+from weft.runtime.restarting import keep_running
 from weft.telemetry import Log, Metrics
 
 _IDENTITY: Final = "identity"
@@ -101,7 +102,7 @@ class Receipts:
 
     async def run(self) -> None:
         """Watch the other coordinators, and sign receipts while this one is the writer."""
-        watching = asyncio.create_task(self._watch_peers(), name="peers")
+        watching = asyncio.create_task(keep_running("pinging the committee", self._watch_peers), name="peers")
         try:
             await self._sign_all()
         finally:

@@ -35,10 +35,12 @@ from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
+from weft.core.object_repair_index import Need
 from weft.dashboard import PAGE
 from weft.journal import Journal
 from weft.model.errors import Unavailable
 from weft.model.ids import Position
+from weft.model.node import NodeStatus
 from weft.runtime.interfaces import Clock
 from weft.serve import Call, Content, Stream
 from weft.telemetry import Metrics
@@ -211,13 +213,14 @@ class OverviewHandlers:
         key = (state.marks.position, silent, frozenset(lost), troubles, lending)
         if self._nodes.key != key:
             nodes = list(state.nodes.values())
+            present = [node for node in nodes if node.status is not NodeStatus.OFFLINE and node.node_id not in silent]
             self._nodes = _Nodes(
                 key=key,
                 # JSON already, because encoding a thousand rows takes longer than all else here.
                 rows=msgspec.Raw(self._encode(describe_nodes(state, silent, lost, troubles, lending))),
                 online=sum(node.active for node in nodes) - len(lost),
-                lent_bytes=sum(node.lend_bytes for node in nodes),
-                held_bytes=sum(node.reserved_bytes for node in nodes),
+                lent_bytes=sum(node.lend_bytes for node in present),
+                held_bytes=sum(node.reserved_bytes for node in present),
             )
         return self._nodes
 
@@ -243,7 +246,8 @@ class OverviewHandlers:
             nodes_online=nodes.online,
             regions=len(state.regions),
             objects=len(state.objects) - replication.deleted_count,
-            objects_short=replication.under_replicated_count(),
+            # Also those for which no machine has room: they lack copies all the same.
+            objects_short=replication.count(Need.SHORT) + replication.count(Need.ABSENT),
             lent_bytes=nodes.lent_bytes,
             held_bytes=nodes.held_bytes,
             faults_per_s=round(self._faults.remote_faults_per_s, 1),

@@ -20,7 +20,7 @@ from weft.core.state import View
 from weft.model.commands import DeleteRegion, PlanRegion, SealRegion, UnsealRegion
 from weft.model.errors import CapacityExceeded
 from weft.model.events import RegionPlanned
-from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, spell_node_id
+from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, refuse_dot_segment, spell_node_id
 from weft.model.region import ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
 from weft.serve import Call
@@ -41,6 +41,7 @@ class RegionHandlers:
     async def plan_region(self, call: Call) -> RegionInfo:
         """POST /regions."""
         name = parse_region_name(call.body.name)
+        refuse_dot_segment(name)
         await self._reachability.settle()
         command = PlanRegion(
             name=name,

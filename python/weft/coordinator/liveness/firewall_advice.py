@@ -10,10 +10,19 @@ Failures: TypeAlias = Mapping[tuple[NodeId, NodeId], UnreachablePeer]
 """What each node said about each peer that it could not reach."""
 _NAMED_MAX: Final = 3
 """Nodes named in a sentence."""
+_LARGE_PACKETS: Final = "large packets"
+"""In the error of a node whose large probe alone got no answer (`rust/engine/src/calls/rpc.rs`)."""
+_MTU: Final = (
+    "An interface's MTU is larger than the path allows: lower it on both machines (`ip link set DEVICE mtu 1280`), "
+    "or run `sysctl -w net.ipv4.tcp_mtu_probing=2` there."
+)
 
 
-def describe(failures: Failures, left_out: frozenset[NodeId]) -> dict[NodeId, str]:
-    """For each node that others cannot reach, or that was cut off from all others: why, and what to do."""
+def describe(failures: Failures, left_out: frozenset[NodeId], stopped: frozenset[NodeId]) -> dict[NodeId, str]:
+    """For each node that others cannot reach, or that was cut off from all others: why, and what to do.
+
+    The `stopped` nodes have sent no heartbeat since they failed to answer, so no firewall is to blame.
+    """
     sources: dict[NodeId, list[NodeId]] = {}
     targets: dict[NodeId, list[NodeId]] = {}
     for source, target in failures:
@@ -26,16 +35,26 @@ def describe(failures: Failures, left_out: frozenset[NodeId]) -> dict[NodeId, st
             failure = failures[sources[node_id][0], node_id]
             troubles[node_id] = (
                 f"{_named(sources[node_id])} cannot reach {node_id} at {failure.address} ({failure.error}){effect}. "
-                f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with the address "
-                "that others reach."
+                + _remedy(node_id, failure.error, is_stopped=node_id in stopped)
             )
         else:
             failure = failures[node_id, targets[node_id][0]]
-            troubles[node_id] = (
-                f"{node_id} cannot reach {_named(targets[node_id])} ({failure.error}){effect}. Check the firewalls "
-                "between them."
-            )
+            remedy = _MTU if _LARGE_PACKETS in failure.error else "Check the firewalls between them."
+            if stopped.issuperset(targets[node_id]):
+                remedy = "They have stopped sending heartbeats too."
+            troubles[node_id] = f"{node_id} cannot reach {_named(targets[node_id])} ({failure.error}){effect}. {remedy}"
     return troubles
+
+
+def _remedy(node_id: NodeId, error: str, *, is_stopped: bool) -> str:
+    if is_stopped:
+        return "It has stopped sending heartbeats too: check that the machine is on, and run `weft up` there."
+    if _LARGE_PACKETS in error:
+        return _MTU
+    return (
+        f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with the address that "
+        "others reach."
+    )
 
 
 def _named(node_ids: Sequence[NodeId]) -> str:

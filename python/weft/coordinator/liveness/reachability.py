@@ -46,6 +46,8 @@ class Reachability:
         self._changes = changes
         self._clock = clock
         self._failures: dict[NodeId, Mapping[NodeId, UnreachablePeer]] = {}
+        self._failed_at_ms: dict[NodeId, int] = {}
+        """When some node last began to miss each node."""
         self._trying: set[NodeId] = set()
         """The nodes that report which peers they cannot reach. Those of earlier versions do not."""
         self._untried: dict[NodeId, int] = {}
@@ -61,6 +63,9 @@ class Reachability:
         failures = {NodeId(one.node_id): one for one in failed}
         if failures != self._failures.get(node_id, {}):
             self._version += 1
+            for target in failures.keys() - self._failures.get(node_id, {}).keys():
+                if target in self._writer.state.nodes:
+                    self._failed_at_ms[target] = self._clock.monotonic_ms()
             self._failures[node_id] = failures
             if not failures:
                 del self._failures[node_id]
@@ -87,15 +92,24 @@ class Reachability:
     def _judge(self) -> _Judgement:
         """What follows from the reports, made again only if something that it depends on has changed."""
         if not self._failures:
+            self._failed_at_ms.clear()
             return _ALL_WELL
         state, silent = self._writer.state, self._beats.silent()
-        key = (self._version, silent, state.marks.endpoints_generation)
+        stopped = frozenset(filter(self._has_stopped, self._failed_at_ms))
+        key = (self._version, silent, stopped, state.marks.endpoints_generation)
         if self._judged is None or self._judged[0] != key:
             current = self._current(silent)
             lenders = [node.node_id for node in state.nodes.values() if can_lend(node, silent) and node.lend_bytes]
             left_out = cut_off([Failure(*pair) for pair in current], lenders, self._joined_at_ms)
-            self._judged = (key, _Judgement(left_out, describe(current, left_out)))
+            self._judged = (key, _Judgement(left_out, describe(current, left_out, stopped)))
         return self._judged[1]
+
+    def _has_stopped(self, node_id: NodeId) -> bool:
+        """Whether a node has no heartbeat waiting here, and has sent none since others failed to reach it."""
+        heard = self._beats.heard.get(node_id)
+        return (
+            heard is not None and heard.at_ms <= self._failed_at_ms[node_id] and bool(self._beats.silence_ms(node_id))
+        )
 
     async def settle(self) -> None:
         """Wait until neighbours have tried every new address, or had the time for it."""
@@ -150,6 +164,7 @@ class Reachability:
 
     def _forget(self, node_id: NodeId) -> None:
         self._trying.discard(node_id)
+        self._failed_at_ms.pop(node_id, None)
         if self._failures.pop(node_id, None) is not None:
             self._version += 1
 

@@ -1,0 +1,19 @@
+"""Checks the variables that the native core reads by itself, and gives them the exact form that it expects."""
+
+from collections.abc import MutableMapping
+
+from weft.config.reading import path_of, text_of
+from weft.config.values import choice_of, is_set
+
+
+def clean_native_settings(env: MutableMapping[str, str]) -> None:
+    """Rewrite these variables in place, also for the programs that this one starts. Raises `Misconfigured`."""
+    is_tier_on = not text_of(env, "WEFT_COMPRESSED_TIER") or is_set(env, "WEFT_COMPRESSED_TIER")
+    cleaned = {
+        "WEFT_COMPRESSED_TIER": "on" if is_tier_on else "off",
+        "WEFT_COMPRESSION": choice_of(env, "WEFT_COMPRESSION", ("auto", "always", "off")),
+        "WEFT_CUDA_LIBRARY": str(path_of(env, "WEFT_CUDA_LIBRARY") or ""),
+    }
+    for variable, value in cleaned.items():
+        if env.get(variable, value) != value:
+            env[variable] = value
