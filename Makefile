@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-programs test-files test-rdma test-gpu check sim chaos bench bench-peers bench-caches scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-install test-programs test-files test-rdma test-gpu check sim chaos bench bench-peers bench-caches scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -210,6 +210,12 @@ $(LOWEST)/installed: pyproject.toml constraints.txt tests/lowest_versions.py $(B
 test-lowest: build $(LOWEST)/installed  ## the API, the journals and a whole cluster with the lowest versions declared
 	@echo "weft: tests with the lowest versions declared"
 	@$(LOWEST)/bin/python -m pytest -q tests/api tests/serve tests/conformance/test_journals.py tests/process/test_region_transfers.py
+
+# Without WHEEL=, this tests a wheel of the current profile, so that `make test-install` needs no release build.
+test-install: build $(BUILD)/tools  ## installs the wheel with only its declared dependencies on PYTHONS="3.11 … 3.15", and runs the README's programs on each
+	@test -n "$(WHEEL)" || { rm -rf $(BUILD)/wheel; \
+	  $(MATURIN) build --generate-stubs --profile $(PROFILE) --out $(BUILD)/wheel >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }; }
+	@$(PYTHON) -m tests.installation $(or $(WHEEL),$(BUILD)/wheel/*.whl) $(PYTHONS)
 
 # The programs, and what SQLite's test program is built with.
 PROGRAMS := ffmpeg g++ gawk git nodejs perl php-cli postgresql python3-sklearn r-base-core redis-server tcl-dev xz-utils

@@ -8,8 +8,7 @@ from collections.abc import Callable
 import numpy as np
 
 from benches.peers.timing import FILLED, WALK_BYTES, Operation, beside, end_with_parent, finish, measure_all, operations
-from weft.dataplane import Advert, Peer
-from weft.dataplane.endpoint import Endpoint
+from weft.dataplane.endpoint import Advert, Endpoint, Peer
 
 SECRET = b"a bench's secret"
 

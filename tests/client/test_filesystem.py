@@ -41,4 +41,4 @@ def test_outage_is_not_reported_as_absence(unreachable: WeftFileSystem, question
 
 def test_impossible_name_is_absent_without_asking(unreachable: WeftFileSystem) -> None:
     with pytest.raises(FileNotFoundError):
-        unreachable.open("a//b")
+        unreachable.open("a/../b")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.api_client import ApiClient, FakeLender, running_coordinator
+from tests.api_client import ApiClient, FakeLender, node_body, running_coordinator
 from tests.fakes import SECRET
 from weft.coordinator.writer.writer import internal_cause
 from weft.journal import SqliteJournal
@@ -374,3 +374,11 @@ async def test_copies_that_wait_for_silent_programs_do_not_keep_others_waiting(c
 
     assert await copied_after(5) == ["r1", "r2"]
     assert await copied_after(40) == ["r1", "r2", "r3"]
+
+
+@pytest.mark.parametrize("name", [".", ".."])
+async def test_name_that_no_url_can_address_is_refused(client: ApiClient, name: str) -> None:
+    await client.create_cluster(FakeLender(client, "a"))
+    bodies = {"/regions": {"name": name, "size_bytes": 4096}, "/caches": {"name": name}, "/nodes": node_body(name)}
+    for path, body in bodies.items():
+        assert "no URL could address it" in (await client("POST", path, body)).text

@@ -14,10 +14,11 @@ HOME = "/mnt/home"
 _DEVICE = Path("/dev/userfaultfd")
 
 
-def as_ordinary_user(*, may_serve_faults: bool) -> list[str]:
+def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> list[str]:
     """The words before such a command. It has a loopback of its own, on which nothing listens. Needs root.
 
-    With `may_serve_faults` the user may open /dev/userfaultfd, as after the `setfacl` of the recipe.
+    With `may_serve_faults` the user may open /dev/userfaultfd, as after the `setfacl` of the recipe. `python` is an
+    interpreter other than this one that the user must be able to run.
     """
     steps = ["ip link set lo up", "mount -t tmpfs -o mode=755 scratch /mnt", f"install -d -o {USER} {HOME}"]
     number = _DEVICE.stat().st_rdev
@@ -25,7 +26,13 @@ def as_ordinary_user(*, may_serve_faults: bool) -> list[str]:
         f"mknod -m 600 /mnt/device c {os.major(number)} {os.minor(number)}",
         f"chown {USER if may_serve_faults else 0} /mnt/device",
         f"mount --bind /mnt/device {_DEVICE}",
-        *_reveal([Path(sys.base_prefix), Path(sys.prefix), Path(weft.__file__).parents[2]]),
+        *_reveal(
+            [
+                Path(sys.base_prefix) if python is None else python.resolve().parents[1],
+                Path(sys.prefix),
+                Path(weft.__file__).parents[2],
+            ]
+        ),
         f"cd {HOME}",
         f'exec setpriv --reuid {USER} --regid {USER} --clear-groups env HOME={HOME} "$@"',
     ]

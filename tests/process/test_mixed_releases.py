@@ -18,7 +18,8 @@ from weft.cli.demo.crew import Child, Crew
 
 pytestmark = [pytest.mark.process, pytest.mark.long]
 
-BEFORE_COMPRESSION = "222fa45c"
+RELEASES = ("222fa45c", "c2a9732")
+"""The last one before links were compressed, and the latest."""
 _OF_THIS_RELEASE = {"WEFT_COMPRESSION": "always"}
 _REPLACE_PYTHON = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
 
@@ -44,9 +45,9 @@ class Mixed:
         self.start(name, "-m", "weft.agent", *lent, *own, earlier=earlier).line_with("lending", DEADLINE_S)
 
 
-@pytest.fixture
-def mixed() -> Iterator[Mixed]:
-    earlier = python_of(BEFORE_COMPRESSION)
+@pytest.fixture(params=RELEASES)
+def mixed(request: pytest.FixtureRequest) -> Iterator[Mixed]:
+    earlier = python_of(request.param)
     settings = {"WEFT_SECRET": secrets.token_hex(32), "WEFT_TRANSPORT": "tcp"}
     with Crew(settings, without=OWN_SETTINGS) as crew:
         yield Mixed(crew, start_coordinator(crew), earlier)

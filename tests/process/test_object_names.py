@@ -11,6 +11,7 @@ from typing import Any
 import fsspec
 import pytest
 
+import weft
 from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster, sha256_of
 from tests.process.test_objects import content_of
 from weft.client.filesystem import WeftFileSystem
@@ -37,7 +38,7 @@ def test_file_is_found_by_name_and_hash_prefix(one_node: ObjectCluster, tmp_path
     assert part.stdout == content_of(1, 100_000)[1000:2024]
     [listed] = json.loads(one_node.command("object", "names", "data", "--json").stdout)
     assert (listed["name"], listed["hash"], listed["size"]) == ("data/train.parquet", object_hash, 100_000)
-    assert one_node.command("get", "data/none").stderr == b"weft: no object is named 'data/none'\n"
+    assert one_node.command("get", "data/none").stderr.startswith(b"weft: no object is named 'data/none'. ")
 
 
 def test_name_moves_and_old_object_stays(one_node: ObjectCluster) -> None:
@@ -257,3 +258,25 @@ def test_shell_completion_offers_names_and_nodes(one_node: ObjectCluster) -> Non
     assert offered("weft get comp", 2) == ["complete/me"]
     assert offered("weft node drain ", 3) == ["a"]
     assert offered("weft sta", 1) == ["status"]
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_paths_work_as_data_libraries_write_them(one_node: ObjectCluster) -> None:
+    system = fsspec.filesystem("weft")
+    # DuckDB makes a folder, checks that it is empty, and joins paths with a slash of its own.
+    system.mkdir("weft://parts/")
+    assert system.ls("weft://parts/") == []
+    system.pipe("weft://parts//k=1/data.csv", b"a\n")
+    with fsspec.open("weft:///parts/k=1/data.csv", "a") as text:
+        text.write("b\n")
+    assert system.cat_file(str(Path("weft://parts/./k=1/data.csv"))) == b"a\nb\n"
+    assert one_node.cluster.get("weft://parts/k=1/data.csv") == b"a\nb\n"
+    with pytest.raises(weft.errors.InvalidField):
+        system.open("weft://parts/../x", "wb")
+
+
+def test_get_of_a_file_name_explains_names(one_node: ObjectCluster, tmp_path: Path) -> None:
+    (tmp_path / "a.npy").write_bytes(b"content")
+    one_node.cluster.put(tmp_path / "a.npy")
+    with pytest.raises(weft.errors.ObjectNotFound, match="weft put FILE --name NAME"):
+        one_node.cluster.get("a.npy")

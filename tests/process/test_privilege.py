@@ -15,18 +15,20 @@ pytestmark = pytest.mark.process
 _HIDE = 'mount --bind /dev/null /dev/userfaultfd && exec setpriv --bounding-set=-all --inh-caps=-all "$@"'
 
 
-def test_unprivileged_process_warns_once(pool: Pool) -> None:
+def test_unprivileged_process_gets_right_results_or_the_remedy(pool: Pool) -> None:
     if os.geteuid() != 0 or not shutil.which("setpriv") or not shutil.which("unshare"):
         pytest.skip("needs root, unshare and setpriv to take the privilege away from a process")
     program = str(PROGRAMS / "unprivileged.py")
     done = subprocess.run(
-        ["unshare", "-m", "bash", "-c", _HIDE, "bash", sys.executable, program],
+        ["unshare", "-m", "bash", "-c", _HIDE, "bash", sys.executable, "-W", "error", program],
         env=os.environ | {"WEFT_COORDINATOR": pool.url, "WEFT_SECRET": pool.secret},
         capture_output=True,
         text=True,
         timeout=DEADLINE_S,
         check=False,
     )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.split() == ["touched", "EFAULT", "prefetched", "saved"]
-    assert done.stderr.count("vm.unprivileged_userfaultfd=1") == 1
+    assert done.stdout.split() == ["touched", "EFAULT", "prefetched", "refused", "plain", "saved"], done.stderr
+    before, _, failure = done.stderr.partition("end of the quiet part")
+    assert before == "", "nothing is printed until a call is affected"
+    assert "Bad address" in failure
+    assert failure.count("vm.unprivileged_userfaultfd=1") == 1

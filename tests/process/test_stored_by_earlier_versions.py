@@ -48,6 +48,7 @@ def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
                 assert len(cluster.get(known["hash"])) == known["size"], "an object has another size"
             names = [[info.name, info.hash, info.size] for info in cluster.names()]
             assert names == answers.get("/names", [])
+            assert [[cache.name, cache.size_bytes] for cache in cluster.caches()] == answers.get("/caches", [])
 
         async def read(http: HttpxHttp) -> None:
             assert await blobs_of(emergency_layer(http, witness)) == [b"a blob", b"another blob"]

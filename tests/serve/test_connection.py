@@ -213,3 +213,22 @@ async def test_answer_has_date_header(app: App, connect: Connect) -> None:
     client = await connect()
     client.send(head(0))
     assert (await client.answer())[1]["date"].endswith(" gmt")
+
+
+@pytest.mark.parametrize(
+    "body", [b"content-length: 5\r\n\r\n12345", b"transfer-encoding: chunked\r\n\r\n5\r\n12345\r\n0\r\n\r\n"]
+)
+@pytest.mark.parametrize("protocol", [b"h2c", b"websocket"])
+async def test_offer_of_an_upgrade_is_ignored(connect: Connect, protocol: bytes, body: bytes) -> None:
+    request = b"POST / HTTP/1.1\r\nhost: x\r\nconnection: Upgrade, HTTP2-Settings\r\nupgrade: %b\r\n%b" % (
+        protocol,
+        body,
+    )
+    client = await connect()
+    client.send(request * 2)
+    answers = [await client.answer(), await client.answer()]
+    for index in range(len(request)):
+        client.send(request[index : index + 1])
+        await asyncio.sleep(0)
+    answers.append(await client.answer())
+    assert [(status, size) for status, _, size in answers] == [(200, b"5")] * 3

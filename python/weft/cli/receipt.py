@@ -143,6 +143,12 @@ def list_receipts(after: int, limit: int, client: Client, as_json: bool) -> None
 def committee(rotate: bool, replace: bool, client: Client, as_json: bool) -> None:
     """Show the coordinators that sign receipts, and their public key."""
     found = client.form_committee(replace=replace) if rotate or replace else client.show_committee()
+    if replace:
+        click.echo(
+            "weft: publish the new key. If the log was restored from a backup, receipts under it may repeat numbers "
+            "of receipts under the old key: identify a receipt by its key and its number",
+            err=True,
+        )
     if as_json:
         print_json(found, on_one_line=True)
         return

@@ -14,9 +14,11 @@ begin anew over its old work. Here only a coordinator's answer can mean absence;
 import contextlib
 import io
 import os
+import shutil
 import sys
 import warnings
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from datetime import datetime
 from pathlib import Path
@@ -33,6 +35,9 @@ from weft.client.objects.temporary_files import ScratchFile
 from weft.model.errors import InvalidField, ObjectNotFound
 from weft.model.object_name import parse_object_name
 
+_NEW_FOLDERS_MAX = 1_024
+"""Folders from `mkdir` that are remembered, so that they can be listed while they are empty."""
+
 _copied: ContextVar[list[tuple[str, str]] | None] = ContextVar("copied", default=None)
 """The sources and targets of the copies that a `mv` makes."""
 
@@ -46,6 +51,7 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
     def __init__(self, url: str | None = None, *, secret: str | None = None, token: str | None = None, **options: Any):
         super().__init__(url=url, secret=secret, token=token, **options)
         self._cluster: Cluster = connect(url, secret=secret, token=token)
+        self._new_folders: deque[str] = deque(maxlen=_NEW_FOLDERS_MAX)
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
@@ -65,7 +71,11 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
             name = f"{folder}/{step}" if folder else step
             inside[name, bool(slash)] = _folder(name) if slash else _file_of(named)
         if not inside and folder and not self._is_made(folder):
-            inside[folder, False] = self._file_info(folder)
+            try:
+                inside[folder, False] = self._file_info(folder)
+            except FileNotFoundError:
+                if folder not in self._new_folders:
+                    raise
         entries = [inside[key] for key in sorted(inside)]
         return entries if detail else list(dict.fromkeys(entry["name"] for entry in entries))
 
@@ -150,11 +160,13 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         """The same: an object never changes."""
         return self.created(path)
 
-    def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
-        """Do nothing: folders come with their files."""
+    def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:  # noqa: ARG002 - fsspec's
+        """Store nothing: folders come with their files. DuckDB lists a new folder before it writes to it."""
+        self._new_folders.append(self._strip_protocol(path))
 
-    def makedirs(self, path: str, exist_ok: bool = False) -> None:
-        """Do nothing: folders come with their files."""
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:  # noqa: ARG002 - fsspec's
+        """As `mkdir`."""
+        self.mkdir(path)
 
     def rmdir(self, path: str) -> None:
         """Remove an empty folder that was made in a mounted folder. Others go with their files."""
@@ -244,12 +256,15 @@ class WeftFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no
         if mode == "rb":
             self._file_info(path)
             return self._cluster.open(path)
-        if mode in ("wb", "xb"):
+        if mode in ("wb", "xb", "ab"):
             parse_object_name(path)  # Before anything is written; errors of `close` are often ignored.
             if mode == "xb" and self.exists(path):
                 raise FileExistsError(path)
-            return _NewObject(self._cluster, path, is_stored_when_closed=autocommit)
-        raise NotImplementedError(f"objects are read (rb) or written whole (wb), not opened with {mode!r}")
+            file = _NewObject(self._cluster, path, is_stored_when_closed=autocommit)
+            if mode == "ab":
+                file.copy_earlier_content(self.isfile)
+            return file
+        raise NotImplementedError(f"objects are read (rb), written (wb) or appended to (ab), not opened with {mode!r}")
 
     def _names(self, folder: str) -> Iterator[NameInfo]:
         """The names in a folder and below it that lead to an object. Others have lost theirs, and cannot be read."""
@@ -314,6 +329,14 @@ class _NewObject(io.BufferedRandom):
         self._failed = kind is not None
         super().__exit__(kind, error, trace)
 
+    def copy_earlier_content(self, exists: Callable[[str], bool]) -> None:
+        """Start with what the name has now, in order to append to it. If that fails, nothing is stored."""
+        self._failed = True
+        if exists(self._name):
+            with self._cluster.open(self._name) as earlier:
+                shutil.copyfileobj(earlier, self)
+        self._failed = False
+
     def close(self) -> None:
         """Store the object, unless the writing has failed."""
         if self.closed:
@@ -361,7 +384,9 @@ def _below(folder: str, name: str) -> str:
 
 def _file_of(named: NameInfo) -> dict[str, Any]:
     created = datetime.fromisoformat(named.named_at)
-    return {"name": named.name, "size": named.size or 0, "type": "file", "hash": named.hash, "created": created}
+    # pyarrow reads the time from `mtime`.
+    times = {"created": created, "mtime": created}
+    return {"name": named.name, "size": named.size or 0, "type": "file", "hash": named.hash, **times}
 
 
 def _folder(name: str) -> dict[str, Any]:

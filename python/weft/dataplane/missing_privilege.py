@@ -6,6 +6,7 @@ notice, so nothing is printed until a call is affected.
 
 import errno
 import functools
+import re
 import sys
 from types import TracebackType
 from typing import Final
@@ -13,6 +14,8 @@ from typing import Final
 from weft.model.errors import NoPrivilege
 from weft.model.remedy import ALLOW_PAGE_FAULTS
 
+_SHORT_WRITE: Final = re.compile(r"\d+ requested and \d+ written")
+"""What NumPy makes of EFAULT."""
 _BAD_ADDRESS: Final = (
     "weft: without access to /dev/userfaultfd, a system call fails on pages of a region that are not local. Call "
     f"prefetch() on the range first, or pass a copy; or run once: {ALLOW_PAGE_FAULTS}"
@@ -35,7 +38,7 @@ def explain_bad_addresses() -> None:
     previous = sys.excepthook
 
     def explain(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-        if isinstance(error, OSError) and error.errno == errno.EFAULT:
+        if isinstance(error, OSError) and (error.errno == errno.EFAULT or _SHORT_WRITE.fullmatch(str(error))):
             error.add_note(_BAD_ADDRESS)
         previous(kind, error, trace)
 

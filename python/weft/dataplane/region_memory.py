@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window, WindowExport
 from weft.dataplane.missing_privilege import explain_bad_addresses, refuse_arrays
 from weft.dataplane.rdma import RdmaRecord
+from weft.dataplane.region_errors import naming_region
 from weft.dataplane.saved_array import fetch_before_saving
 from weft.dataplane.stats import FaultStats
 from weft.model.errors import BadArgument, Closed, ReadOnly, StillExported
@@ -244,16 +245,19 @@ class RegionMemory(Closeable):
         finally:
             ArrayAllocator.restore(interface, before)
 
+    @naming_region
     def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
         """Read a range, and fetch missing pages. Raises PageUnavailable instead of a signal."""
         data = bytearray(self._checked_size(offset, size_bytes))
         self._open_window().read(offset, data, timeout_ms)
         return bytes(data)
 
+    @naming_region
     def read_into(self, offset: int, buffer: "Buffer", *, timeout_ms: int | None = None) -> int:
         """Fill a buffer from the range that starts at `offset`; returns the number of bytes."""
         return self._open_window().read(_checked_offset(offset), buffer, timeout_ms)
 
+    @naming_region
     def write(self, offset: int, data: "Buffer", *, timeout_ms: int | None = None) -> int:
         """Write bytes into the mapping; returns their number. The next `flush` sends them to the lenders.
 
@@ -263,6 +267,7 @@ class RegionMemory(Closeable):
         with self._writing():
             return window.write(_checked_offset(offset), data, timeout_ms)
 
+    @naming_region
     def prefetch(self, offset: int = 0, size_bytes: int | None = None, *, timeout_ms: int | None = None) -> int:
         """Fetch a range now, in large pieces. Raises PageUnavailable.
 
@@ -272,6 +277,7 @@ class RegionMemory(Closeable):
         wanted_bytes = self._size_bytes - offset if size_bytes is None else size_bytes
         return self._open_window().prefetch(offset, self._checked_size(offset, wanted_bytes), timeout_ms)
 
+    @naming_region
     def flush(self, *, timeout_ms: int | None = None) -> int:
         """Send every dirty page to its lender and return the number of bytes. They then survive this process.
 
@@ -280,6 +286,7 @@ class RegionMemory(Closeable):
         """
         return self._open_window().flush(timeout_ms)
 
+    @naming_region
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
         """Give the memory of a range back to this machine; returns the number of bytes. A touch fetches it again.
 
@@ -396,6 +403,7 @@ class RegionMemory(Closeable):
         peers = [(name, host, port, _rdma_fields(record)) for name, host, port, record in lenders]
         self._open_window().set_layout(bands, replicas, copies, peers)
 
+    @naming_region
     def set_local(self, local_bytes: int | None) -> None:
         """Change how much of the region may be in this machine's memory; None for half of what is free."""
         self._open_window().set_local(local_bytes)

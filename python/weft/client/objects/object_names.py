@@ -50,6 +50,11 @@ def find_object(coordinator: CoordinatorApi, text: str) -> Flow[ObjectHash]:
     return whole_hash(text)
 
 
+def without_scheme(text: str) -> str:
+    """The name in a `weft://` path, as pandas and DuckDB take it; any other text as it is."""
+    return text.removeprefix("weft://").lstrip("/") if text.startswith("weft://") else text
+
+
 def whole_hash(text: str) -> ObjectHash:
     """The text as the whole hash of an object. Raises ObjectNotFound if it cannot be one."""
     try:

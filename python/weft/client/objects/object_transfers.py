@@ -37,7 +37,14 @@ from weft.client.objects.object_content import (
     ProgressCounter,
     open_content,
 )
-from weft.client.objects.object_names import BEGINNING_MIN, HASH_DIGITS, find_object, no_object, whole_hash
+from weft.client.objects.object_names import (
+    BEGINNING_MIN,
+    HASH_DIGITS,
+    find_object,
+    no_object,
+    whole_hash,
+    without_scheme,
+)
 from weft.client.objects.object_reader import ObjectReader, StoredFile
 from weft.client.session import Session
 from weft.coordinator_client.flow import Flow, Pause, now
@@ -96,7 +103,7 @@ class Objects:
         """
         if name is not None:
             # A wrong name is refused before a long transfer.
-            parse_object_name(name)
+            name = parse_object_name(without_scheme(name))
         stored = self._put_content(content, replicas, progress)
         if name is not None:
             self._session.ask(self._session.coordinator.name_object(name, stored.object_hash))
@@ -214,7 +221,7 @@ class Objects:
         """
         after = ""
         while True:
-            page = self._session.ask(self._session.coordinator.names(under, after=after))
+            page = self._session.ask(self._session.coordinator.names(without_scheme(under), after=after))
             yield from (one for one in page.names if not one.is_folder and not one.name.startswith(f"{OWN_FOLDER}/"))
             if page.next is None:
                 return
@@ -226,7 +233,7 @@ class Objects:
         With a name, the name is removed, and its object is deleted unless it has another name. A beginning of a hash is
         not enough: the name of an object that was removed before could be the beginning of another object's hash.
         """
-        coordinator = self._session.coordinator
+        coordinator, object_hash = self._session.coordinator, without_scheme(object_hash)
         try:
             self._session.ask(coordinator.unname_object(parse_object_name(object_hash), with_object=True))
         except (InvalidField, NotFound):
@@ -240,7 +247,7 @@ class Objects:
 
     def locate(self, object_hash: str) -> ObjectInfo:
         """An object and its holders, by name, hash or the first 16 digits of the hash. Raises `ObjectNotFound`."""
-        name = self._session.ask(find_object(self._session.coordinator, object_hash))
+        name = self._session.ask(find_object(self._session.coordinator, without_scheme(object_hash)))
         try:
             return self._session.ask(self._session.coordinator.object(name))
         except ObjectNotFound as error:

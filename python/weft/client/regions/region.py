@@ -25,6 +25,7 @@ from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.coordinator_client.flow import Flow
 from weft.dataplane import RegionMemory
+from weft.dataplane.region_errors import name_region
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import (
     AttachmentConflict,
@@ -214,8 +215,9 @@ class Region:
             attachment = Attachment(
                 memory, lease, attachment_id=opened.attachment_id, generation=opened.generation, peers=lenders
             )
-        except BaseException:
+        except BaseException as error:
             release_quietly(lease)
+            name_region(error, self.name)
             raise
         session.attachments.add(attachment)
         if (pages := memory.private_pages()) is not None:

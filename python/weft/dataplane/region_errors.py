@@ -1,0 +1,42 @@
+"""Adds the region's name, and a remedy, to errors of the native core, which knows regions only by their ids."""
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
+
+from weft.model.errors import WeftError
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+_REMEDIES: Final = {
+    "extent_lost": "Save what is left with attach(salvage=True), or create the region again; replicas=2 prevents this",
+    "stale_generation": "Another program has taken the region over; detach(flush=False), then attach it again",
+    "unreachable": "`weft status` shows which machines are down; try again when the lender is back",
+    "timed_out": "`weft status` shows which machines are down; try again when the lender is back",
+}
+
+
+def naming_region(method: Method) -> Method:
+    """Make the errors of a method name the `region` of its object."""
+
+    @wraps(method)
+    def named(memory: Any, *given: Any, **options: Any) -> Any:
+        try:
+            return method(memory, *given, **options)
+        except WeftError as error:
+            name_region(error, memory.region)
+            raise
+
+    return cast("Method", named)
+
+
+def name_region(error: BaseException, region: str) -> None:
+    """Rewrite the message of one of Weft's errors, unless it names the region already."""
+    if not isinstance(error, WeftError):
+        return
+    if f"region {region!r}" in error.message or f"region {region} " in error.message:
+        return
+    remedy = _REMEDIES.get(error.code)
+    error.message = f"region {region!r}: {error.message}" + (f". {remedy}" if remedy else "")
+    error.args = (error.message,)
+    error.facts.setdefault("region", region)

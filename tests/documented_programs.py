@@ -1,0 +1,97 @@
+"""Runs the programs of the README or of the recipes after `weft up`, with warnings as errors.
+
+    python tests/documented_programs.py readme|recipes
+
+It imports only the standard library, so that it also runs where nothing but Weft's wheel is installed.
+"""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+PROGRAM = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+DEADLINE_S = 90.0
+ROLES = {"send-buffers-between-programs": ("receiver", "sender")}
+"""Recipes that run twice at the same time, with these arguments. The second starts when the first has printed."""
+
+
+def start(*command: str | Path) -> subprocess.Popen[str]:
+    return subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    )
+
+
+def finish(what: str, process: subprocess.Popen[str]) -> str:
+    """Return the output of a process that must succeed. A warning in a thread or a finalizer shows only on stderr."""
+    try:
+        output, errors = process.communicate(timeout=DEADLINE_S)
+    finally:
+        process.kill()
+    assert (process.returncode, errors) == (0, ""), f"{what}: status {process.returncode}\n{output}{errors}"
+    return output
+
+
+@contextmanager
+def cluster(folder: Path) -> Iterator[None]:
+    for name in [name for name in os.environ if name.startswith(("WEFT_", "COORDINATOR_", "PYTHON"))]:
+        del os.environ[name]
+    # On one machine, programs would otherwise map the lender's memory and take no faults.
+    os.environ.update(WEFT_DATA_DIR=str(folder / "data"), WEFT_DISCOVERY="off", WEFT_TRANSPORT="tcp")
+    os.environ.update(PYTHONWARNINGS="error", PYTHONUNBUFFERED="1", PYTHONPYCACHEPREFIX=str(folder / "compiled"))
+    os.chdir(folder)
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    weft = Path(sys.executable).with_name("weft")
+    subprocess.run([weft, "up", "--lend", "800MiB", "--port", str(port)], check=True, stdout=subprocess.DEVNULL)
+    try:
+        finish("weft status", start(weft, "status"))
+        yield
+    finally:
+        subprocess.run([weft, "down", "--force"], check=True, stdout=subprocess.DEVNULL)
+    log = (folder / "data" / "up.log").read_text()
+    assert not re.search(r"Warning|Traceback", log), log
+
+
+def run_readme() -> Iterator[str]:
+    for number, program in enumerate(PROGRAM.findall((ROOT / "README.md").read_text()), start=1):
+        name = f"program {number} of the README"
+        expected = re.findall(r"print\(.*\)\s+# (\S+)", program)
+        printed = finish(name, start(sys.executable, "-c", program)).split()
+        assert printed == expected, f"{name} printed {printed}, and its comments say {expected}"
+        yield name
+
+
+def run_recipes() -> Iterator[str]:
+    for page in sorted((ROOT / "docs" / "recipes").glob("*.md")):
+        for number, program in enumerate(PROGRAM.findall(page.read_text()), start=1):
+            name, path = f"program {number} of {page.name}", Path("recipe.py")
+            path.write_text(program)
+            if (roles := ROLES.get(page.stem)) is None:
+                printed = finish(name, start(sys.executable, path))
+            else:
+                with start(sys.executable, path, roles[0]) as first:
+                    assert first.stdout is not None
+                    first.stdout.readline()
+                    try:
+                        printed = finish(name, start(sys.executable, path, roles[1]))
+                    except BaseException:
+                        first.kill()
+                        raise
+                    printed += finish(name, first)
+            assert printed, f"{name} printed nothing"
+            assert ": False" not in printed, f"{name} failed a check of its own: {printed}"
+            yield name
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as temporary, cluster(Path(temporary)):
+        for part in sys.argv[1:]:
+            for done in {"readme": run_readme, "recipes": run_recipes}[part]():
+                print(f"{done}: ok", flush=True)

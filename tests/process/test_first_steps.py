@@ -1,0 +1,97 @@
+"""Job scripts on several machines: a late first machine, shared directories, pickles, and a path with a wrong MTU."""
+
+import os
+import secrets
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.process.machines import DEADLINE_S, Machine, machines
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+SEND = """
+import pickle, sys, weft
+cluster = weft.connect()
+region = cluster.region("sent", size="2MiB")
+with region.attach("exclusive") as memory:
+    memory.write(0, b"from ada")
+pickle.dump((region.seal(), cluster.cache("sent")), open(sys.argv[1], "wb"))
+"""
+RECEIVE = """
+import pickle, sys
+region, cache = pickle.load(open(sys.argv[1], "rb"))
+with region.attach("read") as memory, cache:
+    print(memory.read(0, 8).decode(), cache.name, region.refresh().info.attachments[0].holder.split(":")[0])
+"""
+LOCAL_LOCKS = """
+import fcntl, runpy, struct
+fcntl.flock = fcntl.lockf = lambda *_: None
+fcntl.fcntl = lambda *_: struct.pack("hh4xqqi4x", fcntl.F_UNLCK, 0, 0, 0, 0)
+runpy.run_module(__import__("sys").argv.pop(1), run_name="__main__")
+"""
+"""Runs a module for which every file lock is free, as on NFS with `nolock`."""
+
+
+def test_worker_waits_for_the_first_machine_and_unpickles_its_region(tmp_path: Path) -> None:
+    secret, sent = secrets.token_hex(32), str(tmp_path / "sent")
+    with machines(tmp_path, "ada", "bob", "cyd") as (ada, bob, cyd):
+        join = f"exec weft up --foreground --lend 64MiB --join {secret}@{ada.address} 2>&1"
+        with bob.start("sh", "-c", join) as worker:
+            try:
+                assert worker.stdout is not None
+                assert "waiting up to 10 minutes" in worker.stdout.readline()
+                ada.run("env", f"WEFT_SECRET={secret}", "weft", "up", "--lend", "64MiB")
+                assert any("weft node bob lending" in line for line in worker.stdout)
+                ada.run("env", f"WEFT_SECRET={secret}", sys.executable, "-c", SEND, sent)
+                assert bob.run(sys.executable, "-c", RECEIVE, sent) == "from ada sent bob\n"
+                # This machine has joined nothing, so it goes to the sender's address.
+                received = cyd.run("env", f"WEFT_SECRET={secret}", sys.executable, "-c", RECEIVE, sent)
+                assert received == "from ada sent cyd\n"
+            finally:
+                worker.kill()
+
+
+def test_directory_in_use_is_refused_although_its_locks_are_free(tmp_path: Path) -> None:
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]
+        data = ada.home / ".local" / "share" / "weft"
+        for arguments, expected in (
+            (("weft.cli", "up", "--join", invitation), "on the machine or container ada"),
+            (("weft.cli", "down", "--forget"), "on the machine or container ada"),
+            (("weft.coordinator",), "another coordinator on the same data directory"),
+            (("weft.agent", "--name", "ada", "--lend", "64MiB"), "another process keeps objects"),
+        ):
+            done = bob.try_run("env", f"WEFT_DATA_DIR={data}", sys.executable, "-c", LOCAL_LOCKS, *arguments)
+            assert done.returncode != 0
+            assert expected in done.stderr
+        assert (data / "journal.sqlite").exists()
+        assert not (data / "earlier").exists()
+
+
+def send_jumbo_frames(machine: Machine) -> None:
+    """The bridge drops what exceeds 1,500 bytes, once the kernel no longer passes on whole bursts of segments."""
+    machine.run("ip", "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1")
+
+
+def test_status_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        send_jumbo_frames(ada)
+        send_jumbo_frames(bob)
+        invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]
+        bob.run("weft", "up", "--lend", "64MiB", "--join", invitation)
+        wait_until(lambda: "MTU" in ada.run("weft", "status"), deadline_s=DEADLINE_S)
+
+
+def test_background_mount_returns_when_it_is_ready_or_has_failed(tmp_path: Path) -> None:
+    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
+        pytest.skip("needs /dev/fuse")
+    with machines(tmp_path, "ada") as (ada,):
+        ada.run("weft", "up", "--lend", "64MiB")
+        (ada.home / "pool").mkdir()
+        listed = ada.run("sh", "-ec", "weft mount --background pool >/dev/null; ls pool; umount pool")
+        assert listed.split() == ["objects", "regions"]
+        failed = ada.try_run("weft", "mount", "--background", "missing")
+        assert (failed.returncode, "missing" in failed.stderr) == (1, True)

@@ -1,0 +1,24 @@
+"""The README's user has no privilege and no access to /dev/userfaultfd. Every warning is a failure."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests import documented_programs
+from tests.process.ordinary_user import as_ordinary_user
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+
+def test_readme_and_recipes_run_without_privilege() -> None:
+    if os.geteuid() == 0 and not all(map(shutil.which, ("ip", "setpriv", "unshare"))):
+        pytest.skip("root needs ip, setpriv and unshare to become an ordinary user")
+    user = as_ordinary_user(may_serve_faults=False) if os.geteuid() == 0 else []
+    command = [*user, sys.executable, documented_programs.__file__, "readme", "recipes"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=380, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    pages = [documented_programs.ROOT / "README.md", *(documented_programs.ROOT / "docs" / "recipes").glob("*.md")]
+    assert done.stdout.count(": ok\n") == sum(page.read_text().count("```python") for page in pages)
