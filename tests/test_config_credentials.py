@@ -1,6 +1,7 @@
 """Tokens and the native core's settings, as files and environment files hold them."""
 
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -72,3 +73,11 @@ def test_second_user_is_told_who_runs_weft(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     assert "`weft join`, run by" in (config.advice_for_second_user(env, tmp_path) or "")
     assert config.advice_for_second_user(env | {"WEFT_SECRET": "known"}, tmp_path) is None
+
+
+@pytest.mark.parametrize("secret", ["0f" * 32, "two/lines+\nof=base64", "pa$$ w\"o@rd#'"])
+def test_invitation_passes_through_a_shell(secret: str) -> None:
+    text = config.write_invitation(secret, "10.0.0.1", 8080)
+    assert shlex.quote(text) == text
+    assert config.parse_invitation(text).secret == secret
+    assert (secret in text) == secret.isalnum()

@@ -80,7 +80,7 @@ def test_agent_that_reports_fences_too_early_is_detected(monkeypatch: pytest.Mon
     # An early report shows only while a fence is being raised, so every fence takes a second.
     monkeypatch.setattr(LenderDouble, "raise_generation", slowly)
     monkeypatch.setattr(Holdings, "generation", property(lambda holdings: holdings._target_generation))
-    assert "still let" in first_violation()
+    assert "still let" in first_violation(first_seed=4)
 
 
 def test_disk_that_acknowledges_before_sync_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -43,6 +43,7 @@ from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
+from weft.runtime.presence import Presence
 from weft.runtime.restarting import keep_running
 from weft.runtime.system_clock import SystemClock
 
@@ -89,6 +90,8 @@ def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
         _use_tls(settings)
         with contextlib.ExitStack() as stack:
             store = stack.enter_context(_open_store(settings)) if settings.objects is not None else None
+            if store is not None:
+                stack.callback(Presence(store.directory / "lock").close)
             asyncio.run(_run(settings, store, gpus, _remembered_url if remembered else lambda: settings.url))
     except WeftError as error:
         click.echo(f"weft node: {error}", err=True)

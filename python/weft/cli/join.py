@@ -12,6 +12,7 @@ import click
 
 from weft import config
 from weft.cli.connection import with_cluster
+from weft.cli.failure import CommandFailed
 from weft.cli.up.messages import invitation_lines, tls_lines
 from weft.client import Cluster
 from weft.dataplane.own_address import own_address
@@ -26,6 +27,10 @@ from weft.model.constants import COORDINATOR_PORT
 def join(cluster: Cluster, lend: str) -> None:
     """Print the command that makes another machine a node."""
     cluster.health()
+    if config.is_loopback(urlsplit(cluster.url).hostname or "") and (
+        advice := config.advice_for_second_user(os.environ)
+    ):
+        raise CommandFailed(advice)
     directory = config.data_directory(os.environ)
     machine = config.read_machine(directory)
     if machine is not None and cluster.url == machine.url:

@@ -45,7 +45,14 @@ from weft.config.credentials import (
     require_secret,
     split_tokens,
 )
-from weft.config.join_text import Invitation, clean_invitation, keep_secret, parse_invitation, write_invitation
+from weft.config.join_text import (
+    Invitation,
+    clean_invitation,
+    keep_secret,
+    parse_invitation,
+    parse_secret,
+    write_invitation,
+)
 from weft.config.layers import (
     CelestiaSettings,
     EmergencySettings,

@@ -5,6 +5,8 @@ that is derived from it.
 """
 
 import re
+import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +20,8 @@ from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 
 _JOURNAL = "journal.sqlite"
+_ENCODED: Final = "weft-hex:"
+"""Precedes a secret with spaces, quotes or line breaks, such as the two lines of `openssl rand -base64 64`."""
 _LINE_BREAK: Final = re.compile(r"\s*[\r\n]+\s*")
 _COMMAND: Final = re.compile(r"(\S*[$#]\s+)?(sudo\s+)?\S*weft\s+(up|service install)\s")
 _MAIL: Final = re.compile(r"^<?(mailto:)?", re.IGNORECASE)
@@ -57,11 +61,21 @@ def parse_invitation(text: str) -> Invitation:
         )
     url = parse_web_address(host, "--join")
     has_port = host.rpartition(":")[2].isdigit() and not host.endswith("]") and (host.count(":") == 1 or "]:" in host)
-    return Invitation(url if has_port else f"{url}:{COORDINATOR_PORT}", secret)
+    return Invitation(url if has_port else f"{url}:{COORDINATOR_PORT}", parse_secret(secret))
+
+
+def parse_secret(text: str) -> str:
+    """The secret that the first part of an invitation stands for."""
+    if text.startswith(_ENCODED):
+        with suppress(ValueError):
+            return bytes.fromhex(text.removeprefix(_ENCODED)).decode()
+    return text
 
 
 def write_invitation(secret: str, host: str, port: int) -> str:
-    """The text that `parse_invitation` reads."""
+    """The text that `parse_invitation` reads. A secret that a shell or a terminal would change is encoded."""
+    if shlex.quote(secret) != secret:
+        secret = _ENCODED + secret.encode().hex()
     bracketed = join_address(host, port).rpartition(":")[0]
     return f"{secret}@{bracketed}" if port == COORDINATOR_PORT else f"{secret}@{bracketed}:{port}"
 

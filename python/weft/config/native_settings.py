@@ -14,6 +14,4 @@ def clean_native_settings(env: MutableMapping[str, str]) -> None:
         "WEFT_COMPRESSION": choice_of(env, "WEFT_COMPRESSION", ("auto", "always", "off")),
         "WEFT_CUDA_LIBRARY": str(path_of(env, "WEFT_CUDA_LIBRARY") or ""),
     }
-    for variable, value in cleaned.items():
-        if env.get(variable, value) != value:
-            env[variable] = value
+    env.update({name: cleaned[name] for name, text in env.items() if cleaned.get(name, text) != text})

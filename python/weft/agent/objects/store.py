@@ -3,7 +3,7 @@
     DIR/objects/ab/ab12…            the bytes
     DIR/objects/ab/ab12….chunks     the SHA-256 of each 16 MiB chunk, 32 bytes after 32 bytes
     DIR/incoming/                   what is being received; emptied when the store is opened
-    DIR/lock                        held by the process that uses the store
+    DIR/lock                        held by the process that uses the store; `weft node` adds lock.holder
 
 A file gets its name only when it is complete: it is written under another name, hashed meanwhile, synced, and renamed
 if the hash is right. The chunk hashes are synced and renamed first, so every object has them. They allow single chunks
@@ -43,7 +43,7 @@ from weft.model.errors import (
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size, is_content_hash
 from weft.runtime.closing import Closeable
 from weft.runtime.files import sync_directory, try_lock
-from weft.runtime.presence import Presence, holder_elsewhere
+from weft.runtime.presence import holder_elsewhere
 
 STORE_SPARE_BYTES: Final = 256 * MIB
 """Free space that objects leave on a disk, because a full disk breaks everything else on it."""
@@ -275,7 +275,6 @@ class Store(Closeable):
     def close(self) -> None:
         """Unlock the directory. Safe to repeat."""
         if self._descriptor >= 0:
-            self._presence.close()
             os.close(self._descriptor)
             self._descriptor = -1
 
@@ -297,7 +296,6 @@ class Store(Closeable):
                 f"another process keeps objects in {self.directory}; give this one a place of its own with --objects",
                 variable="--objects",
             )
-        self._presence = Presence(self.directory / "lock")
         return descriptor
 
     def _find_objects(self) -> None:

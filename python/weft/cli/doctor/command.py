@@ -5,6 +5,7 @@ missing.
 import platform
 import resource
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -29,7 +30,7 @@ from weft.cli.output import console, print_json
 from weft.client import connect
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
-from weft.model.errors import WeftError
+from weft.model.errors import ClusterNotFound, WeftError
 
 _ROOT = Path("/")
 _MARKS = {"ok": "[green]ok     [/]", "limited": "[yellow]limited[/]", "missing": "[red]missing[/]"}
@@ -60,7 +61,7 @@ def conclusion(findings: list[Finding]) -> str:
     optional = ", ".join(name for name in absent if name != "coordinator")
     rest = f"; optional and missing: {optional}" if optional else ""
     if "coordinator" in absent:
-        return f"no cluster yet: this machine supports regions, and needs `weft up` or `weft up --join`{rest}"
+        return f"no cluster yet: this machine supports regions, but cannot use a coordinator (see above){rest}"
     return f"regions, caches and objects work on this machine{rest}"
 
 
@@ -90,6 +91,9 @@ def check_coordinator(coordinator: str | None) -> Finding:
     try:
         with connect(coordinator, patience_s=PATIENCE_S) as cluster:
             health = cluster.health(PATIENCE_S)
+            # The health needs no token, and everything else does.
+            with suppress(ClusterNotFound):
+                cluster.capacity()
     except WeftError as error:
         return missing(
             "coordinator",

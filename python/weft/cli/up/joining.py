@@ -58,7 +58,7 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     text = flags.invitation
     text = config.clean_invitation(click.prompt("SECRET@HOST", hide_input=True, err=True) if text == "-" else text)
     if text and "@" not in text and config.is_discovery_on(os.environ):
-        return find_cluster(text)
+        return find_cluster(config.parse_secret(text))
     return config.parse_invitation(text)
 
 
@@ -169,11 +169,16 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
             earlier_cluster.bring_back(aside)
         else:
             config.store_machine(directory, before)
-            if invited is not None and not had_secret:
+            if not had_secret and (invited is not None or not _has_used_secret(directory)):
                 (directory / config.SECRET_FILE).unlink(missing_ok=True)
         raise
     if aside is not None:
         click.echo(f"what this machine had of another cluster is kept in {aside}")
+
+
+def _has_used_secret(directory: Path) -> bool:
+    """Whether a coordinator got far enough to sign anything with the secret in this directory."""
+    return any(path.name.startswith((_JOURNAL, "coordinator.lock")) for path in directory.glob("*"))
 
 
 def _has_another_cluster(directory: Path, before: config.MachineSettings | None, invited: config.Invitation) -> bool:
