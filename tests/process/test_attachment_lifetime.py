@@ -33,7 +33,7 @@ worker.start(); worker.join(); print(worker.exitcode)
 
 
 def test_workers_that_exit_normally_flush(pool: Pool) -> None:
-    child = pool.run("workers")
+    child = pool.run("exiting_workers")
     assert child.wait(3 * DEADLINE_S) == 0, child.lines
     stored = [line.split()[1] for line in child.lines if line.startswith("stored ")]
     # A busy worker that is terminated, and one that reports a failure, store nothing.

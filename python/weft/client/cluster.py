@@ -27,6 +27,7 @@ from weft.client.session import Session
 from weft.client.transfers.member import Member, join
 from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.coordinator_client.http import SyncHttpxHttp
+from weft.coordinator_client.remembered_url import RememberedUrlHttp
 from weft.coordinator_client.token_source import TokenSource
 from weft.model.grant import http_token
 from weft.model.object import REPLICA_COUNT
@@ -64,7 +65,7 @@ def connect(
     tokens = TokenSource(http_token(key) if token is None and key is not None else token)
     base_url = config.parse_web_address(url, "url") if url is not None else config.coordinator_url(os.environ)
     cluster = Cluster(
-        SyncHttpxHttp(base_url),
+        RememberedUrlHttp(base_url, SyncHttpxHttp) if url is None else SyncHttpxHttp(base_url),
         url=base_url,
         secret=key,
         token=tokens.current,

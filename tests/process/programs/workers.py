@@ -1,78 +1,37 @@
-"""Workers of several kinds fill a region each, and exit without detaching it. Prints those whose writes are stored."""
+"""Reads arrays of a sealed or an exclusive region in processes made by `fork`.
+
+With `inline`, the threads that touch pages fetch them.
+"""
 
 import multiprocessing
 import os
-import tempfile
-import time
-from concurrent.futures import ProcessPoolExecutor
-from pathlib import Path
+import sys
 
 import weft
 
-memory: weft.Attachment
+mode = sys.argv[2]
+memory = weft.connect().region(sys.argv[1]).attach(mode, inline_faults="inline" in sys.argv)
+array = memory.numpy("u1")
 
 
-def attach(name: str) -> None:
-    global memory
-    memory = weft.connect().region(name).attach("exclusive")
+def add_up(part: int) -> int:
+    return int(array[part * 4096 : (part + 1) * 4096].sum())
 
 
-def write() -> None:
-    memory.write(0, b"written")
+def read(offset: int) -> bytes:
+    return memory.read(offset, 4096)
 
 
-def both(name: str) -> None:
-    attach(name)
-    write()
-
-
-def write_and_stay(written: Path) -> None:
-    write()
-    written.touch()
-    time.sleep(60)
-
-
-def process(name: str, method: str) -> None:
-    worker = multiprocessing.get_context(method).Process(target=both, args=(name,))
-    worker.start()
-    worker.join()
-    assert worker.exitcode == 0
-
-
-def executor(name: str, method: str) -> None:
-    with ProcessPoolExecutor(1, multiprocessing.get_context(method), attach, (name,)) as workers:
-        workers.submit(write).result()
-
-
-def pool(name: str, method: str) -> None:
-    with multiprocessing.get_context(method).Pool(1, attach, (name,)) as workers:
-        workers.apply(write)
-
-
-def busy_pool(name: str, method: str) -> None:
-    written = Path(tempfile.gettempdir(), f"{name}-{os.getpid()}")
-    with multiprocessing.get_context(method).Pool(1, attach, (name,)) as workers:
-        workers.apply_async(write_and_stay, (written,))
-        while not written.exists():
-            time.sleep(0.01)
-    written.unlink()
-
-
-def bare_fork(name: str, status: str) -> None:
-    if not (child := os.fork()):
-        both(name)
-        os._exit(int(status))
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == int(status)
-
-
-if __name__ == "__main__":
-    with weft.connect() as cluster:
-        for work, how in (
-            *((process, "fork"), (process, "forkserver"), (executor, "fork"), (pool, "fork"), (pool, "spawn")),
-            *((busy_pool, "fork"), (bare_fork, "0"), (bare_fork, "3")),
-        ):
-            region = cluster.region(f"{work.__name__}-{how}", size="2MiB").wait_ready()
-            work(region.name, how)
-            with region.seal().attach("read") as result:
-                if result.read(0, 7) == b"written":
-                    print("stored", region.name)
+if mode == "exclusive":
+    child = os.fork()
+    if child == 0:
+        add_up(0)
+        os._exit(0)
+    print("child ended by", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+else:
+    expected = [add_up(part) for part in range(4)]
+    with multiprocessing.get_context("fork").Pool(2) as pool:
+        print("same", pool.map(add_up, range(1024)) == [add_up(part) for part in range(1024)], flush=True)
+        print(
+            "asked", pool.map(read, range(0, 1 << 20, 4096)) == [read(at) for at in range(0, 1 << 20, 4096)], flush=True
+        )
