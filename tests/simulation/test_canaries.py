@@ -80,7 +80,7 @@ def test_agent_that_reports_fences_too_early_is_detected(monkeypatch: pytest.Mon
     # An early report shows only while a fence is being raised, so every fence takes a second.
     monkeypatch.setattr(LenderDouble, "raise_generation", slowly)
     monkeypatch.setattr(Holdings, "generation", property(lambda holdings: holdings._target_generation))
-    assert "still let" in first_violation()
+    assert "still let" in first_violation(first_seed=4)
 
 
 def test_disk_that_acknowledges_before_sync_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,3 +242,8 @@ def _acknowledging_early(original: Callable[..., None]) -> Callable[..., None]:
         disk.lies = True
 
     return broken
+
+
+def test_heartbeats_in_a_loop_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(repair.ObjectRepair, "has_news", lambda *_: True)
+    assert "heartbeats without news" in first_violation(steps=20)

@@ -9,20 +9,20 @@ Native threads serve the faults and never take the GIL, so any Python code may t
 written through an exclusive mapping to the lenders; unflushed writes are lost with the process.
 """
 
-import functools
 import math
 import operator
 import os
 import threading
-import warnings
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 
-from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window
+from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window, WindowExport
+from weft.dataplane.missing_privilege import explain_bad_addresses, refuse_arrays
 from weft.dataplane.rdma import RdmaRecord
+from weft.dataplane.region_errors import naming_region
 from weft.dataplane.saved_array import fetch_before_saving
 from weft.dataplane.stats import FaultStats
 from weft.model.errors import BadArgument, Closed, ReadOnly, StillExported
@@ -122,7 +122,7 @@ class RegionMemory(Closeable):
             fault_timeout_ms=fault_timeout_ms,
         )
         if window.user_mode_only and not inline_faults:
-            _warn_of_missing_privilege()
+            explain_bad_addresses()
         return cls(window, region=region, mode=mode)
 
     @property
@@ -176,7 +176,8 @@ class RegionMemory(Closeable):
     @property
     def buffer(self) -> memoryview:
         """The bytes as a memoryview, without a copy. The memory cannot be closed while the view exists."""
-        return memoryview(self._open_window())  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
+        export = WindowExport(self._open_window())
+        return memoryview(export)  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
 
     def keep_alive(self, keeper: object) -> None:
         """Make every buffer and array of the memory keep `keeper` alive, because the memory ends with it."""
@@ -219,8 +220,6 @@ class RegionMemory(Closeable):
                 f"an array of {wanted} {element} takes {wanted_bytes} bytes, and region {self._region!r} has "
                 f"{self._size_bytes - offset} from offset {offset} on"
             )
-        # frombuffer holds the export as long as the array exists. ndarray(buffer=…) would release it at once, and the
-        # window could be closed under the array.
         array = numpy.frombuffer(buffer, dtype=element, count=count, offset=offset).reshape(wanted)
         if self.user_mode_only:
             array = fetch_before_saving(array, self._fetch_addresses)
@@ -228,10 +227,15 @@ class RegionMemory(Closeable):
         return array
 
     @contextmanager
-    def arrays(self, *, is_new: bool = False) -> Iterator[None]:
-        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written."""
+    def arrays(self, *, is_new: bool = False, file_io: bool = True) -> Iterator[None]:
+        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written.
+
+        Raises NoPrivilege if system calls cannot use this memory, unless `file_io` is false.
+        """
         import numpy
 
+        if file_io and self.user_mode_only:
+            raise refuse_arrays(self._region)
         # Where NumPy 1 has it, and where NumPy 2 has it.
         core = numpy._core if hasattr(numpy, "_core") else numpy.core  # noqa: SLF001
         interface = core._multiarray_umath._ARRAY_API  # noqa: SLF001
@@ -241,16 +245,19 @@ class RegionMemory(Closeable):
         finally:
             ArrayAllocator.restore(interface, before)
 
+    @naming_region
     def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
         """Read a range, and fetch missing pages. Raises PageUnavailable instead of a signal."""
         data = bytearray(self._checked_size(offset, size_bytes))
         self._open_window().read(offset, data, timeout_ms)
         return bytes(data)
 
+    @naming_region
     def read_into(self, offset: int, buffer: "Buffer", *, timeout_ms: int | None = None) -> int:
         """Fill a buffer from the range that starts at `offset`; returns the number of bytes."""
         return self._open_window().read(_checked_offset(offset), buffer, timeout_ms)
 
+    @naming_region
     def write(self, offset: int, data: "Buffer", *, timeout_ms: int | None = None) -> int:
         """Write bytes into the mapping; returns their number. The next `flush` sends them to the lenders.
 
@@ -260,6 +267,7 @@ class RegionMemory(Closeable):
         with self._writing():
             return window.write(_checked_offset(offset), data, timeout_ms)
 
+    @naming_region
     def prefetch(self, offset: int = 0, size_bytes: int | None = None, *, timeout_ms: int | None = None) -> int:
         """Fetch a range now, in large pieces. Raises PageUnavailable.
 
@@ -269,6 +277,7 @@ class RegionMemory(Closeable):
         wanted_bytes = self._size_bytes - offset if size_bytes is None else size_bytes
         return self._open_window().prefetch(offset, self._checked_size(offset, wanted_bytes), timeout_ms)
 
+    @naming_region
     def flush(self, *, timeout_ms: int | None = None) -> int:
         """Send every dirty page to its lender and return the number of bytes. They then survive this process.
 
@@ -277,6 +286,7 @@ class RegionMemory(Closeable):
         """
         return self._open_window().flush(timeout_ms)
 
+    @naming_region
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
         """Give the memory of a range back to this machine; returns the number of bytes. A touch fetches it again.
 
@@ -393,6 +403,7 @@ class RegionMemory(Closeable):
         peers = [(name, host, port, _rdma_fields(record)) for name, host, port, record in lenders]
         self._open_window().set_layout(bands, replicas, copies, peers)
 
+    @naming_region
     def set_local(self, local_bytes: int | None) -> None:
         """Change how much of the region may be in this machine's memory; None for half of what is free."""
         self._open_window().set_local(local_bytes)
@@ -518,15 +529,3 @@ def _checked_offset(offset: int) -> int:
 
 def _rdma_fields(record: RdmaRecord | None) -> tuple[int, int, str, int] | None:
     return None if record is None else (record.queue_pair, record.lid, record.gid, record.packet_sequence)
-
-
-@functools.cache
-def _warn_of_missing_privilege() -> None:
-    """Warn once per process, because the difference would otherwise appear as an unexplained EFAULT."""
-    warnings.warn(
-        "this process lacks a privilege for missing pages: a system call such as read(2) directly into one "
-        "fails with EFAULT. Call prefetch() on such ranges first, or grant the privilege: as root, `sysctl -w "
-        "vm.unprivileged_userfaultfd=1`, or give this user /dev/userfaultfd (`weft doctor` shows what is allowed)",
-        RuntimeWarning,
-        stacklevel=5,
-    )

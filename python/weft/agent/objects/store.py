@@ -3,7 +3,7 @@
     DIR/objects/ab/ab12…            the bytes
     DIR/objects/ab/ab12….chunks     the SHA-256 of each 16 MiB chunk, 32 bytes after 32 bytes
     DIR/incoming/                   what is being received; emptied when the store is opened
-    DIR/lock                        held by the process that uses the store
+    DIR/lock                        held by the process that uses the store; `weft node` adds lock.holder
 
 A file gets its name only when it is complete: it is written under another name, hashed meanwhile, synced, and renamed
 if the hash is right. The chunk hashes are synced and renamed first, so every object has them. They allow single chunks
@@ -43,6 +43,7 @@ from weft.model.errors import (
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size, is_content_hash
 from weft.runtime.closing import Closeable
 from weft.runtime.files import sync_directory, try_lock
+from weft.runtime.presence import holder_elsewhere
 
 STORE_SPARE_BYTES: Final = 256 * MIB
 """Free space that objects leave on a disk, because a full disk breaks everything else on it."""
@@ -283,7 +284,7 @@ class Store(Closeable):
             for folder in (self._objects, self._incoming):
                 folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             descriptor = os.open(self.directory / "lock", os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            is_ours = try_lock(descriptor)
+            is_ours = try_lock(descriptor) and holder_elsewhere(self.directory / "lock") is None
         except OSError as error:
             raise Misconfigured(
                 f"objects cannot be kept in {self.directory}: {error.strerror}; give another place with --objects",
@@ -487,7 +488,9 @@ class IncomingObject:
         if not self._open:
             return
         self._open = False
-        os.close(self._descriptor)
+        # NFS and FUSE report delayed write errors here. The descriptor is closed anyway, and the content is not needed.
+        with contextlib.suppress(OSError):
+            os.close(self._descriptor)
         # A file that cannot be removed now is removed when the store is next opened.
         with contextlib.suppress(OSError):
             self._store._disk.remove(self.path)  # noqa: SLF001 — as above.

@@ -5,6 +5,7 @@ missing.
 import platform
 import resource
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -29,7 +30,7 @@ from weft.cli.output import console, print_json
 from weft.client import connect
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
-from weft.model.errors import WeftError
+from weft.model.errors import ClusterNotFound, WeftError
 
 _ROOT = Path("/")
 _MARKS = {"ok": "[green]ok     [/]", "limited": "[yellow]limited[/]", "missing": "[red]missing[/]"}
@@ -46,8 +47,22 @@ def doctor(coordinator: str | None, as_json: bool) -> None:
         print_json({"ready": not blocked, "findings": findings})
     else:
         show(console(), findings)
-        click.echo(f"\nnot ready: {', '.join(blocked)}" if blocked else "\nthis machine is ready for Weft")
+        click.echo(f"\n{conclusion(findings)}")
     raise SystemExit(1 if blocked else 0)
+
+
+def conclusion(findings: list[Finding]) -> str:
+    """The last line. It says that the machine is ready only if nothing above it is missing."""
+    if blocked := [finding.name for finding in findings if finding.blocks]:
+        return f"not ready: {', '.join(blocked)}"
+    absent = [finding.name for finding in findings if finding.state == "missing"]
+    if not absent:
+        return "this machine is ready for Weft"
+    optional = ", ".join(name for name in absent if name != "coordinator")
+    rest = f"; optional and missing: {optional}" if optional else ""
+    if "coordinator" in absent:
+        return f"no cluster yet: this machine supports regions, but cannot use a coordinator (see above){rest}"
+    return f"regions, caches and objects work on this machine{rest}"
 
 
 def examine(coordinator: str | None) -> list[Finding]:
@@ -76,6 +91,9 @@ def check_coordinator(coordinator: str | None) -> Finding:
     try:
         with connect(coordinator, patience_s=PATIENCE_S) as cluster:
             health = cluster.health(PATIENCE_S)
+            # The health needs no token, and everything else does.
+            with suppress(ClusterNotFound):
+                cluster.capacity()
     except WeftError as error:
         return missing(
             "coordinator",

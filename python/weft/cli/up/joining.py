@@ -5,6 +5,8 @@ files are set aside, so the next cluster never gets an old secret or log.
 """
 
 import os
+import socket
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -16,13 +18,15 @@ from msgspec import Struct, structs
 from weft import config
 from weft.cli.failure import CommandFailed
 from weft.cli.up import earlier_cluster
-from weft.cli.up.discovery import find_cluster
+from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.client import connect as connect_to
 from weft.model.errors import Misconfigured, Unauthorized, WeftError
 from weft.model.sizes import parse_size
 
 _JOURNAL = "journal.sqlite"
+_HEAD_S = 600.0
+"""How long `--foreground --join` waits for the first machine, which a scheduler may start minutes later."""
 
 
 class Flags(Struct, frozen=True, kw_only=True):
@@ -54,8 +58,28 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     text = flags.invitation
     text = config.clean_invitation(click.prompt("SECRET@HOST", hide_input=True, err=True) if text == "-" else text)
     if text and "@" not in text and config.is_discovery_on(os.environ):
-        return find_cluster(text)
+        return find_cluster(config.parse_secret(text))
     return config.parse_invitation(text)
+
+
+def await_cluster(flags: Flags) -> config.Invitation | None:
+    """As `parse_flags`, and wait for a cluster that is not there yet. Job scripts start all machines at once."""
+    ends_s, invited, has_said = time.monotonic() + _HEAD_S, None, False
+    while True:
+        try:
+            invited = invited or parse_flags(flags)
+            if invited is not None and not is_here(config.data_directory(os.environ), invited):
+                check_invitation(invited)
+            return invited
+        except (NoClusterYet, Misconfigured) as error:
+            # The name of a pod or a cloud machine gets its address only when that runs.
+            is_unresolved = isinstance(error.__cause__, socket.gaierror)
+            if time.monotonic() >= ends_s or not (isinstance(error, NoClusterYet) or is_unresolved):
+                raise
+            if not has_said:
+                click.echo(f"weft: waiting up to {_HEAD_S / 60:.0f} minutes for the cluster: {error.message}", err=True)
+            has_said = True
+            time.sleep(1)
 
 
 def is_here(directory: Path, invited: config.Invitation) -> bool:
@@ -113,7 +137,7 @@ def check_invitation(invited: config.Invitation) -> None:
         except WeftError as error:
             if not error.temporary:
                 return  # It answers, and its cluster is only about to be founded.
-            raise CommandFailed(
+            raise NoClusterYet(
                 f"no coordinator answers at {invited.url}; is `weft up` running there, and does its firewall let this "
                 "port through?"
             ) from error
@@ -145,11 +169,16 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
             earlier_cluster.bring_back(aside)
         else:
             config.store_machine(directory, before)
-            if invited is not None and not had_secret:
+            if not had_secret and (invited is not None or not _has_used_secret(directory)):
                 (directory / config.SECRET_FILE).unlink(missing_ok=True)
         raise
     if aside is not None:
         click.echo(f"what this machine had of another cluster is kept in {aside}")
+
+
+def _has_used_secret(directory: Path) -> bool:
+    """Whether a coordinator got far enough to sign anything with the secret in this directory."""
+    return any(path.name.startswith((_JOURNAL, "coordinator.lock")) for path in directory.glob("*"))
 
 
 def _has_another_cluster(directory: Path, before: config.MachineSettings | None, invited: config.Invitation) -> bool:

@@ -14,7 +14,7 @@ from weft.model.cache import CacheCounts, CacheName, CacheRecord, LenderList
 from weft.model.commands import ClearCache, DefineCache, DeleteCache, SetCacheLenders
 from weft.model.constants import COUNT_MAX
 from weft.model.errors import Failed, NotTheWriter
-from weft.model.ids import Cause, NodeId, parse_region_name
+from weft.model.ids import Cause, NodeId, parse_region_name, refuse_dot_segment
 from weft.model.node import NodeStatus
 from weft.serve import Call
 from weft.telemetry import Metrics
@@ -45,6 +45,7 @@ class CacheHandlers:
     async def define_cache(self, call: Call) -> CacheInfo:
         """POST /caches."""
         name = CacheName(parse_region_name(call.body.name, noun="cache"))
+        refuse_dot_segment(name)
         await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), call.cause)
         if call.body.size_bytes is not None:
             self._resized.add(name)
