@@ -20,14 +20,13 @@ from benches.threads.program import REGION_MIB
 _PROGRAM = (sys.executable, "-m", "benches.threads.program")
 _ROUND_TRIPS_MS = (0.0, 0.5, 2.0)
 _MANY = (16, 64)
-_STOPPED_ROUND_TRIP_MS = 0.5
 
 
 def run() -> list[Row]:
     """Prints and returns the measured rows; none where this machine allows no namespaces."""
     heading(f"many threads ({REGION_MIB} MiB; floor of scans: one scan; floor of a stopped lender: all three running)")
     with if_available("all of it"):
-        return [*(row for round_trip_ms in _ROUND_TRIPS_MS for row in _rows(round_trip_ms)), *_stopped_rows()]
+        return [*(row for round_trip_ms in _ROUND_TRIPS_MS for row in _rows(round_trip_ms)), *stopped_rows(0.5)]
     return []
 
 
@@ -53,9 +52,10 @@ def _rows(round_trip_ms: float) -> Iterator[Row]:
             yield from in_turn({"rate": row}, partial(job, "scans", 1), partial(job, "scans", threads))
 
 
-def _stopped_rows() -> list[Row]:
-    with _cluster(_STOPPED_ROUND_TRIP_MS, 3) as job:
-        row = Row(f"{_STOPPED_ROUND_TRIP_MS:g} ms, a lender stopped", "1/s", "≥ 0.80")
+def stopped_rows(round_trip_ms: float) -> list[Row]:
+    """Faults on the pages of two lenders, while the third runs and while it is stopped."""
+    with _cluster(round_trip_ms, 3) as job:
+        row = Row(f"{round_trip_ms:g} ms, a lender stopped", "1/s", "≥ 0.80")
         running, stopped = (partial(job, "beside_stopped", _MANY[0], pid) for pid in (0, _process_of("lender0")))
         return in_turn({"rate": row}, running, stopped)
 

@@ -1,6 +1,8 @@
 """The benchmarks still run: every module is imported, and the main programs run at a tiny size. No time is judged."""
 
 import json
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -76,3 +78,12 @@ def test_far_memory_benchmark_computes_the_same_in_a_region(pool: Pool) -> None:
         for where in (["ordinary"], ["region", "bench", "0.5"])
     )
     assert (remote["result"], remote["checksum"]) == (local["result"], local["checksum"])
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
+def test_many_threads_benchmark_measures_faults_beside_a_stopped_lender(tmp_path: Path) -> None:
+    floor = ["cc", "-O2", "-pthread", "-shared", "-fPIC", "benches/floor/threads.c", "-o", tmp_path / "threads.so"]
+    subprocess.run(floor, cwd=ROOT, check=True)
+    program = "from benches.threads.suite import stopped_rows; print(stopped_rows(0)[0].weft[0])"
+    variables = {"WEFT_FLOORS": str(tmp_path), "WEFT_BENCH_THREADS_MIB": "16", "WEFT_BENCH_ROUNDS": "1"}
+    assert float(run("-c", program, **variables).split()[-1]) > 0

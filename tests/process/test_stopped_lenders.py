@@ -1,5 +1,6 @@
 """Lenders that are stopped: the connection stays open without answers, and every wait ends by its deadline."""
 
+import hashlib
 import signal
 import time
 
@@ -43,3 +44,17 @@ def test_reads_from_stopped_lender_time_out_and_recover(pool: Pool, monkeypatch:
             assert time.monotonic() - started < 4.5, "the call waited for the fault's own deadline"
             assert memory.read(kept, 4096) == content[kept : kept + 4096]
         assert memory.read(lost, 4096) == content[lost : lost + 4096]
+
+
+def test_stopped_lender_delays_only_the_threads_that_touch_its_pages(pool: Pool) -> None:
+    content = content_of(8 * MIB)
+    region = pool.filled("sealed", content)
+    offsets = [first_offset_at(region, lender) for lender in ("b", "a")]
+    delayed, healthy = (hashlib.sha256(content[offset : offset + 2 * MIB]).hexdigest() for offset in offsets)
+    child = pool.run("beside_stopped", "sealed", *offsets, WEFT_TRANSPORT="tcp")
+    child.line_with("attached", DEADLINE_S)
+    with stopped(pool, "b"):
+        child.say("touch")
+        assert child.line_with("healthy", DEADLINE_S) == f"healthy {healthy} 0"
+    assert child.line_with("resumed", DEADLINE_S) == f"resumed {delayed}"
+    assert child.wait(DEADLINE_S) == 0

@@ -294,3 +294,26 @@ fn descriptors_of_something_else_are_refused() {
     assert!(refused(uffd(), None, Part { bytes: 2 * BYTES as u64, ..part }).contains("no part of a guest"));
     assert!(refused(uffd(), None, Part { address: 1 << 40, ..part }).contains("does not serve"));
 }
+
+#[test]
+fn every_processor_has_its_read_in_flight() {
+    let Some(vmm) = Vmm::start() else { return };
+    let kept = home();
+    kept.bytes.lock().expect("lock").fill(7);
+    kept.is_stalled.store(true, Ordering::Relaxed);
+    let guest = vmm.serve(&kept, Content::AtHome);
+    std::thread::scope(|scope| {
+        let vmm = &vmm;
+        let processors: Vec<_> =
+            (0..32).map(|index| scope.spawn(move || vmm.number(index * index + 65 * index))).collect();
+        let deadline = Instant::now() + Duration::from_secs(20);
+        while kept.stalled_reads.load(Ordering::Relaxed) < 32 && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let in_flight = kept.stalled_reads.load(Ordering::Relaxed);
+        kept.is_stalled.store(false, Ordering::Relaxed);
+        assert!(in_flight >= 32, "{in_flight} reads");
+        assert!(processors.into_iter().all(|thread| thread.join().expect("no panic") == u64::from_ne_bytes([7; 8])));
+    });
+    assert_eq!(guest.trouble(), None);
+}
