@@ -3,15 +3,13 @@
 import logging
 import os
 import select
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 import weft
 from tests.process.conftest import MIB, Pool, stopped
 from tests.process.test_caches import KEYS, PATIENT_MS, fill, resident_mib
-from tests.process.test_caches import cache as cache  # noqa: PLC0414 - a fixture
+from tests.process.test_caches import cache as cache
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child, Crew
@@ -36,12 +34,15 @@ def usable(found: list[bool]) -> int:
 
 
 def test_write_replaces_value_and_lifetime(cache: weft.Cache) -> None:
-    assert cache.write("price", b"19.99") and cache.write("price", b"24.50")
+    assert cache.write("price", b"19.99")
+    assert cache.write("price", b"24.50")
     assert cache.read("price") == b"24.50"
     assert cache.put(["price"], [b"00.00"]) == [True]
     assert cache.read("price") == b"24.50"
-    assert cache.write("kept", b"x", lasts_s=0.05) and cache.write("kept", b"x")
-    assert cache.write("brief", b"x") and cache.write("brief", b"x", lasts_s=0.1)
+    assert cache.write("kept", b"x", lasts_s=0.05)
+    assert cache.write("kept", b"x")
+    assert cache.write("brief", b"x")
+    assert cache.write("brief", b"x", lasts_s=0.1)
     wait_until(lambda: cache.exists(["kept", "brief"]) == [True, False])
     assert not cache.write("price", bytes(65 * MIB))
     assert cache.read("price") is None
@@ -143,12 +144,13 @@ def test_index_of_a_deleted_cache_is_returned(pool: Pool, cache: weft.Cache) -> 
     wait_until(lambda: resident_mib(pool) - before_mib < 7)
 
 
-def test_wrong_secret_is_logged(
-    pool: Pool, cache: weft.Cache, caplog: pytest.LogCaptureFixture
-) -> None:
-    with weft.connect(pool.url, secret="x" * 64, token=http_token(pool.secret.encode())) as cluster:
-        with cluster.cache(cache.name, patience_ms=PATIENT_MS) as locked_out:
-            assert not locked_out.write("key", b"x")
+def test_wrong_secret_is_logged(pool: Pool, cache: weft.Cache, caplog: pytest.LogCaptureFixture) -> None:
+    token = http_token(pool.secret.encode())
+    with (
+        weft.connect(pool.url, secret="x" * 64, token=token) as cluster,
+        cluster.cache(cache.name, patience_ms=PATIENT_MS) as locked_out,
+    ):
+        assert not locked_out.write("key", b"x")
     assert ["secret" in one.getMessage() for one in caplog.records if one.levelno >= logging.WARNING] == [True, True]
 
 

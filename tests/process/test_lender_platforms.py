@@ -57,7 +57,8 @@ def test_lender_with_large_pages_and_an_old_kernel(pool: Pool, tmp_path: Path) -
     one, kept = (pool.cluster.cache(name, patience_ms=PATIENT_MS) for name in ("one", "kept"))
     blocks = {str(number): content_of(20_000, str(number)) for number in range(100)}
     for key, block in blocks.items():
-        assert one.write(key, block) and kept.write(key, block)
+        assert one.write(key, block)
+        assert kept.write(key, block)
     one.delete()
     # A region makes the lender fit its caches, and return their free pages.
     pool.cluster.region("large", size=192 * MIB, lenders=1).wait_ready()

@@ -10,9 +10,9 @@ import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.test_preload import WHOLE_S, start
-from tests.process.test_preload import pytestmark as pytestmark  # noqa: PLC0414 - the same marks apply
+from tests.process.test_preload import pytestmark as pytestmark
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges, and fork with evicted pages")
 
 
 def build(folder: Path, *options: str) -> str:
@@ -33,6 +33,7 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     "habits",
     [
         "locale fork-thread advise dlopen",
+        pytest.param("grow shrink fork-exec check", marks=as_root),
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),

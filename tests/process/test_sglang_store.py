@@ -1,4 +1,4 @@
-"""`weft.kv.sglang` with real lenders, under a stand-in for SGLang's base class. `make test-engines` runs the real one."""
+"""`weft.kv.sglang` with real lenders and a stand-in for SGLang's base class. `make test-engines` has the real one."""
 
 import ctypes
 import importlib
@@ -12,7 +12,7 @@ import pytest
 import weft
 from tests.process.conftest import Pool
 from tests.process.test_caches import PATIENT_MS
-from tests.process.test_caches import cache as cache  # noqa: PLC0414 - a fixture
+from tests.process.test_caches import cache as cache
 from weft.errors import NotSupported
 
 pytestmark = pytest.mark.process

@@ -15,6 +15,7 @@
 mod address_space_limits;
 mod allocation_calls;
 mod deep_binding;
+mod exec_calls;
 mod growth;
 mod library_search;
 mod loaded_objects;
@@ -39,6 +40,7 @@ mod throttle;
 
 use std::env;
 use std::ffi::{CStr, c_int, c_void};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[global_allocator]
 static ALLOCATOR: own_heap::OwnHeap = own_heap::OwnHeap;
@@ -67,10 +69,15 @@ fn function<F: Copy>(handle: *mut c_void, name: &CStr) -> F {
 /// Called before the program's own code. `WEFT_RUN` has the socket of `weft run`, the token that it expects, how many
 /// bytes of the program may be on this machine, and how much address space it may need.
 extern "C" fn begin() {
+    static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
+    if HAS_BEGUN.swap(true, Ordering::Relaxed) {
+        return;
+    }
     let setting = env::var("WEFT_RUN").unwrap_or_default();
     let [supervisor, token, local, space] = setting.split(' ').collect::<Vec<_>>()[..] else { return };
     let (Ok(local), Ok(space)) = (local.parse(), space.parse()) else { return };
     deep_binding::begin();
+    exec_calls::begin();
     own_stacks::measure_thread_local_data();
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which this C library cannot be kept from calling");

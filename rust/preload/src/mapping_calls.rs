@@ -53,9 +53,14 @@ unsafe fn map(
     file: c_int,
     offset: off_t,
 ) -> *mut c_void {
+    let is_of_mimalloc = MIMALLOC_HINTS.contains(&(at as usize)) && (at as usize).is_multiple_of(4 << 20);
     let is_plain = flags & !(MAP_NORESERVE | MAP_STACK) == MAP_PRIVATE | MAP_ANONYMOUS
         && protection == PROT_READ | PROT_WRITE
-        && (at.is_null() || (MIMALLOC_HINTS.contains(&(at as usize)) && (at as usize).is_multiple_of(4 << 20)));
+        && (at.is_null() || is_of_mimalloc);
+    if is_plain && is_of_mimalloc && !reserved_range::is_reserved() {
+        // It takes its first 32 MiB or more before this library's constructor has run.
+        threads::as_ours(|| crate::begin());
+    }
     if is_plain
         && len >= MAPPED_BYTES_MIN
         && !threads::is_ours()

@@ -12,7 +12,6 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, IFlags, Mode, OFlags, fallocate, fstat, fstatfs, ioctl_setflags, open, statfs};
 use rustix::io::retry_on_intr;
 
-use crate::lent_memory::PIECE_BYTES;
 use crate::write_errors::WriteErrors;
 
 /// File systems that are memory: tmpfs and ramfs, from linux/magic.h.
@@ -78,9 +77,9 @@ impl ScratchFile {
     ///
     /// # Errors
     /// As there.
-    pub fn check_space(folder: &Path) -> io::Result<()> {
+    pub fn check_space(folder: &Path, len: u64) -> io::Result<()> {
         let system = statfs(folder)?;
-        leaves_enough((system.f_bavail * system.f_bsize.cast_unsigned()).saturating_sub(PIECE_BYTES as u64))
+        leaves_enough((system.f_bavail * system.f_bsize.cast_unsigned()).saturating_sub(len))
     }
 
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {

@@ -1,6 +1,7 @@
 /* Things that programs do, one for each argument, in order. Each prints nothing unless it goes wrong. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <locale.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -70,6 +71,16 @@ static void reuse_advised_memory(void) {
     in_child(has_sevens, memset(aligned_alloc(4096, MIB), 7, MIB));
 }
 
+/* As a server's master does: the child goes on with the memory, and the parent runs another program. */
+static void fork_and_exec(void) {
+    int ends[2];
+    char none;
+    CHECK(pipe2(ends, O_CLOEXEC) == 0);
+    if (fork() != 0) CHECK(execlp("perl", "perl", "-e", "wait; exit($? != 0)", NULL) == 0);
+    close(ends[1]);
+    CHECK(read(ends[0], &none, 1) == 0);
+}
+
 static int limit(int resource, rlim_t value) { return setrlimit(resource, &(struct rlimit){value, value}); }
 
 int main(int count, char **words) {
@@ -79,6 +90,7 @@ int main(int count, char **words) {
         ON("check") check();
         ON("shrink") shrink();
         ON("fork-thread") in_child(open_file, NULL);
+        ON("fork-exec") fork_and_exec();
         ON("advise") reuse_advised_memory();
         ON("dlopen") CHECK(dlopen("libplug.so", RTLD_NOW | RTLD_DEEPBIND) && dlopen("$ORIGIN/lib/libplug.so", RTLD_NOW | RTLD_DEEPBIND));
         ON("locale") CHECK(setlocale(LC_ALL, "C.UTF-8") && setlocale(LC_ALL, "C"));

@@ -48,7 +48,7 @@ ENVIRONMENT = {
 
 @dataclass(frozen=True)
 class Task:
-    """A command, whose last word may be `<FILE`. A server gets `request` on `port` again and again, and then SIGTERM."""
+    """A command, whose last word may be `<FILE`. A server gets `request` on `port` many times, and then SIGTERM."""
 
     command: str
     request: str = ""
@@ -109,6 +109,8 @@ def attempt(task: Task, before: list[str], folder: Path, environment: dict[str, 
         digest = hashlib.sha256(output).hexdigest() if output else ""
         # A shell reports a signal so, and `weft run` too.
         status = 128 - status if status is not None and status < 0 else status
+        # Whether a server has set its handler for SIGTERM by then is a matter of timing.
+        status = 0 if task.port and status == 128 + signal.SIGTERM else status
         return Outcome(status, digest, errors.read().decode(errors="replace").strip())
 
 
@@ -120,8 +122,8 @@ def judge(task: Task, root: Path, url: str) -> tuple[str, str]:
         ordinary = attempt(task, [], folder, environment)
     except FileNotFoundError as error:
         return "NOT INSTALLED", str(error)
-    # SAT solvers exit with 10 or 20, diff with 1, and some servers by the signal.
-    if not ordinary.digest or ordinary.status not in (0, 1, 10, 20, 128 + signal.SIGTERM):
+    # SAT solvers exit with 10 or 20, and diff with 1.
+    if not ordinary.digest or ordinary.status not in (0, 1, 10, 20):
         return "FAILS WITHOUT WEFT", f"status {ordinary.status}: {ordinary.errors[-300:]}"
     mark.unlink(missing_ok=True)
     pressure = {"LD_PRELOAD": str(root / "pressure.so"), "PAGED_MARK": str(mark)}
@@ -129,7 +131,7 @@ def judge(task: Task, root: Path, url: str) -> tuple[str, str]:
     if REFUSAL in served.errors and not served.digest:
         return "refused", served.errors.partition(REFUSAL)[2]
     if served.status is None:
-        return "HANGS", served.errors[-300:]
+        return "HANGS OR DOES NOT REPLY", served.errors[-300:]
     if (served.status, served.digest) != (ordinary.status, ordinary.digest):
         return "DIFFERS", f"status {ordinary.status}, then {served.status}: {served.errors[-300:]}"
     return "equal" if mark.exists() else "equal, not paged", ""
@@ -155,7 +157,9 @@ def main(names: list[str]) -> int:
             assert task.program not in verdicts, f"{task.program} is listed twice"
             began_s = time.monotonic()
             verdicts[task.program], details = judge(task, root, url)
-            print(f"{task.program}: {verdicts[task.program]}; {time.monotonic() - began_s:.1f} s. {details}", flush=True)
+            print(
+                f"{task.program}: {verdicts[task.program]}; {time.monotonic() - began_s:.1f} s. {details}", flush=True
+            )
     counts = Counter(verdicts.values())
     print(f"{len(verdicts)} programs: " + ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common()))
     return int(any(verdict not in GOOD for verdict in counts) or counts["equal"] < (1 if names else PAGED_COUNT_MIN))

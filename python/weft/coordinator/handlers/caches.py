@@ -91,7 +91,7 @@ class CacheHandlers:
 
     def lowered_shares(self, node_id: NodeId) -> dict[int, int]:
         """How much a node may keep of each cache that holds more than its size, by the cache's id."""
-        shares = {}
+        shares: dict[int, int] = {}
         for name in list(self._resized):
             cache = self._writer.state.caches.get(name)
             if cache is None or cache.size_bytes is None or (used := self._count(cache).used_bytes) <= cache.size_bytes:

@@ -100,7 +100,8 @@ impl DiskWatch {
 impl Shared {
     /// A folder that is unsuitable stays so. This writes nothing, so an idle disk can spin down.
     fn check_space(&self) {
-        let found = ScratchFile::check_space(&self.folder).err().map(|error| DiskTrouble::from(&error));
+        let found =
+            ScratchFile::check_space(&self.folder, PIECE_BYTES as u64).err().map(|error| DiskTrouble::from(&error));
         let mut lack = self.lack.lock_unpoisoned();
         if lack.as_ref().is_none_or(|known| known.kind != "unsuitable") {
             *lack = found;
