@@ -291,6 +291,11 @@ impl Keys {
         Some((target, request.topic(), request.encode()))
     }
 
+    /// Whether the key for a read or write was requested, and the lender has not replied yet.
+    pub fn is_awaited(&self, header: &Header) -> bool {
+        matches!(self.keys.get(&self.target_of(header)), Some((KeyState::Asked { .. }, _)))
+    }
+
     fn target_of(&self, header: &Header) -> KeyTarget {
         KeyTarget(header.handle, (self.pinning == Pinning::InParts).then_some(header.offset / PART_BYTES))
     }

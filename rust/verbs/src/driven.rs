@@ -78,7 +78,7 @@ impl RdmaDialer {
                 error
             }
         })?;
-        drive(tcp, session, Keys::new(&self.connector.rail, name, Pinning::Whole, USES_MIN), &self.connector)
+        drive(tcp, session, Keys::new(&self.connector.rail, name, Pinning::Whole, USES_MIN), &self.connector, false)
     }
 
     /// Connects to the peer over TCP.
@@ -92,12 +92,14 @@ impl RdmaDialer {
     }
 }
 
-/// Makes a lane of a session and the connection over which it was agreed.
+/// Makes a lane of a session and the connection over which it was agreed. If it `awaits_keys`, a request whose key
+/// is on its way waits for that instead of using TCP, and `used_tcp` is not recorded.
 pub(crate) fn drive(
     tcp: TcpLane,
     session: Session,
     keys: Keys,
     connector: &Arc<Connector>,
+    awaits_keys: bool,
 ) -> Result<Box<dyn Driven>, TransportError> {
     let tcp = TcpDriven::over(tcp);
     let peer = tcp.peer().clone();
@@ -119,6 +121,8 @@ pub(crate) fn drive(
         own: HashMap::new(),
         own_next: OWN,
         detours: HashSet::new(),
+        awaits_keys,
+        held: Vec::new(),
         answers: Vec::new(),
     }))
 }
@@ -157,6 +161,9 @@ struct RdmaDriven {
     own_next: u64,
     /// Reads and writes that had no key when they were submitted.
     detours: HashSet<u64>,
+    awaits_keys: bool,
+    /// Reads and writes that wait for their keys.
+    held: Vec<Submission>,
     answers: Vec<Finished>,
 }
 
@@ -294,8 +301,9 @@ impl Driven for RdmaDriven {
                     let progress = Progress::new(key, &submission.header);
                     self.progress.push_back(RdmaRequest { submission, progress, orphan: false });
                 }
+                None if self.awaits_keys && self.keys.is_awaited(&submission.header) => self.held.push(submission),
                 None => {
-                    self.detours.insert(submission.id);
+                    self.detours.extend((!self.awaits_keys).then_some(submission.id));
                     self.tcp.submit(submission);
                 }
             },
@@ -310,6 +318,9 @@ impl Driven for RdmaDriven {
         let error = match self.turn(&mut session, finished) {
             Ok(moved) => {
                 self.session = Some(session);
+                if moved {
+                    std::mem::take(&mut self.held).into_iter().for_each(|held| self.submit(held));
+                }
                 return Ok(moved);
             }
             Err(PathError::Lane(error)) => error,
@@ -326,6 +337,9 @@ impl Driven for RdmaDriven {
     }
 
     fn forget(&mut self, id: u64) -> Forgotten {
+        if self.held.extract_if(.., |held| held.id == id).count() > 0 {
+            return Forgotten::Unsent;
+        }
         let Some(position) = self.progress.iter().position(|going| going.submission.id == id && !going.orphan) else {
             self.opening.remove(&id);
             self.detours.remove(&id);
@@ -343,7 +357,7 @@ impl Driven for RdmaDriven {
     }
 
     fn outstanding(&self) -> usize {
-        self.progress.len() + self.tcp.outstanding().saturating_sub(self.own.len())
+        self.progress.len() + self.held.len() + self.tcp.outstanding().saturating_sub(self.own.len())
     }
 
     fn readiness(&self) -> Option<(BorrowedFd<'_>, Interest)> {

@@ -83,7 +83,7 @@ impl Upgrade for RdmaUpgrade {
         match self.0.is_ready().then(|| self.0.connect(&mut lane, deadline)) {
             Some(Ok(session)) => {
                 let keys = Keys::new(&self.0.rail, &lane.peer().name, self.1, 1);
-                drive(lane, session, keys, &self.0)
+                drive(lane, session, keys, &self.0, true)
             }
             Some(Err(PathError::Lane(error))) => Err(error),
             Some(Err(PathError::Path(_))) | None => Ok(Box::new(TcpDriven::over(lane))),
