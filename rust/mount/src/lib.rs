@@ -13,12 +13,14 @@ mod inodes;
 mod mounted;
 mod read_pipeline;
 mod region_file;
+mod region_pages;
 mod shown;
 mod tree;
 mod write_queue;
 
 pub use mounted::{MountOptions, Mounted, mount};
-pub use region_file::{RegionFile, RegionFileCounts};
+pub use region_file::RegionFile;
+pub use region_pages::RegionFileCounts;
 pub use tree::{Changes, Created, Delivered, Entry, OpenFile, Space, Tree, Written};
 
 /// The number that a program gets for a failure that has no number of its own.

@@ -16,7 +16,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::readiness::Waker;
 
-use crate::region_file::RegionPages;
+use crate::region_pages::RegionPages;
 use crate::tree::Delivered;
 
 /// Further reads stay queued while this many bytes are in flight.

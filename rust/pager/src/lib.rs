@@ -55,7 +55,7 @@ pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};
 pub use page_hash::checksum;
 pub use page_operations::{Installer, SameProcess};
-pub use private_pages::fetching::PrivateSource;
+pub use private_pages::source::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
 pub use reactor::{Reactor, Watch};

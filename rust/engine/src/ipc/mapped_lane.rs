@@ -10,7 +10,7 @@ use weft_transport::{
 };
 use weft_wire::{Header, Kind};
 
-use crate::ipc::reading_regions::{ANSWER_MAX, MappedExtents};
+use crate::ipc::mapped_extents::{ANSWER_MAX, MappedExtents};
 
 /// Mapped extents, beside the TCP connection that carries everything else. The `advance` that completes an open waits for
 /// the lender to hand over the extent.

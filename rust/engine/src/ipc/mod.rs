@@ -33,6 +33,7 @@ mod asking_for_access;
 mod buffer_lane;
 mod granting_access;
 mod mapped_buffers;
+mod mapped_extents;
 mod mapped_lane;
 mod reading_regions;
 mod sharing_server;
@@ -40,7 +41,8 @@ mod unmapping;
 
 pub use buffer_lane::IpcTransport;
 pub use granting_access::serve_endpoint;
-pub use reading_regions::{IpcCounters, IpcUpgrade};
+pub use mapped_extents::IpcCounters;
+pub use reading_regions::IpcUpgrade;
 pub use sharing_server::IpcServer;
 pub use unmapping::Watch;
 

@@ -8,56 +8,22 @@
 //! the right answer or error. What if the lender is stopped? Reads still work, as with RDMA, while requests over TCP
 //! end at their deadline.
 
-use std::collections::{HashMap, VecDeque};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use weft_sys::clock;
-use weft_sys::memory::Span;
 use weft_sys::neighbour::{Connection, RECORD_BYTES_MAX};
-use weft_sys::view::View;
-use weft_transport::{
-    Driven, FastLane, FastPath, Identity, Lane, PathError, PeerIdentity, Posted, Reply, Request, TcpDriven, TcpLane,
-    TransportError, Upgrade, written_bytes,
-};
-use weft_wire::{Flags, Header, Kind, PAGE_BYTES, Range, SPARSE_PAGES_MAX, encode_opening};
+use weft_transport::{Driven, FastLane, Identity, Lane, PeerIdentity, TcpDriven, TcpLane, TransportError, Upgrade};
+use weft_wire::encode_opening;
 
 use crate::ipc::Watch;
 use crate::ipc::asking_for_access;
-use crate::ipc::mapped_buffers::{self, MappedBuffer, Neighbour, ReadOutcome, gather};
+use crate::ipc::mapped_buffers::Neighbour;
+use crate::ipc::mapped_extents::{ANSWER_MAX, IpcCounters, MappedExtents};
 use crate::ipc::mapped_lane::MappedLane;
 use crate::ipc::sharing_server::AttachRequest;
-
-/// How long a lender on this host has to say hello, or to hand over an extent, before TCP is used.
-pub(super) const ANSWER_MAX: Duration = Duration::from_millis(500);
-
-/// Counters of this transport.
-#[derive(Debug, Default)]
-pub struct IpcCounters {
-    /// Connections whose lender was found on this host.
-    pub upgrades: AtomicU64,
-    /// Extents that were mapped.
-    pub extents: AtomicU64,
-    /// Bytes read out of mappings.
-    pub read_bytes: AtomicU64,
-    /// Reads that fell back to TCP because a right had ended.
-    pub fallbacks: AtomicU64,
-}
-
-impl IpcCounters {
-    /// Every counter with its name.
-    pub fn all(&self) -> [(&'static str, u64); 4] {
-        [
-            ("near_upgrades", &self.upgrades),
-            ("near_extents", &self.extents),
-            ("near_read_bytes", &self.read_bytes),
-            ("near_fallbacks", &self.fallbacks),
-        ]
-        .map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
-    }
-}
 
 /// Upgrades connections to lenders on this host; for all others it uses `otherwise`.
 pub struct IpcUpgrade {
@@ -121,14 +87,14 @@ impl IpcUpgrade {
         let met = asking_for_access::connect_owner(&socket, peer.incarnation, deadline.min(clock::now() + ANSWER_MAX))
             .ok()?;
         self.counters.upgrades.fetch_add(1, Ordering::Relaxed);
-        Some(MappedExtents {
-            peer: peer.name.clone(),
-            neighbour: Some(Arc::new(Neighbour::new(met.connection, met.slate))),
-            watch: Arc::clone(&self.watch),
-            now_ms: self.now_ms,
-            extents: HashMap::new(),
-            counters: Arc::clone(&self.counters),
-        })
+        let neighbour = Neighbour::new(met.connection, met.slate);
+        Some(MappedExtents::new(
+            peer.name.clone(),
+            neighbour,
+            Arc::clone(&self.watch),
+            self.now_ms,
+            Arc::clone(&self.counters),
+        ))
     }
 
     /// The counters so far.
@@ -161,210 +127,4 @@ impl Upgrade for IpcUpgrade {
     fn note_stall(&self, error: &TransportError) {
         self.otherwise.iter().for_each(|otherwise| otherwise.note_stall(error));
     }
-}
-
-/// An extent that is mapped here.
-struct Mapped {
-    shown: Arc<MappedBuffer>,
-    content: u64,
-    expires_at_ms: u64,
-}
-
-/// An answer out of a mapping: its head, and the ranges whose bytes follow.
-pub(super) struct Answer {
-    reply: Reply,
-    parts: Vec<Range>,
-}
-
-/// Mapped extents of one lender, as the fast path beside its TCP connection.
-pub(super) struct MappedExtents {
-    peer: String,
-    /// `None` after the UNIX connection failed.
-    neighbour: Option<Arc<Neighbour>>,
-    watch: Arc<Watch>,
-    now_ms: fn() -> u64,
-    extents: HashMap<u64, Mapped>,
-    counters: Arc<IpcCounters>,
-}
-
-impl MappedExtents {
-    /// Whether a request is a valid read of a mapped extent.
-    fn can_read(&self, request: &Request<'_>) -> bool {
-        let header = &request.header;
-        let Some(mapped) = self.extents.get(&header.handle).filter(|_| header.kind == Kind::Read) else {
-            return false;
-        };
-        let inside = |range: &Range| range.length > 0 && range.end().is_some_and(|end| end <= mapped.content);
-        let whole = Range { offset: header.offset, length: header.length };
-        let fits = if request.ranges.is_empty() { inside(&whole) } else { request.ranges.iter().all(inside) };
-        let sparse = header.flags.has(Flags::SPARSE);
-        let pages = request.ranges.is_empty()
-            && whole.offset.is_multiple_of(PAGE_BYTES)
-            && whole.length.is_multiple_of(PAGE_BYTES)
-            && whole.length / PAGE_BYTES <= SPARSE_PAGES_MAX;
-        fits && (pages || !sparse) && (self.now_ms)() < mapped.expires_at_ms
-    }
-
-    /// Requests an extent again that was opened over TCP, and maps it. If that fails, the extent stays on TCP.
-    pub(super) fn map(&mut self, handle: u64, header: &Header, opening: &[u8], deadline: Instant) {
-        let Some(neighbour) = &self.neighbour else { return };
-        let Ok(index) = u32::try_from(header.offset) else { return };
-        let record = AttachRequest { index, life: header.tag, opening }.encode();
-        let mut answer = [0u8; RECORD_BYTES_MAX];
-        let heard = neighbour.connection.send(&record, None).and_then(|()| {
-            asking_for_access::receive_record(
-                &neighbour.connection,
-                &mut answer,
-                deadline.min(clock::now() + ANSWER_MAX),
-            )
-        });
-        let Ok((length @ 1.., descriptor)) = heard else {
-            // A late answer could be mistaken for the next one, so stop using this connection.
-            self.neighbour = None;
-            self.extents.clear();
-            return;
-        };
-        let Some(Ok(granted)) = asking_for_access::granted(&answer[..length]) else { return };
-        let Ok(tail) = usize::try_from(written_bytes(granted.length)) else { return };
-        let mapped =
-            descriptor.and_then(|descriptor| mapped_buffers::map(neighbour, &self.watch, &granted, descriptor, tail));
-        if let Some(shown) = mapped {
-            self.counters.extents.fetch_add(1, Ordering::Relaxed);
-            let (content, expires_at_ms) = (granted.length, granted.expires_at_ms);
-            self.extents.insert(handle, Mapped { shown, content, expires_at_ms });
-        }
-    }
-
-    /// Carries out a whole read, and returns the head of its answer. `None` if it must go over TCP.
-    pub(super) fn read_now(&mut self, header: Header, ranges: &[Range], into: &[Span]) -> Option<Header> {
-        if !self.can_read(&Request { header, ranges, payload: &[] }) {
-            return None;
-        }
-        let answer = self.read(&Posted { header, ranges: ranges.to_vec(), payload: Vec::new(), transfer: None }, into);
-        if answer.is_none() {
-            // A right that has ended does not return.
-            self.extents.remove(&header.handle);
-            self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
-        }
-        answer.map(|answer| answer.reply.header)
-    }
-
-    /// Reads the answer to a request out of its mapping, or the rest of an answer that was begun. Returns `None` if the
-    /// right to the extent has ended.
-    fn read(&self, posted: &Posted<Option<Answer>>, into: &[Span]) -> Option<Answer> {
-        let Posted { header, ranges, transfer, .. } = posted;
-        let (mapped, neighbour) = (self.extents.get(&header.handle)?, self.neighbour.as_ref()?);
-        let room: usize = into.iter().map(|span| span.len()).sum();
-        let (mut parts, mut reply) = match transfer {
-            Some(begun) => (begun.parts.clone(), begun.reply),
-            None => (Vec::new(), Reply { header: Header::new(Kind::Reply, 0), filled: 0 }),
-        };
-        let single = [Range { offset: header.offset, length: header.length }];
-        let ranges = if ranges.is_empty() { &single[..] } else { ranges };
-        let read = neighbour.read_with(&mapped.shown, |view| {
-            if transfer.is_some() {
-                // The head was returned already.
-            } else if header.flags.has(Flags::SPARSE) {
-                sparse(view, mapped.content, ranges[0], &mut reply.header, &mut parts);
-            } else if ranges.iter().all(|range| pages_of(range).all(|page| !is_written(view, mapped.content, page))) {
-                reply.header.flags = Flags::ZERO;
-            } else {
-                reply.header.length = header.length;
-                parts.extend_from_slice(ranges);
-            }
-            gather(view, &parts, into, reply.filled, room);
-        });
-        if read != ReadOutcome::Seen {
-            return None;
-        }
-        let filled = reply.bytes().min(room);
-        self.counters.read_bytes.fetch_add((filled - reply.filled) as u64, Ordering::Relaxed);
-        reply.filled = filled;
-        Some(Answer { reply, parts })
-    }
-}
-
-impl FastPath for MappedExtents {
-    type Transfer = Option<Answer>;
-    type Fault = ();
-
-    /// Invalid requests go over TCP, so that the lender explains what is wrong.
-    fn accept(
-        &mut self,
-        _: &mut dyn Lane,
-        request: &Request<'_>,
-        _: bool,
-        _: Instant,
-    ) -> Result<Option<Option<Answer>>, PathError<()>> {
-        Ok(self.can_read(request).then_some(None))
-    }
-
-    fn receive(
-        &mut self,
-        requests: &mut VecDeque<Posted<Option<Answer>>>,
-        into: &[Span],
-        _: usize,
-        _: Instant,
-    ) -> Result<Reply, PathError<()>> {
-        let posted = requests.front_mut().expect("an answer follows a request");
-        if let Some(answer) = self.read(posted, into) {
-            let reply = answer.reply;
-            posted.transfer = Some(answer);
-            return Ok(reply);
-        }
-        // A right that has ended does not return: from now on its reads go over TCP at once.
-        self.extents.remove(&posted.header.handle);
-        if posted.transfer.is_some() {
-            // The head of the answer was already returned, and another read may find other pages written.
-            let doing = "reading an extent that was taken back meanwhile";
-            return Err(TransportError::Disconnected { peer: self.peer.clone(), doing, cause: None }.into());
-        }
-        self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
-        Err(PathError::Path(()))
-    }
-
-    fn opened(&mut self, _: &mut dyn Lane, handle: u64, header: &Header, opening: Vec<u8>, deadline: Instant) {
-        self.map(handle, header, &opening, deadline);
-    }
-
-    fn give_up(&mut self, _: &mut dyn Lane, (): (), _: Instant) -> Result<(), TransportError> {
-        // Reads out of a mapping are over when they return.
-        Ok(())
-    }
-
-    fn close(&mut self, _: &mut dyn Lane) {
-        self.extents.clear();
-        self.neighbour = None;
-    }
-}
-
-/// The pages that a range touches.
-fn pages_of(range: &Range) -> std::ops::RangeInclusive<u64> {
-    range.offset / PAGE_BYTES..=(range.offset + range.length - 1) / PAGE_BYTES
-}
-
-/// Whether a page has content, according to the bitmap behind it.
-fn is_written(view: &View, content: u64, page: u64) -> bool {
-    let at = usize::try_from(content + page / 64 * 8).expect("a mapping fits");
-    view.word(at).is_none_or(|word| word & (1 << (page % 64)) != 0)
-}
-
-/// Builds the answer to a sparse read of whole pages, and the runs of pages that have content.
-fn sparse(view: &View, content: u64, range: Range, reply: &mut Header, parts: &mut Vec<Range>) {
-    let pages = range.length / PAGE_BYTES;
-    let (first, mut zero_map) = (range.offset / PAGE_BYTES, 0u64);
-    for page in 0..pages {
-        let offset = range.offset + page * PAGE_BYTES;
-        if !is_written(view, content, first + page) {
-            zero_map |= 1 << page;
-        } else if let Some(last) = parts.last_mut().filter(|last: &&mut Range| last.offset + last.length == offset) {
-            last.length += PAGE_BYTES;
-        } else {
-            parts.push(Range { offset, length: PAGE_BYTES });
-        }
-    }
-    let none = u64::from(zero_map.count_ones()) == pages;
-    reply.flags = if none { Flags::ZERO } else { Flags::SPARSE };
-    reply.tag = zero_map;
-    reply.length = (pages - u64::from(zero_map.count_ones())) * PAGE_BYTES;
 }

@@ -18,7 +18,7 @@ use crate::error_messages::PagerError;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
 use crate::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
-use crate::private_pages::fetching::PrivateSource;
+use crate::private_pages::source::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
 use crate::reactor::Reactor;

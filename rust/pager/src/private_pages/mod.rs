@@ -5,5 +5,6 @@ pub(crate) mod fetching;
 pub(crate) mod packed_slots;
 pub(crate) mod slots;
 mod snapshot;
+pub(crate) mod source;
 pub(crate) mod space_on_lenders;
 pub(crate) mod storing;

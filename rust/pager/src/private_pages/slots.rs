@@ -203,6 +203,14 @@ impl Slots {
     }
 }
 
+/// What a forked child sees: for each page its slot plus 1, or 0.
+pub(crate) type ForkedSlots = Arc<Mutex<Vec<u32>>>;
+
+/// The slot of a page among [`ForkedSlots`].
+pub(crate) fn slot_in(slots: &[u32], page: u64) -> Option<u64> {
+    slots.get(page as usize)?.checked_sub(1).map(u64::from)
+}
+
 /// Consecutive pages that one request fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Part {

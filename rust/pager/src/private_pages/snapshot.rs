@@ -8,10 +8,8 @@ use weft_sys::memory::Span;
 
 use crate::page_source::{ForkedPages, PageChannel};
 use crate::private_pages::fetching::PrivateChannel;
+use crate::private_pages::slots::{ForkedSlots, slot_in};
 use crate::private_pages::space_on_lenders::PrivatePages;
-
-/// For each page its slot plus 1, or 0.
-pub(crate) type ForkedSlots = Arc<Mutex<Vec<u32>>>;
 
 /// The pages of one child. Those without a slot are zeros: only windows over memory that begins as zeros are passed on to
 /// children.
@@ -27,11 +25,6 @@ impl Snapshot {
         let slots = Arc::new(Mutex::new(pages.slots.lock_unpoisoned().share()));
         Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new() }
     }
-}
-
-/// The slot of a page among [`ForkedSlots`].
-pub(crate) fn slot_in(slots: &[u32], page: u64) -> Option<u64> {
-    slots.get(page as usize)?.checked_sub(1).map(u64::from)
 }
 
 impl ForkedPages for Snapshot {

@@ -21,7 +21,7 @@ use crate::region::lender_link::Link;
 use crate::region::page_channel::Channel;
 use crate::region::read_connection::{Continuity, ReadConnection};
 use crate::region::replicas::{ExtentLenders, Placement, Placements, RegionRouter};
-use crate::region::routes::Router;
+use crate::region::router::Router;
 use crate::{Identity, Upgrade};
 
 /// The region's layout, as the coordinator planned it, with its lenders.

@@ -15,7 +15,7 @@ use crate::connections::batch::{Batch, complete};
 use crate::region::keep_old_content::UnflushedWrites;
 use crate::region::lender_connections::{Links, fetch_error};
 use crate::region::replicas::{InUse, Placement, Placements};
-use crate::region::routes::Router;
+use crate::region::router::Router;
 use crate::transport_error::GRANT_EXPIRED;
 
 /// Most bytes of one write frame: large enough to hide the round trip, small enough that a lender's other readers wait

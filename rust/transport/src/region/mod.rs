@@ -17,4 +17,5 @@ pub(crate) mod pages_of_other_programs;
 pub(crate) mod pinned_parts;
 mod read_connection;
 pub(crate) mod replicas;
-pub(crate) mod routes;
+mod router;
+mod routes;

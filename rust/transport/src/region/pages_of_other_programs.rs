@@ -18,7 +18,7 @@ use crate::region::lender_connections::{ExtentHome, Homes};
 use crate::region::own_pages_for_others::region_id;
 use crate::region::page_channel::Channel;
 use crate::region::pinned_parts::PinnedParts;
-use crate::region::routes::{Place, Router};
+use crate::region::router::{Place, Router};
 use crate::{Identity, Upgrade};
 
 /// Most nodes a directory can name. Clusters of the uccl API have sixteen; a lender costs only a name and an empty

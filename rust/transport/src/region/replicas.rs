@@ -17,7 +17,7 @@ use weft_wire::PAGE_BYTES;
 
 use crate::region::heat::ExtentHeat;
 use crate::region::lender_connections::Homes;
-use crate::region::routes::{Place, Route, Router, Routes};
+use crate::region::router::{Place, Router};
 
 /// The lenders of one extent, each with its incarnation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -195,14 +195,6 @@ impl Placements {
                 return entered;
             }
         }
-    }
-}
-
-impl Routes for Arc<Placements> {
-    fn current(&self) -> Route {
-        let in_use = self.enter();
-        let (homes, router) = (Arc::clone(&in_use.0.homes), Arc::clone(&in_use.0.router));
-        Route { homes, router, may_be_replaced: self.is_replicated.load(Ordering::Relaxed), _in_use: Some(in_use) }
     }
 }
 

@@ -1,51 +1,11 @@
-//! How a page channel finds the lenders of a page.
+//! The layouts that a page channel reads in.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use weft_pager::FetchError;
+use std::sync::atomic::Ordering;
 
 use crate::region::lender_connections::Homes;
-use crate::region::replicas::InUse;
-
-/// Where pages are stored: an extent, by its index in [`crate::region::lender_connections::Homes::extents`], and the
-/// offset in it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
-    /// The extent.
-    pub extent: usize,
-    /// Byte offset of the first page in it.
-    pub offset: u64,
-    /// How many pages are contiguous there, including the first.
-    pub pages: u64,
-}
-
-/// Tells where a page is stored.
-pub trait Router: Send + Sync {
-    /// The place of `page`.
-    ///
-    /// # Errors
-    /// No lender is known to hold it.
-    fn locate(&self, page: u64) -> Result<Place, FetchError>;
-
-    /// How many lenders can be asked for the page.
-    fn replicas(&self, _page: u64) -> usize {
-        1
-    }
-
-    /// Records that `page` was read. `took` is `None` if another request was ahead of it on the connection, because the
-    /// time then includes that request's.
-    fn note_read(&self, _page: u64, _took: Option<Duration>) {}
-
-    /// Notes that every lender of a page has failed, so that the program looks for a newer layout. Returns whether there
-    /// is one.
-    fn look_for_newer(&self) -> bool {
-        false
-    }
-
-    /// Makes `locate` return another place than `extent` from now on, if the page has another.
-    fn avoid(&self, _page: u64, _extent: usize) {}
-}
+use crate::region::replicas::{InUse, Placements};
+use crate::region::router::Router;
 
 /// One layout of a window. Reads hold it while they are pending.
 pub(crate) struct Route {
@@ -67,5 +27,13 @@ pub(crate) trait Routes: Send {
 impl Routes for (Arc<Homes>, Arc<dyn Router>) {
     fn current(&self) -> Route {
         Route { homes: Arc::clone(&self.0), router: Arc::clone(&self.1), may_be_replaced: false, _in_use: None }
+    }
+}
+
+impl Routes for Arc<Placements> {
+    fn current(&self) -> Route {
+        let in_use = self.enter();
+        let (homes, router) = (Arc::clone(&in_use.0.homes), Arc::clone(&in_use.0.router));
+        Route { homes, router, may_be_replaced: self.is_replicated.load(Ordering::Relaxed), _in_use: Some(in_use) }
     }
 }
