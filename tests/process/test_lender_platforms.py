@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from tests.process.conftest import MIB, PROGRAMS, Pool, content_of
 from tests.process.test_caches import PATIENT_MS
 from tests.process.test_owner_first import holders
 from tests.waiting import wait_until
+from weft.errors import WeftError
 
 pytestmark = pytest.mark.process
 
@@ -102,3 +104,16 @@ def test_overlay_on_memory_is_not_a_disk(pool: Pool, mount: Mount) -> None:
     layers = ",".join(f"{name}dir={memory / name}" for name in ("lower", "upper", "work"))
     pool.lend("live", WEFT_DATA_DIR=str(mount("root", "-t", "overlay", "-o", layers, "none") / "data"))
     wait_until(lambda: "in memory" in spill_trouble(pool, "live"))
+
+
+def test_only_replica_on_a_disk_that_fails_is_an_error_and_not_zeros(pool: Pool, mount: Mount) -> None:
+    disk = disk_on_small_host(mount, 2 << 30)
+    pool.lend("thin", 256, WEFT_DATA_DIR=str(disk / "data"), WEFT_LEND_TO_DISK="on", WEFT_TRANSPORT="tcp")
+    region = pool.cluster.region("alone", size=80 * MIB, lenders=1).wait_ready()
+    with suppress(WeftError), region.attach("exclusive") as memory:
+        memory.write(0, content_of(20 * MIB))
+    subprocess.run(["sync", "--file-system", disk], check=False, capture_output=True)
+    wait_until(lambda: "fails to write" in spill_trouble(pool, "thin"))
+    with pytest.raises(WeftError), region.attach("exclusive") as memory:
+        memory.read(19 * MIB, 4_096, timeout_ms=500)
+    wait_until(lambda: region.refresh().state != "ready")

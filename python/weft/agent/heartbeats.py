@@ -143,7 +143,8 @@ class HeartbeatSender:
         """
         if self._holdings.behind:
             await wait_for_first(self._clock.sleep(_BUSY_S), self._reservation_worker.changed.wait())
-        await self._reservation_worker.give_up_lost()
+        if self._memory.counters().get("lost_extents"):
+            await self._reservation_worker.give_up_lost()
         self._reservation_worker.changed.clear()
         self._caches = await self._memory.report_caches(self._offered_bytes)
         task_report = self._object_worker.tasks.task_report() if self._object_worker is not None else None

@@ -27,6 +27,7 @@ from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
+from weft.model.spilling import obstacle_number
 
 
 class Memory(Protocol):
@@ -86,13 +87,10 @@ class Memory(Protocol):
         """Evict blocks until each of these caches takes at most its share of bytes."""
 
     def counters(self) -> Mapping[str, int]:
-        """Counters of the served requests."""
+        """Counters of the served requests, and the state of the disk: `spill_obstacle` and `lost_extents`, if not 0."""
 
     def spill_report(self) -> tuple[int, str | None]:
         """The bytes of extents that have spilled to the disk, and why extents cannot go there, or None."""
-
-    def spill_obstacle(self) -> str | None:
-        """Why extents cannot go to the disk, as a key of `weft.model.spilling.OBSTACLES` or `off`; None if they can."""
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         """Set the registered endpoints of all nodes."""
@@ -198,14 +196,13 @@ class NativeMemory:
             await asyncio.to_thread(self._lender.server.shrink_cache, cache_id, share_bytes)
 
     def counters(self) -> Mapping[str, int]:
-        return self._lender.counters()
+        obstacle = self._lender.server.spill_obstacle() if self.rdma is None else "pinned"
+        disk = {"spill_obstacle": obstacle_number(obstacle), "lost_extents": len(self.lost_extents())}
+        return {**self._lender.counters(), **{name: number for name, number in disk.items() if number}}
 
     def spill_report(self) -> tuple[int, str | None]:
         spilled_bytes, error = self._lender.spill_report()
         return spilled_bytes, error if self.rdma is None else "the RDMA device pins it"
-
-    def spill_obstacle(self) -> str | None:
-        return self._lender.server.spill_obstacle() if self.rdma is None else "pinned"
 
     def learn(self, records: Mapping[str, RegisteredEndpoint]) -> None:
         self._lender.learn(records)

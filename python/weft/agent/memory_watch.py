@@ -18,7 +18,7 @@ from weft.api.heartbeat import Lending
 from weft.coordinator_client.interfaces import AsyncClock
 from weft.dataplane.machine import measure_memory, measure_stalls
 from weft.model.sizes import format_size
-from weft.model.spilling import OBSTACLES, obstacle_number
+from weft.model.spilling import describe_obstacle, obstacle_number
 
 _LOOK_S: Final = 0.5
 """Short enough to begin a move before a program that grows slowly has taken everything."""
@@ -56,7 +56,7 @@ class MemoryWatch:
         self._now_ms = now_ms
         self._since_ms = now_ms()
         self._is_giving_back = False
-        self._obstacle: str | None = None
+        self._obstacle = 0
         self._power = power
         self._announcements = 0 if power is None else power.announcements
 
@@ -80,18 +80,20 @@ class MemoryWatch:
         if offer.update(reading, held_bytes, self._clock.now_s(), can_spill=spill_error is None) != before_bytes:
             self._since_ms = self._now_ms()
             self._remark(held_bytes, has_risen=offer.offered_bytes > before_bytes, spill_error=spill_error)
-        obstacle = self._memory.spill_obstacle()
-        if obstacle != self._obstacle and obstacle in OBSTACLES:
-            self._status_log.remark(f"this node cannot spill lent memory: {OBSTACLES[obstacle]} ({spill_error})")
+        obstacle = self._memory.counters().get("spill_obstacle", 0)
+        if obstacle not in (0, self._obstacle):
+            self._status_log.remark(
+                f"this node cannot spill lent memory: {describe_obstacle(obstacle)} ({spill_error})"
+            )
         self._obstacle = obstacle
         lending = Lending(
             lend_bytes_max=self._lend_bytes,
             lends_since_ms=self._since_ms,
             given_back_bytes=offer.given_back_bytes,
             spilled_bytes=spilled_bytes,
-            spill_obstacle=obstacle_number(obstacle),
+            spill_obstacle=obstacle,
             on_battery=int(reading.battery is not None),
-            avoided=int(offer.is_avoided or obstacle in ("full", "failed")),
+            avoided=int(offer.is_avoided or obstacle in map(obstacle_number, ("full", "failed"))),
         )
         self._heartbeats.offer(offer.offered_bytes, lending)
 

@@ -26,8 +26,8 @@ T = TypeVar("T")
 
 REFRESH_S: Final = 2.0
 """How often the coordinator is asked for the lenders, and how long it may take."""
-_OPEN_S_MAX: Final = 5.0
-"""How long a patient program waits for the coordinator before it starts with misses."""
+_OPEN_S: Final = 4.0
+"""How long a program waits for a busy or restarting coordinator before it starts with misses."""
 _FAILURES_LOGGED: Final = 3
 """A lender that may be restarting or busy is logged when so many attempts in a row have failed."""
 _TRANSIENT: Final = frozenset({"timed_out", "disconnected", "unreachable"})
@@ -58,7 +58,7 @@ class CacheLink:
         self._lock = threading.Lock()
         self._client = self._new_client()
         try:
-            self._learn(min(max(REFRESH_S, patience_ms / 1_000), _OPEN_S_MAX))
+            self._learn(_OPEN_S)
         except (Failed, ClusterNotFound) as error:
             _log.warning("cache %r has only misses until its coordinator responds: %s", name, error)
         self._connect()
@@ -86,7 +86,7 @@ class CacheLink:
         # The refresher must not give this client the new id first.
         old = self._new_client(self._info)
         self._session.ask(change)
-        is_refused = old.retire()
+        is_refused = old.retire() and not self.is_closed
         self._try_learning(is_deletion_news=False)
         return is_refused
 

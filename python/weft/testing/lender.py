@@ -178,10 +178,6 @@ class LenderDouble:
         """Always empty, because simulated disks do not fail."""
         return []
 
-    def spill_obstacle(self) -> str | None:
-        """Always None; `spill_report` tells whether there is a disk."""
-        return None
-
     def cache_bytes(self) -> int:
         """Simulated lenders hold no caches."""
         return 0

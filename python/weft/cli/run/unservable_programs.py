@@ -3,6 +3,7 @@
 import mmap
 import os
 import re
+import resource
 import shutil
 import stat
 from pathlib import Path
@@ -18,6 +19,7 @@ SPACE_BYTES_MIN: Final = 64 << 30
 """Address space for the program's memory. It fragments, and only what is used takes memory."""
 # <asm-generic/mman.h>
 _NO_RESERVE: Final = 0x4000
+_PAGE_BYTES: Final = 4096
 _ELF: Final = b"\x7fELF"
 _BITS_64: Final = 2
 _INTERPRETER: Final = 3
@@ -44,11 +46,10 @@ def find_obstacle(program: Path) -> str | None:
         )
     if not LIBRARY.exists():
         return f"{LIBRARY.name} is not installed; `make build` builds it"
-    if not _has_address_space():
-        return (
-            f"this process may not reserve {SPACE_BYTES_MIN >> 30} GiB of addresses; `ulimit -v unlimited` or "
-            "`sysctl vm.overcommit_memory=0` allows it"
-        )
+    if mmap.PAGESIZE != _PAGE_BYTES:
+        return f"this kernel has pages of {mmap.PAGESIZE >> 10} KiB, and the library needs 4 KiB"
+    if (limit := _find_address_limit()) is not None:
+        return f"this process may not reserve {SPACE_BYTES_MIN >> 30} GiB of addresses; {limit} allows it"
     return find_obstacle_in_file(program)
 
 
@@ -62,13 +63,17 @@ def is_shell_script(head: bytes) -> bool:
     return b"\0" not in head and not head.startswith(b"#!")
 
 
-def _has_address_space() -> bool:
-    """Whether this process may reserve as much as the library does."""
+def _find_address_limit() -> str | None:
+    """The command that lets this process reserve as much as the library does; None if it may."""
+    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _NO_RESERVE
+    # The library fits itself into a limit on data, which counts only writable memory.
+    is_data_limited = resource.getrlimit(resource.RLIMIT_DATA)[0] != resource.RLIM_INFINITY
     try:
-        mmap.mmap(-1, SPACE_BYTES_MIN, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _NO_RESERVE).close()
+        mmap.mmap(-1, SPACE_BYTES_MIN, flags, mmap.PROT_READ | (0 if is_data_limited else mmap.PROT_WRITE)).close()
     except OSError:
-        return False
-    return True
+        is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
+        return "`ulimit -v unlimited`" if is_limited else "`sysctl vm.overcommit_memory=0`"
+    return None
 
 
 def _find_obstacle_in(program: Path, depth: int) -> str | None:

@@ -246,7 +246,8 @@ impl Shared {
         // Programs of this machine that have mapped an extent would have to read it over TCP.
         let quiet = seen.iter().filter(|one| one.is_quiet).map(|one| &one.extent);
         let mut movable = quiet.filter(|extent| extent.lent_memory().is_some_and(LentMemory::can_spill_unnoticed));
-        if is_exposed(lent)
+        if step != Step::Spill
+            && is_exposed(lent)
             && self.disk.trouble().is_none()
             && let Some(extent) = movable.next_back()
         {
