@@ -46,6 +46,12 @@ impl PerThread {
             let recent = self.faults - THREADS_MAX as u64 / 2;
             self.threads.retain(|_, thread| thread.faulted_at >= recent);
         }
+        if self.threads.len() == 1
+            && let Some((_, only)) = self.threads.first_key_value().filter(|(id, _)| **id != touch.thread)
+        {
+            // A thread that is alone does not feed the shared scans. The second one may continue what it began.
+            self.shared = only.scans.clone();
+        }
         let batches = self.batches_ahead.div_ceil(self.scanning);
         let thread = self.threads.entry(touch.thread).or_default();
         thread.faulted_at = self.faults;
