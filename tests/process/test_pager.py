@@ -108,7 +108,8 @@ def test_pages_come_by_rdma_until_the_device_is_removed(pool: Pool, slot: dict[s
     reader = wait_until(reader_by_rdma)
     assert reader is not None
     # Pages that the owner never touched are not pinned. They come over TCP, as zeros, and stay without an owner.
-    assert ask(reader, "sum 0 100 1", "sum") == "sum 0 512"
+    # The scan ends before page 99, so that its readahead does not reach the pinned pages.
+    assert ask(reader, "sum 0 90 1", "sum") == "sum 0 512"
     assert ask(owner, "stats", "stats").startswith("stats 800 0")
     (tmp_path / "device").unlink()
     assert ask(reader, "sum 612 412 1", "sum").startswith(f"sum {288 * 101} ")
