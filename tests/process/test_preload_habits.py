@@ -43,6 +43,11 @@ def test_habit_works_as_without_weft(pool: Pool, tmp_path: Path, habits: str) ->
     assert output_of(pool, build(tmp_path), *habits.split()) == ["right"]
 
 
+@as_root
+def test_daemon_keeps_the_memory_of_its_parent(pool: Pool, tmp_path: Path) -> None:
+    assert output_of(pool, "sh", "-c", f"{build(tmp_path)} grow shrink daemon check | cat") == ["right"]
+
+
 def test_program_with_much_thread_local_data_is_paged(pool: Pool, tmp_path: Path) -> None:
     assert output_of(pool, build(tmp_path, "-DTHREAD_LOCAL"), "grow", "shrink", "check") == ["right"]
 

@@ -29,7 +29,7 @@ use crate::messages::{Heard, Said, Use};
 use crate::obstacles::{self, warn};
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
-use crate::{own_stacks, program_heap, replaced, reserved_range, threads, throttle};
+use crate::{own_stacks, pending_forks, program_heap, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -133,6 +133,13 @@ pub fn forbids_fork() -> bool {
     true
 }
 
+/// Called before each fork.
+pub fn before_fork() {
+    if heap().is_some_and(Heap::has_handed_over) {
+        pending_forks::expect();
+    }
+}
+
 /// The process is about to end. Returns when its children need it no more.
 ///
 /// A child of `vfork` ends here too, in the memory of its parent, which goes on.
@@ -142,6 +149,7 @@ pub fn end() {
     }
     if let Some(served) = heap().and_then(|heap| heap.served.get()) {
         threads::set_ours(true);
+        pending_forks::await_served();
         served.pager.complete_children();
         threads::set_ours(false);
     }
@@ -428,6 +436,7 @@ impl ChildWatch for Watch {
     fn began(&self, number: u64, descriptor: BorrowedFd<'_>, span: Span) {
         let child = Said::Child { number, address: span.base() as u64, size_bytes: span.len() as u64 };
         let _ = self.0.supervisor.pass_on(&child, Some(descriptor));
+        pending_forks::note_served();
     }
 
     fn ended(&self, number: u64) {

@@ -27,6 +27,7 @@ mod other_allocator;
 mod own_heap;
 mod own_mappings;
 mod own_stacks;
+mod pending_forks;
 mod process_calls;
 mod program_heap;
 mod ranges_outside_room;
@@ -86,9 +87,13 @@ extern "C" fn begin() {
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();
         growth::begin(supervisor.to_owned(), token.to_owned(), local);
-        // SAFETY: the handler does only what a child with one thread may do.
-        unsafe { libc::pthread_atfork(None, None, Some(begin_anew)) };
+        // SAFETY: the last handler does only what a child with one thread may do.
+        unsafe { libc::pthread_atfork(Some(before_fork), Some(process_calls::after_fork), Some(begin_anew)) };
     }
+}
+
+extern "C" fn before_fork() {
+    growth::before_fork();
 }
 
 /// Called in each forked child.
@@ -97,6 +102,7 @@ unsafe extern "C" fn begin_anew() {
     reserved_range::begin_anew();
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
+    pending_forks::forget();
     growth::begin_anew();
 }
 

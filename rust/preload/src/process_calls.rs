@@ -1,5 +1,6 @@
 //! The functions with which programs start threads and processes and end themselves.
 
+use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 
 use crate::threads::{self, Body};
@@ -112,7 +113,21 @@ unsafe extern "C" fn forkpty(
 #[unsafe(no_mangle)]
 extern "C" fn daemon(stays_in_folder: c_int, keeps_streams: c_int) -> c_int {
     let daemon: extern "C" fn(c_int, c_int) -> c_int = next_function(c"daemon");
-    fork_if_served(|| daemon(stays_in_folder, keeps_streams))
+    IS_IN_DAEMON.set(true);
+    let failed = fork_if_served(|| daemon(stays_in_folder, keeps_streams));
+    IS_IN_DAEMON.set(false);
+    failed
+}
+
+thread_local! {
+    static IS_IN_DAEMON: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Called in the parent after each fork. `daemon` then exits inside the C library, past [`_exit`].
+pub extern "C" fn after_fork() {
+    if IS_IN_DAEMON.get() {
+        growth::end();
+    }
 }
 
 /// Children need this process until they have their pages.

@@ -91,6 +91,7 @@ int main(int count, char **words) {
         ON("shrink") shrink();
         ON("fork-thread") in_child(open_file, NULL);
         ON("fork-exec") fork_and_exec();
+        ON("daemon") CHECK(daemon(1, 1) == 0);
         ON("advise") reuse_advised_memory();
         ON("dlopen") CHECK(dlopen("libplug.so", RTLD_NOW | RTLD_DEEPBIND) && dlopen("$ORIGIN/lib/libplug.so", RTLD_NOW | RTLD_DEEPBIND));
         ON("locale") CHECK(setlocale(LC_ALL, "C.UTF-8") && setlocale(LC_ALL, "C"));
