@@ -99,7 +99,8 @@ def test_journal_opens_complete_after_kill(tmp_path: Path) -> None:
 def test_truncated_journal_is_refused_and_unchanged(tmp_path: Path, harm: Damage) -> None:
     disk = disk_after_kill(tmp_path)
     harm(disk)
-    before = {path.name: path.read_bytes() for path in disk.iterdir() if not path.name.endswith(("-shm", ".lock"))}
+    transient = ("-shm", ".lock", ".lock.holder")
+    before = {path.name: path.read_bytes() for path in disk.iterdir() if not path.name.endswith(transient)}
     for _ in range(2):
         with pytest.raises(JournalDamaged, match=f"up to position {END} were acknowledged.*rebuild --from layers"):
             SqliteJournal(disk)
