@@ -83,6 +83,12 @@ class Borrower:
         """Read or write every extent with the grant."""
         self._process.spawn(self._touch(hold), f"touch {hold.region}")
 
+    def flush_all(self) -> None:
+        """Flush every exclusive attachment."""
+        for hold in self.holds:
+            if hold.opened.mode == "exclusive":
+                self._process.spawn(hold.use.flush(), f"flush {hold.region}")
+
     def use(self, hold: Hold) -> None:
         """Read a page, or write some and flush."""
         if hold.opened.mode != "exclusive" or self._process.chance.random() < 0.3:

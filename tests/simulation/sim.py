@@ -57,6 +57,9 @@ _STEP_S_MEAN = 0.35
 _COLLECT_STEPS = 50
 _REST_S_MAX = 300.0
 """How long recovery may take: a reservation may need a minute and a half, and detecting a lost node a minute."""
+_FLUSH_EVERY_S = 60.0
+"""Writers flush this often during a long recovery. An extent with unflushed pages moves only after their flush, and a
+coordinator that has waited two minutes for it leaves the extent where it is for an hour."""
 _QUIET_S = 15.0
 """How long the cluster must stay unchanged afterwards: five heartbeats of every node."""
 
@@ -168,10 +171,15 @@ class Simulation:
     def _recover(self) -> None:
         self.actions.relent()
         deadline_s = self.cluster.loop.time() + _REST_S_MAX
+        flush_s = self.cluster.loop.time() + _FLUSH_EVERY_S
         while (unrest := self._unrest()) is not None:
             if self.cluster.loop.time() >= deadline_s:
                 raise BrokenError(f"no rest {_REST_S_MAX:.0f} s after the last fault: {unrest}")
             self.actions.tidy()
+            if self.cluster.loop.time() >= flush_s:
+                flush_s += _FLUSH_EVERY_S
+                for borrower in self.actions.borrowers:
+                    borrower.flush_all()
             self.cluster.loop.run_for(1.0)
             self.judge.look()
 
