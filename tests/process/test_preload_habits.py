@@ -32,7 +32,7 @@ def output_of(pool: Pool, *command: str) -> list[str]:
 @pytest.mark.parametrize(
     "habits",
     [
-        "locale fork-thread advise dlopen",
+        "locale fork-thread advise dlopen fixed",
         pytest.param("grow shrink fork-exec check", marks=as_root),
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),

@@ -86,8 +86,13 @@ unsafe fn map_over(
     private: Option<c_int>,
     map: impl FnOnce() -> *mut c_void,
 ) -> *mut c_void {
+    let parts = reserved_range::parts(at.cast(), len);
+    if !(at as usize).is_multiple_of(PAGE_BYTES) || parts.iter().all(|part| !part.is_ours) {
+        return map();
+    }
+    reserved_range::take_again(at.cast(), len);
     if let Some(protection) = private
-        && reserved_range::parts(at.cast(), len).iter().all(|part| part.is_ours)
+        && parts.iter().all(|part| part.is_ours)
     {
         // SAFETY: the caller's promise: what is there may be replaced by zeros.
         return if unsafe { empty(at, len, protection) } { at } else { MAP_FAILED };
@@ -129,6 +134,7 @@ unsafe fn unmap(at: *mut c_void, len: size_t) -> c_int {
             }
             let is_empty = empty(at.cast(), len, PROT_READ | PROT_WRITE);
             if is_empty {
+                reserved_range::take_again(at, len);
                 reserved_range::give_back(at, len);
             }
             is_empty
@@ -142,10 +148,15 @@ unsafe fn unmap(at: *mut c_void, len: size_t) -> c_int {
 unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
     if !reserved_range::serves(at.cast()) {
         // SAFETY: the caller's promise.
-        return unsafe { own_mappings::mremap(at, from, to, flags, new) };
+        let remap = || unsafe { own_mappings::mremap(at, from, to, flags, new) };
+        if flags & libc::MREMAP_FIXED != 0 && reserved_range::has(new.cast()) {
+            // SAFETY: the caller's promise.
+            return unsafe { map_over(new, to.next_multiple_of(PAGE_BYTES), None, remap) };
+        }
+        return remap();
     }
     let (from, to) = (from.next_multiple_of(PAGE_BYTES), to.next_multiple_of(PAGE_BYTES));
-    if flags & libc::MREMAP_FIXED == 0 && to <= from {
+    if flags & (libc::MREMAP_FIXED | libc::MREMAP_DONTUNMAP) == 0 && to <= from {
         if to < from {
             // SAFETY: the caller is done with the end of its memory.
             unsafe { unmap(at.byte_add(to), from - to) };
@@ -165,7 +176,11 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
     // SAFETY: both are mapped, and the caller is done with the old place.
     unsafe {
         std::ptr::copy_nonoverlapping(at.cast::<u8>(), found.cast(), from.min(to));
-        unmap(at, from);
+        if flags & libc::MREMAP_DONTUNMAP == 0 {
+            unmap(at, from);
+        } else {
+            own_mappings::madvise(at, from, libc::MADV_DONTNEED);
+        }
     }
     found
 }

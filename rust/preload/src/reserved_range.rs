@@ -148,6 +148,13 @@ fn open_until(base: usize, end: u64) -> bool {
     is_open
 }
 
+/// Takes whatever the program has given back of these whole pages. After `munmap`, it may map something at the same address,
+/// or unmap it again.
+pub fn take_again(at: *const u8, len: usize) {
+    let from = offset_of(at);
+    TAKEN.fetch_add(HOLES.with(|holes| holes.take_again(from, from + len as u64)), Ordering::Relaxed);
+}
+
 /// Gives whole pages back, which must be empty.
 pub fn give_back(at: *mut u8, len: usize) {
     TAKEN.fetch_sub(len as u64, Ordering::Relaxed);

@@ -71,6 +71,22 @@ static void reuse_advised_memory(void) {
     in_child(has_sevens, memset(aligned_alloc(4096, MIB), 7, MIB));
 }
 
+/* Finds a free address by mapping and unmapping, and puts memory there. No later mapping may get the same address. */
+static void reuse_unmapped_addresses(void) {
+    for (int kind = 0; kind < 5; kind++) {
+        char *other = mmap(NULL, MIB, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0), *own = map(), *place = map();
+        CHECK(munmap(place, MIB) == 0);
+        if (kind < 2) CHECK(mmap(place, MIB, PROT_READ | PROT_WRITE, (kind ? MAP_SHARED : MAP_PRIVATE) | MAP_ANONYMOUS | MAP_FIXED, -1, 0) == place);
+        else if (kind < 4) CHECK(mremap(kind == 2 ? other : own, MIB, MIB, MREMAP_MAYMOVE | MREMAP_FIXED, place) == place);
+        else CHECK(munmap(place, MIB) == 0 && (place = map()) != MAP_FAILED);
+        memset(place, 7, MIB);
+        for (int later = 0; later < 8; later++) CHECK(map() != place);
+        CHECK(!has_sevens(place));
+    }
+    char *old = memset(map(), 7, MIB), *moved = mremap(old, MIB, MIB, MREMAP_MAYMOVE | MREMAP_DONTUNMAP, NULL);
+    CHECK(moved != MAP_FAILED && !has_sevens(moved) && old[MIB / 2] == 0 && map() != old);
+}
+
 /* As a server's master does: the child goes on with the memory, and the parent runs another program. */
 static void fork_and_exec(void) {
     int ends[2];
@@ -93,6 +109,7 @@ int main(int count, char **words) {
         ON("fork-exec") fork_and_exec();
         ON("daemon") CHECK(daemon(1, 1) == 0);
         ON("advise") reuse_advised_memory();
+        ON("fixed") reuse_unmapped_addresses();
         ON("dlopen") CHECK(dlopen("libplug.so", RTLD_NOW | RTLD_DEEPBIND) && dlopen("$ORIGIN/lib/libplug.so", RTLD_NOW | RTLD_DEEPBIND));
         ON("locale") CHECK(setlocale(LC_ALL, "C.UTF-8") && setlocale(LC_ALL, "C"));
         ON("chroot") CHECK(chroot(".") == 0);
