@@ -152,7 +152,8 @@ impl Default for Options {
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,
             local: LocalBudget::Whole,
-            compresses: std::env::var_os("WEFT_COMPRESSED_TIER").is_none_or(|value| value != "off"),
+            compresses: !std::env::var("WEFT_COMPRESSED_TIER")
+                .is_ok_and(|value| ["off", "false", "no", "0"].contains(&value.trim().to_lowercase().as_str())),
             reuses_pages: false,
             inline_faults: false,
             serves_children: false,
