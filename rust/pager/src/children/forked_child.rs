@@ -14,7 +14,7 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ pub trait ChildWatch: Send + Sync {
 /// The children that this process serves.
 pub(crate) struct Children {
     served: AtomicUsize,
-    /// Whether they get all their pages now, because this process is about to end.
-    completes: AtomicBool,
+    /// The threads that are about to exit or to call `exec`. While there is one, the children get all their pages.
+    completes: AtomicUsize,
     next: AtomicU64,
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
@@ -117,10 +117,12 @@ impl Children {
     /// Returns when no child needs this process any more: each has ended, or has all its pages. Those of a child that does
     /// not fit into this machine's memory are served until then.
     pub fn complete(&self) {
-        self.completes.store(true, Ordering::Release);
+        self.completes.fetch_add(1, Ordering::SeqCst);
         while self.served.load(Ordering::SeqCst) > 0 {
             std::thread::sleep(LOOKED);
         }
+        // An `exec` may fail, and later children are then served on demand again.
+        self.completes.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Returns when the child needs this process no more.
@@ -137,7 +139,8 @@ impl Children {
                 continue;
             }
             checked = clock::now();
-            if engine.memory().is_gone() || self.completes.load(Ordering::Acquire) && self.hand_over(engine.memory())? {
+            let completes = self.completes.load(Ordering::SeqCst) > 0;
+            if engine.memory().is_gone() || completes && self.hand_over(engine.memory())? {
                 return Ok(());
             }
         }
