@@ -19,8 +19,7 @@ def count_visits(visits: int, customers: int) -> int:
 with weft.connect() as cluster:
     region = cluster.region("arrays", size="96MiB", temporary=True)
     with region.attach("exclusive", local="16MiB") as memory:
-        # Remove file_io=False if the code loads or saves arrays; that needs access to /dev/userfaultfd.
-        with memory.arrays(file_io=False):
+        with memory.arrays():
             regulars = count_visits(visits=3_000_000, customers=1_000_000)
         stats = memory.stats()
     print(f"{regulars:,} customers came more than once")

@@ -27,7 +27,7 @@ def test_unprivileged_process_gets_right_results_or_the_remedy(pool: Pool) -> No
         timeout=DEADLINE_S,
         check=False,
     )
-    assert done.stdout.split() == ["touched", "EFAULT", "prefetched", "refused", "plain", "saved"], done.stderr
+    assert done.stdout.split() == ["touched", "EFAULT", "prefetched", "loaded", "plain", "saved"], done.stderr
     before, _, failure = done.stderr.partition("end of the quiet part")
     assert before == "", "nothing is printed until a call is affected"
     assert "Bad address" in failure

@@ -11,7 +11,6 @@ import sys
 from types import TracebackType
 from typing import Final
 
-from weft.model.errors import NoPrivilege
 from weft.model.remedy import ALLOW_PAGE_FAULTS
 
 _SHORT_WRITE: Final = re.compile(r"\d+ requested and \d+ written")
@@ -20,16 +19,6 @@ _BAD_ADDRESS: Final = (
     "weft: without access to /dev/userfaultfd, a system call fails on pages of a region that are not local. Call "
     f"prefetch() on the range first, or pass a copy; or run once: {ALLOW_PAGE_FAULTS}"
 )
-
-
-def refuse_arrays(region: str) -> NoPrivilege:
-    """The error for `arrays`: NumPy takes a failed `read(2)` for the end of the file, and returns wrong data."""
-    return NoPrivilege(
-        f"this user's system calls cannot use region {region!r}, so numpy.fromfile would return wrong data in "
-        f"arrays(). If no array is read from or written to a file or socket, use arrays(file_io=False); otherwise "
-        f"run once: {ALLOW_PAGE_FAULTS}",
-        region=region,
-    )
 
 
 @functools.cache

@@ -15,12 +15,13 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 
 from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window, WindowExport
-from weft.dataplane.missing_privilege import explain_bad_addresses, refuse_arrays
+from weft.dataplane.loaded_arrays import loading_through_ordinary_memory
+from weft.dataplane.missing_privilege import explain_bad_addresses
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.region_errors import naming_region
 from weft.dataplane.saved_array import fetch_before_saving
@@ -227,21 +228,17 @@ class RegionMemory(Closeable):
         return array
 
     @contextmanager
-    def arrays(self, *, is_new: bool = False, file_io: bool = True) -> Iterator[None]:
-        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written.
-
-        Raises NoPrivilege if system calls cannot use this memory, unless `file_io` is false.
-        """
+    def arrays(self, *, is_new: bool = False) -> Iterator[None]:
+        """Make NumPy keep the data of arrays made in the block here. `is_new`: the region was never written."""
         import numpy
 
-        if file_io and self.user_mode_only:
-            raise refuse_arrays(self._region)
         # Where NumPy 1 has it, and where NumPy 2 has it.
         core = numpy._core if hasattr(numpy, "_core") else numpy.core  # noqa: SLF001
         interface = core._multiarray_umath._ARRAY_API  # noqa: SLF001
         before = self._open_window().arrays(is_new).install(interface)
         try:
-            yield
+            with loading_through_ordinary_memory() if self.user_mode_only else nullcontext():
+                yield
         finally:
             ArrayAllocator.restore(interface, before)
 

@@ -9,7 +9,7 @@ import sys
 import tempfile
 
 import numpy
-import pytest
+from numpy import fromfile
 
 import weft
 
@@ -31,12 +31,15 @@ def pass_pages_to_the_kernel(memory: weft.Attachment) -> None:
 
 
 def make_arrays(memory: weft.Attachment) -> None:
-    with pytest.raises(weft.errors.NoPrivilege, match=r"vm\.unprivileged_userfaultfd=1"), memory.arrays():
-        pass
-    with memory.arrays(file_io=False):
-        ones = numpy.ones(1 << 17)
-    assert (memory.has_arrays, ones.sum()) == (True, 1 << 17)
-    print("refused")
+    numbers = numpy.arange(1 << 18)
+    with tempfile.NamedTemporaryFile(suffix=".npy") as saved, tempfile.NamedTemporaryFile() as raw:
+        numpy.save(saved.name, numbers)
+        numbers.tofile(raw.name)
+        with memory.arrays():
+            loaded = [numpy.load(saved.name), numpy.fromfile(raw.name, "i8"), fromfile(raw.name, "i8")]
+    assert all((array == numbers).all() for array in loaded)
+    assert memory.stats().resident_bytes >= 3 * numbers.nbytes
+    print("loaded")
 
 
 def compute(memory: weft.Attachment) -> None:

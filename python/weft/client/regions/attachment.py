@@ -124,7 +124,7 @@ class Attachment:
         """The bytes from `offset` on as an array, without a copy. Pages are fetched as elements are touched."""
         return self._memory.numpy(dtype, shape, offset)
 
-    def arrays(self, *, file_io: bool = True) -> AbstractContextManager[None]:
+    def arrays(self) -> AbstractContextManager[None]:
         """Make NumPy keep the data of new arrays in this memory, also for code that knows nothing of Weft.
 
             with memory.arrays():
@@ -137,14 +137,14 @@ class Attachment:
         when the region is full. The attachment must be `exclusive`, and have no other buffers: any part of it may be
         used. What arrays leave in the region has no meaning for a later program.
 
-        Raises NoPrivilege for a user without access to /dev/userfaultfd, whose system calls cannot use remote pages.
-        `file_io=False` promises that no array is read from or written to a file or socket, and needs no privilege.
+        Without access to /dev/userfaultfd, `numpy.load` and `numpy.fromfile` read through a temporary copy in ordinary
+        memory. Other system calls, such as that of `numpy.save`, raise OSError on pages that are not local.
         """
         if self.mode != "exclusive":
             raise BadArgument(f"arrays need an attachment in mode 'exclusive', not {self.mode!r}")
         self._has_arrays = True
         # The first writer of a region finds zeros in it.
-        return self._memory.arrays(is_new=self._generation == 1, file_io=file_io)
+        return self._memory.arrays(is_new=self._generation == 1)
 
     def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
         """Read a range. Raises PageUnavailable instead of a signal."""
