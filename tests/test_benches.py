@@ -106,4 +106,4 @@ def test_promises_for_neighbours_use_existing_samples() -> None:
 def test_unknown_suite_is_refused_with_known_ones(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         benches.main(["paging", "neighbors"])
-    assert "no suite is called neighbors; there are paging, cubic" in capsys.readouterr().err
+    assert "no suite is called neighbors; there are paging, threads" in capsys.readouterr().err
