@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from tests.simulation.observer import ObservedCluster
 from weft.api.regions import AttachmentOpenedBody, ExtentInfo, FaultsBody, RegionInfo, ReplicaInfo
+from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator_client.flow import Flow
 from weft.model.errors import GrantExpired, WeftError
 from weft.testing.cluster import questions
@@ -60,7 +61,7 @@ class RegionUse:
         self._opened = opened
         self._grant = opened.grant
         self._region = opened.region
-        self._settled_generation = opened.region.layout.generation
+        self._settled_generation = first_settled_generation(opened.region.layout)
         self._reading: dict[int, int] = {}
         self._writing = asyncio.Lock()
         self._dirty: dict[Page, int] = {}

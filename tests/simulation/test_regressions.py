@@ -7,13 +7,16 @@ import pytest
 from tests.api_client import FakeLender, running_coordinator
 from tests.simulation.invariants import Judge
 from tests.simulation.observer import ObservedCluster
+from weft.api.regions import FaultsBody
+from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.ids import NodeId, Position
 from weft.model.node import NodeStatus
+from weft.model.stripes import STRIPE_BYTES
 from weft.testing import Cluster
-from weft.testing.cluster import question
+from weft.testing.cluster import question, questions
 from weft.testing.coordinator_machine import PLACE
 from weft.testing.layer_machines import WitnessMachine
 
@@ -198,3 +201,34 @@ async def test_node_removed_during_heartbeat_leaves_no_engines() -> None:
         assert (await removing).status_code == 200
         assert (await heartbeat).status_code == 404
         assert dict(client.coordinator._observations.pools) == {}
+
+
+def test_copy_waits_for_a_writer_that_attached_before_it_had_memory() -> None:
+    cluster = Cluster(1, agents=2)
+    cluster.start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 2, 30)
+    program, state = cluster.program("p"), cluster.host.state
+    assert state is not None
+
+    def ask(flow):
+        return cluster.do(program, cluster.ask(program, flow))
+
+    def region():
+        (only,) = state.regions.values()
+        return only
+
+    ask(questions.plan_region("r", STRIPE_BYTES, 1))
+    cluster.loop.run_for(5)
+    (holder,) = {replica.node_id for replica in region().holders()}
+    (taker,) = (machine.process for name, machine in cluster.machines.items() if name != holder)
+    taker.pause()
+    ask(question("drain_node", node_id=holder))
+    assert cluster.loop.run_until(lambda: bool(region().copies), 5)
+    opened = ask(questions.attach("r", "exclusive", "p"))
+    taker.resume()
+    for generation in (first_settled_generation(opened.region.layout), opened.region.layout.generation):
+        assert [copy.is_filling for copy in region().copies] == [False]
+        ask(questions.tell_faults("r", opened.attachment_id, FaultsBody(layout_generation=generation)))
+        cluster.loop.run_for(5)
+    assert not region().copies
+    cluster.close()

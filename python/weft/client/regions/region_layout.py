@@ -44,6 +44,11 @@ def lenders_of(layout: LayoutInfo) -> dict[str, int]:
     }
 
 
+def first_settled_generation(layout: LayoutInfo) -> int:
+    """What a new attachment reports. A layout with copies counts only once they all take its writes."""
+    return layout.generation - 1 if copies_of(layout) else layout.generation
+
+
 class LayoutFollower:
     """The layout that one attachment uses. The program's threads and the one that renews its lease share it."""
 
@@ -54,7 +59,7 @@ class LayoutFollower:
         self._replicas = region.replicas
         self._layout = region.layout
         self._transports = transports
-        self._settled_generation = region.layout.generation
+        self._settled_generation = first_settled_generation(region.layout)
         self._reported: Sequence[tuple[int, int, int]] = []
         self._takes_compressed = False
         self._lock = threading.Lock()

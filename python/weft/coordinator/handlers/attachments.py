@@ -69,8 +69,10 @@ class AttachmentHandlers:
         state = self._writer.state
         region, attachment = existing_attachment(state, name, opened.attachment_id)
         grant, expires_at_ms = self._grant(region, attachment)
-        # Its program begins with this layout, so there is no older one to wait for.
-        self._faults.note_layout(attachment.attachment_id, region.layout.generation)
+        # Its program begins with this layout, so there is no older one to wait for. But a writer skips copies that have
+        # no memory yet, and they must not fetch its unflushed writes before it has told them.
+        if attachment.mode is not Mode.EXCLUSIVE or not region.copies:
+            self._faults.note_layout(attachment.attachment_id, region.layout.generation)
         lenders = {replica.node_id for replica in region.holders()}
         found = (state.endpoints.get(node_id) for node_id in sorted(lenders))
         return AttachmentOpenedBody(
