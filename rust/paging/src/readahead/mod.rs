@@ -276,6 +276,14 @@ mod tests {
     }
 
     #[test]
+    fn fault_inside_a_recorded_round_starts_no_short_round() {
+        let order: Vec<_> = (0..100).map(|index| Run { first: index * 7, count: 1 }).collect();
+        let mut prefetcher = RecordedReadahead::new(order.into(), PAGES);
+        let round = |index: u64| prefetcher.advise(index * 7, index > 0, &|_| 1).ahead.runs().count();
+        assert_eq!([0, 1, 4, 17].map(round), [16, 16, 0, 16]);
+    }
+
+    #[test]
     fn recorded_order_is_followed() {
         let trace = shuffled(PAGES);
         let order: Arc<[Run]> = trace.iter().map(|&first| Run { first, count: 1 }).collect();

@@ -60,6 +60,9 @@ impl Prefetcher for RecordedReadahead {
             pages <= WINDOW_PAGES_MAX
         });
         let round = &candidates[..round.count()];
+        // Each round costs a fault. A fault in the middle of one must not start a short round, or all later ones are short.
+        let is_whole = round.len() < candidates.len() || round.len() == SINGLES_AHEAD_MAX as usize;
+        let round = if is_whole || rounds_end >= self.order.len() { round } else { &[] };
         self.next += round.len();
         Advice { now, ahead: Ahead::of(round.iter().map(|run| Run { count: run.count.min(limit(run.first)), ..*run })) }
     }
