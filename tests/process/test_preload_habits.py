@@ -68,6 +68,7 @@ def test_program_with_its_own_allocator_is_paged(pool: Pool, tmp_path: Path, nam
     [
         ("few-files grow check", "only 8 files (RLIMIT_NOFILE)"),
         ("grow shrink few-files check", "RLIMIT_NOFILE cannot be lowered"),
+        ("grow shrink few-files-soft check", "RLIMIT_NOFILE cannot be lowered"),
         pytest.param("setuid no-threads grow check", "its RLIMIT_NPROC is 0", marks=as_root),
     ],
 )

@@ -76,12 +76,20 @@ unsafe extern "C" fn prlimit64(process: pid_t, resource: c_int, new: *const rlim
     } as c_int;
     let is_own = process == 0 || process == std::process::id().cast_signed();
     // SAFETY: the caller gives null or a limit.
-    let is_too_few = || unsafe { new.as_ref() }.is_some_and(|limit| limit.rlim_cur < FILES_MIN);
-    if resource == RLIMIT_NOFILE.cast_signed() && is_own && growth::has_begun() && is_too_few() {
+    let too_few = || unsafe { new.as_ref() }.filter(|limit| limit.rlim_cur < FILES_MIN);
+    if resource == RLIMIT_NOFILE.cast_signed()
+        && is_own
+        && growth::has_begun()
+        && let Some(limit) = too_few()
+    {
         // Without a connection to a lender, remote pages would be lost.
         warn(&format!("RLIMIT_NOFILE cannot be lowered below {FILES_MIN} while the program's memory is paged"));
-        set_errno(libc::EPERM);
-        return -1;
+        if limit.rlim_max < FILES_MIN {
+            set_errno(libc::EPERM);
+            return -1;
+        }
+        // A soft limit confines nothing, since the program may raise it again.
+        return call(&rlimit { rlim_cur: FILES_MIN, ..*limit }, old);
     }
     let is_for_memory = [RLIMIT_AS, RLIMIT_DATA].map(u32::cast_signed).contains(&resource);
     if !is_for_memory || !reserved_range::is_reserved() {

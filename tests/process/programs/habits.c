@@ -115,6 +115,7 @@ int main(int count, char **words) {
         ON("chroot") CHECK(chroot(".") == 0);
         ON("setuid") CHECK(setgid(65534) == 0 && setuid(65534) == 0);
         ON("few-files") limit(RLIMIT_NOFILE, 8);
+        ON("few-files-soft") CHECK(setrlimit(RLIMIT_NOFILE, &(struct rlimit){29, 256}) == 0);
         ON("no-threads") CHECK(limit(RLIMIT_NPROC, 0) == 0);
         ON("no-file-size") CHECK(limit(RLIMIT_FSIZE, 0) == 0);
         ON("little-data") CHECK(limit(RLIMIT_DATA, 256 * MIB) == 0);
