@@ -93,7 +93,8 @@ class CacheLink:
     def close(self) -> None:
         """Close the connections."""
         self.is_closed = True
-        self._refresher.stop()
+        for refresher in self._refreshers:
+            refresher.stop()
         self._client.set_lenders(0, [])
 
     def inherit(self) -> None:
@@ -131,10 +132,14 @@ class CacheLink:
             client.set_lenders(0, [])
 
     def _start_refreshing(self) -> None:
-        # The thread must not keep a cache alive that its program has dropped.
-        task = partial(_refresh, weakref.WeakMethod(self._refresh))
-        self._refresher = PeriodicTasks(f"weft cache {self.name}", [task])
-        self._refresher.start()
+        """Two threads, so that an unresponsive lender does not delay the list without it."""
+        # They must not keep a cache alive that its program has dropped.
+        tasks = (
+            partial(_refresh, self._session, weakref.WeakMethod(step)) for step in (self._try_learning, self._connect)
+        )
+        self._refreshers = [PeriodicTasks(f"weft cache {self.name}", [task]) for task in tasks]
+        for refresher in self._refreshers:
+            refresher.start()
 
     def _learn(self, patience_s: float | None) -> None:
         """Ask the coordinator for the lenders. One thread at a time, so that no older answer replaces a newer one."""
@@ -191,17 +196,13 @@ class CacheLink:
             self._warned.add(node)
             _log.warning("cache %r %s", self.name, problem)
 
-    def _refresh(self) -> float | None:
-        if self._session.is_closed:
-            return None
-        self._try_learning()
-        self._connect()
-        return REFRESH_S
-
 
 def _version(info: CacheInfo | None) -> tuple[int, int] | None:
     return None if info is None else (info.cache_id, info.epoch)
 
 
-def _refresh(method: "weakref.WeakMethod[Callable[[], float | None]]") -> float | None:
-    return None if (refresh := method()) is None else refresh()
+def _refresh(session: Session, method: "weakref.WeakMethod[Callable[[], None]]") -> float | None:
+    if session.is_closed or (step := method()) is None:
+        return None
+    step()
+    return REFRESH_S
