@@ -153,6 +153,9 @@ $(BUILD)/bus:
 $(BUILD)/guests:
 	@$(call NEED,command -v qemu-system-$$(uname -m) && command -v busybox,qemu-system-x86 busybox-static,guests)
 
+$(BUILD)/allocators:
+	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
+
 floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so
 
 $(BUILD)/floor/threads.so: benches/floor/threads.c benches/floor/floor.h
@@ -186,7 +189,7 @@ check: lint  ## format, lint, types, import rules
 $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 	@$(PYTHON) $(INSTALL) --no-deps --requirement constraints-gpu.txt && touch $@ || echo "weft: the compiler for the GPU's text is not to be had; its tests skip"
 
-test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests  ## everything: Rust, then Python, then a part of it with the lowest versions
+test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators  ## everything: Rust, then Python, then a part of it with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
 	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
