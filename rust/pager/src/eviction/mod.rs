@@ -4,4 +4,7 @@ pub(crate) mod entering;
 pub(crate) mod evictor;
 mod overflow;
 pub(crate) mod pace;
+mod rounds;
+mod sending;
+mod taking_out;
 mod tier_shrinking;

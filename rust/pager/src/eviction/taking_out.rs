@@ -1,0 +1,238 @@
+//! Moves pages between the window and staging, and finds out which of them are modified.
+
+use std::cell::LazyCell;
+use std::io;
+
+use weft_paging::PAGE_BYTES;
+use weft_paging::mapped_addresses::Window;
+use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::uffd::{Halt, Why};
+
+use crate::eviction::entering::Staged;
+use crate::page_bits::{bits_between, bits_of, runs_of};
+use crate::page_operations::span_at;
+use crate::residency::pages_in_transit::Staging;
+use crate::window::local_memory::LocalMemory;
+
+use crate::eviction::evictor::Evictor;
+
+/// Pages of a block that may leave.
+pub(super) struct Victim {
+    pub block: u32,
+    pub pages: u64,
+    /// Those whose checksum was known when they arrived.
+    pub known: u64,
+    /// Others that may be unchanged, with their checksums.
+    pub unwritten: u64,
+    pub sums: [u64; BLOCK_PAGES as usize],
+}
+
+impl Evictor {
+    /// Gives this process its own copies of pages, so that they can leave next time: the kernel does not move those that it
+    /// shares, or has shared, with a child. No lock is held, because a page that was dropped just now faults.
+    pub(super) fn unshare(&self, block: u32, pages: u64) {
+        let first = u64::from(block) * BLOCK_PAGES;
+        let window = self.target.addresses();
+        let runs = runs_of(pages).flat_map(|(index, count)| mapped(&window, first + u64::from(index), count));
+        let spans: Vec<_> = runs.map(|(address, _, count)| span_at(address, u64::from(count) * PAGE_BYTES)).collect();
+        drop(window);
+        // If it fails, the pages stay.
+        spans.into_iter().for_each(|span| drop(span.unshare()));
+    }
+
+    /// Moves the pages of a block out of the window. Unless it `sends` changed pages, only unchanged ones leave.
+    pub(super) fn take_out(
+        &self,
+        local: &LocalMemory,
+        staging: &Staging,
+        mut victim: Victim,
+        sends: bool,
+    ) -> io::Result<Staged> {
+        let (block, place) = (victim.block, staging.place()?);
+        let first = u64::from(block) * BLOCK_PAGES;
+        let (moved, unwritten) = {
+            // No page may be installed between these steps, so the window is locked against it.
+            let window = self.target.settled(|| self.target.addresses_mut());
+            let mut in_flight = self.target.in_flight();
+            let unwritten = victim.unwritten & !self.written(&window, first, victim.unwritten)?;
+            let is_read_only = self.target.is_read_only();
+            let may_leave = if sends { victim.pages } else { victim.known | unwritten };
+            // The program may have dropped some since they were chosen. The kernel is about to remove these.
+            for (index, count) in runs_of(may_leave & self.target.share().bits(block)) {
+                for (address, page, count) in mapped(&window, first + u64::from(index), count) {
+                    // The kernel moves pages only out of writable memory.
+                    let span = span_at(address, u64::from(count) * PAGE_BYTES);
+                    if is_read_only && span.allow_writing().is_err() {
+                        continue;
+                    }
+                    staging.take(address, place, (page - first) as u32, count);
+                    if is_read_only {
+                        // If this fails, a write here is not refused any more. The pages that were taken must go on.
+                        let _ = span.make_read_only();
+                    }
+                }
+            }
+            let moved = staging.here(self.target.pagemap(), place)?;
+            in_flight.leave(first, moved, place);
+            self.target.share().remove(block, moved);
+            (moved, unwritten)
+        };
+        let mut known = 0;
+        local.home_checksums.take(first, moved, |index, sum| {
+            victim.sums[index as usize] = sum;
+            known |= 1 << index;
+        });
+        let is_unchanged = |index: &u32| staging.checksum(staging.page(place, *index)) == victim.sums[*index as usize];
+        let unchanged =
+            bits_of(moved & (known | unwritten)).filter(is_unchanged).fold(0, |bits, index| bits | 1 << index);
+        let changed = moved & !unchanged;
+        // A flush that has taken them need not send them.
+        let mut unsent = self.target.unsent();
+        if !unsent.is_empty() {
+            for (index, count) in runs_of(unchanged) {
+                let start = first + u64::from(index);
+                unsent.remove(start * PAGE_BYTES, (start + u64::from(count)) * PAGE_BYTES);
+            }
+        }
+        drop(unsent);
+        local.forecast.left(block, moved.count_ones(), changed.count_ones());
+        Ok(Staged { block, place, pages: moved, changed })
+    }
+
+    /// Finds the pages that were not written since their home nodes had them, and takes their checksums if they are not
+    /// known.
+    pub(super) fn compare(
+        &self,
+        local: &LocalMemory,
+        victim: &mut Victim,
+        tracked: &LazyCell<bool, impl FnOnce() -> bool>,
+    ) -> io::Result<()> {
+        let first = u64::from(victim.block) * BLOCK_PAGES;
+        victim.known = victim.pages & local.home_checksums.bits(first);
+        let unknown = victim.pages & !victim.known;
+        if unknown == 0 {
+            return Ok(());
+        }
+        let window = self.target.settled(|| self.target.addresses());
+        let written = self.written(&window, first, unknown)?;
+        drop(window);
+        let pinned = self.target.pinned_writes().bits(first);
+        let unsent = {
+            let unsent = self.target.unsent();
+            let parts = unsent.within(first * PAGE_BYTES, (first + BLOCK_PAGES) * PAGE_BYTES);
+            parts
+                .fold(0, |bits, (start, end)| bits | bits_between(start / PAGE_BYTES - first, end / PAGE_BYTES - first))
+        };
+        let unwritten = unknown & !written & !pinned & !unsent;
+        if unwritten == 0 || !**tracked {
+            return Ok(());
+        }
+        for index in bits_of(unwritten) {
+            // If the program unmaps the page just now, it cannot be compared, and counts as changed.
+            if let Some(sum) = self.target.read_checksum(local, first + u64::from(index)) {
+                victim.sums[index as usize] = sum;
+                victim.unwritten |= 1 << index;
+            }
+        }
+        Ok(())
+    }
+
+    /// Which of these pages of a block were written since they were last protected.
+    fn written(&self, window: &Window, first: u64, pages: u64) -> io::Result<u64> {
+        let mut bits = 0;
+        for (index, count) in runs_of(pages) {
+            for (address, page, count) in mapped(window, first + u64::from(index), count) {
+                self.target.pagemap().written(address, address + u64::from(count) * PAGE_BYTES, |from, to| {
+                    let base = page - first;
+                    bits |= bits_between(base + (from - address) / PAGE_BYTES, base + (to - address) / PAGE_BYTES);
+                })?;
+            }
+        }
+        Ok(bits)
+    }
+
+    /// Moves pages of a block out of the window and back, where they count as written. Returns those that moved, as bits: a
+    /// pinned page does not. The sink must be locked.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn move_out_and_back(&self, staging: &Staging, block: u32, pages: u64) -> io::Result<u64> {
+        let (place, first) = (staging.place()?, u64::from(block) * BLOCK_PAGES);
+        let moved = {
+            let window = self.target.settled(|| self.target.addresses_mut());
+            let mut in_flight = self.target.in_flight();
+            for (index, count) in runs_of(pages & self.target.share().bits(block)) {
+                for (address, page, count) in mapped(&window, first + u64::from(index), count) {
+                    staging.take(address, place, (page - first) as u32, count);
+                }
+            }
+            let moved = staging.here(self.target.pagemap(), place)?;
+            in_flight.leave(first, moved, place);
+            self.target.share().remove(block, moved);
+            moved
+        };
+        self.put_back(staging, &Staged { block, place, pages: moved, changed: 0 }, moved);
+        self.target.in_flight().all_left();
+        if let Some(local) = self.target.local() {
+            local.budget.give_back(u64::from(moved.count_ones()));
+        }
+        staging.left(place, false)?;
+        Ok(moved)
+    }
+
+    /// Moves pages from staging back into the window, where they count as written.
+    pub(super) fn put_back(&self, staging: &Staging, from: &Staged, pages: u64) {
+        let first = u64::from(from.block) * BLOCK_PAGES;
+        for index in bits_of(pages) {
+            let page = first + u64::from(index);
+            let mut tries = 0;
+            loop {
+                let window = self.target.addresses();
+                let mut in_flight = self.target.in_flight();
+                // Dropped or unmapped by the program, or copied back by a fault since.
+                let (Some(_), Some((address, _))) = (in_flight.leaving(page), window.address_of(page * PAGE_BYTES))
+                else {
+                    break;
+                };
+                let content = staging.page(from.place, index);
+                // Memory that the program has locked or protected meanwhile takes no moved pages, but copies.
+                let result = self.target.installer().move_in(address, content).or_else(|halt| match halt.why {
+                    Why::Changing => Err(halt),
+                    _ => self.target.installer().copy(address, content, false),
+                });
+                match result {
+                    Err(Halt { why: Why::Changing, .. }) => {}
+                    moved => {
+                        in_flight.stay(page);
+                        if moved.is_ok() {
+                            self.target.arrived(page, 1, None);
+                        }
+                        break;
+                    }
+                }
+                drop(in_flight);
+                drop(window);
+                self.target.await_change(&mut tries);
+            }
+        }
+    }
+}
+
+/// Where `count` pages from `page` on are mapped: address, first page and number of pages of each contiguous part.
+pub(super) fn mapped(window: &Window, page: u64, count: u32) -> impl Iterator<Item = (u64, u64, u32)> + '_ {
+    let mut next = page;
+    let end = page + u64::from(count);
+    std::iter::from_fn(move || {
+        while next < end {
+            let page = next;
+            let Some((address, contiguous)) = window.address_of(page * PAGE_BYTES) else {
+                next += 1;
+                continue;
+            };
+            let count = (contiguous / PAGE_BYTES).min(end - page);
+            next += count;
+            return Some((address, page, count as u32));
+        }
+        None
+    })
+}
