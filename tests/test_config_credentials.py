@@ -59,6 +59,12 @@ def test_native_core_gets_clean_settings(off: str) -> None:
     assert env == {"WEFT_COMPRESSED_TIER": "off", "WEFT_COMPRESSION": "always"}
 
 
+def test_tier_can_be_told_to_compress_always() -> None:
+    env = {"WEFT_COMPRESSED_TIER": "'Always'"}
+    config.clean_native_settings(env)
+    assert env == {"WEFT_COMPRESSED_TIER": "always"}
+
+
 @pytest.mark.parametrize("variable", ["WEFT_COMPRESSED_TIER", "WEFT_COMPRESSION"])
 def test_wrong_setting_of_the_native_core_is_refused(variable: str) -> None:
     with pytest.raises(Misconfigured, match=variable):

@@ -16,8 +16,9 @@ impl PrivatePages {
         py.detach(|| self.0.await_request()).map(|pages| pages * PAGE_BYTES as u64)
     }
 
-    /// Answers a request: there is no place now.
-    fn refuse_place(&self) {
-        self.0.refuse_place();
+    /// Answers a request: there is no place now. The reason is printed if the local memory limit is then exceeded.
+    #[pyo3(signature = (reason = "no more remote memory is available"))]
+    fn refuse_place(&self, reason: &str) {
+        self.0.refuse_place(reason);
     }
 }

@@ -84,6 +84,12 @@ impl BlockingReader {
         Some(completion)
     }
 
+    /// Performs all `reads`, and fills in their zero pages. Returns `false` as soon as one fails.
+    pub(crate) fn read_all(mut self, reads: Vec<PageRead>) -> bool {
+        reads.into_iter().for_each(|read| self.submit(read));
+        (0..self.outstanding).all(|_| self.wait().1.map(|reply| reply.fill_zeros()).is_ok())
+    }
+
     /// Fills `into` with the pages from `page` on, which one read may cover. Nothing else may be outstanding.
     ///
     /// # Errors

@@ -99,6 +99,9 @@ pub struct Options {
     /// Whether pages that leave the window are compressed, and stay in a part of its local memory while there is room. By
     /// default they do, unless the variable `WEFT_COMPRESSED_TIER` is `off`.
     pub compresses: bool,
+    /// Whether they are compressed even where sending them is faster, which saves bandwidth and lenders' memory. By default
+    /// only if that variable is `always`.
+    pub always_compresses: bool,
     /// Whether pages are received into those that have just left, which takes a tenth of the time of allocating others. The
     /// kernel may still read from a page that the program has handed to it without a copy (`vmsplice`, `MSG_ZEROCOPY`, a
     /// zero-copy send of io_uring), and does not tell. So this is only for programs that do no such thing.
@@ -145,6 +148,7 @@ impl Default for Options {
             std::env::var_os(BUFFERS_VARIABLE).filter(|value| !value.is_empty()).map_or(BUFFER_BYTES, |value| {
                 value.to_str().and_then(|mib| mib.trim().parse::<u32>().ok()).map_or(0, |mib| u64::from(mib) << 20)
             });
+        let tier = std::env::var("WEFT_COMPRESSED_TIER").unwrap_or_default().trim().to_lowercase();
         Self {
             threads: (cpu::allowed_count() / CPUS_PER_LOOP).clamp(1, LOOPS_MAX),
             buffer_bytes,
@@ -152,8 +156,8 @@ impl Default for Options {
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,
             local: LocalBudget::Whole,
-            compresses: !std::env::var("WEFT_COMPRESSED_TIER")
-                .is_ok_and(|value| ["off", "false", "no", "0"].contains(&value.trim().to_lowercase().as_str())),
+            compresses: !["off", "false", "no", "0"].contains(&tier.as_str()),
+            always_compresses: tier == "always",
             reuses_pages: false,
             inline_faults: false,
             serves_children: false,

@@ -9,6 +9,7 @@
 //! * returned bytes are the home node's bytes: lost content is an error, never zeros;
 //! * each channel belongs to one thread. Neither opening nor using one blocks.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -62,6 +63,9 @@ impl PageReply {
     }
 }
 
+/// Performs reads through a channel, and returns whether all succeeded. Zero pages are filled in.
+pub type ReadAll<'a> = &'a dyn Fn(Box<dyn PageChannel>, Vec<PageRead>) -> bool;
+
 /// The id of a read, and how it ended.
 pub type Completion = (u64, Result<PageReply, FetchError>);
 
@@ -109,6 +113,12 @@ pub trait ForkedPages: Send {
 
     /// The child has dropped pages `first..end`: they are zeros now.
     fn dropped(&mut self, first: u64, end: u64);
+
+    /// Stores pages that the child has modified and evicted, each span with its offset. All of them arrive, or none.
+    ///
+    /// # Errors
+    /// Why not, for people.
+    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String>;
 
     /// The first page from `page` on that is not zeros.
     fn next_page(&self, page: u64) -> Option<u64>;
@@ -166,6 +176,29 @@ pub trait PageSink: Send {
     /// Whether there is room for changed pages.
     fn takes_pages(&self) -> bool {
         true
+    }
+
+    /// How many pages there is room for, while it [takes any](Self::takes_pages).
+    fn room_pages(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// Whether no more room is to be had, so that pages should be written compressed.
+    fn is_short_of_room(&self) -> bool {
+        false
+    }
+
+    /// Why more room was last refused, for people.
+    fn refusal(&self) -> Option<String> {
+        None
+    }
+
+    /// If room runs out, frees some by compressing pages that were written uncompressed, which it has to `read`.
+    /// Returns those pages: reads of them that are in flight must be marked as stale before the next write. `None` if there is
+    /// nothing to do, or it failed.
+    fn repack(&mut self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
+        let _ = (read, deadline);
+        None
     }
 
     /// Changed pages may need room soon: asks for it, if there is none, and does not wait.

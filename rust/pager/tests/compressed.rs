@@ -21,7 +21,7 @@ const HALF: usize = 280;
 const ALL: usize = PAGE / 8;
 
 fn small() -> Options {
-    Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), compresses: true, ..options() }
+    Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), compresses: true, always_compresses: true, ..options() }
 }
 
 /// A page that begins with `word`, and has `random` words that follow from it.

@@ -26,7 +26,9 @@ fn small() -> Options {
 }
 
 fn with_and_without_tier(test: impl Fn(Options)) {
-    [false, true].into_iter().for_each(|compresses| test(Options { compresses, ..small() }));
+    [false, true]
+        .into_iter()
+        .for_each(|compresses| test(Options { compresses, always_compresses: compresses, ..small() }));
 }
 
 fn resident(pager: &Pager) -> u64 {

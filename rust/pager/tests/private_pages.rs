@@ -55,7 +55,7 @@ impl Private {
             move || {
                 while let Some(count) = pages.await_request() {
                     if places.lock().unwrap().len() == places_max {
-                        pages.refuse_place();
+                        pages.refuse_place("the test has no more");
                         continue;
                     }
                     let home = Home::fresh(count);
@@ -155,6 +155,30 @@ fn changed_pages_stay_while_there_is_no_place() {
         assert_eq!(touch(&private.pager, page), page + 1);
     }
     assert!(private.places().is_empty());
+}
+
+#[test]
+fn pages_that_bypassed_the_tier_are_compressed_when_room_runs_out() {
+    // One place holds half of the pages uncompressed. `forget` bypasses the tier, as a scan on a fast link does.
+    let options = Options { compresses: true, readahead: Readahead::None, ..options() };
+    let Some(private) = Private::open_with(1, &options) else { return };
+    let random = |page: u64| (page + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    let content = |page: u64| -> Vec<u8> {
+        let words = (0..PAGE as u64 / 8).map(|index| if index < 100 { random(random(page) ^ index) } else { 0 });
+        words.flat_map(u64::to_le_bytes).collect()
+    };
+    for first in (0..PAGES).step_by(512) {
+        (first..first + 512).for_each(|page| page_of(&private.pager, page).copy_from(&content(page)));
+        if first < PAGES * 7 / 16 {
+            private.pager.forget(first * PAGE as u64, 512 * PAGE as u64).expect("forget");
+        }
+    }
+    await_that(|| private.pager.resident_bytes().expect("counted") <= LOCAL_BYTES_MIN);
+    let mut found = vec![0; PAGE];
+    for page in 0..PAGES {
+        page_of(&private.pager, page).copy_to(&mut found);
+        assert!(found == content(page), "page {page}");
+    }
 }
 
 #[test]

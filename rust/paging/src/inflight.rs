@@ -127,9 +127,9 @@ impl InFlight {
         }
     }
 
-    /// Every leaving page has arrived, and may be fetched again.
-    pub fn all_left(&mut self) {
-        self.leaving.clear();
+    /// The pages that began to leave with page `first` as bit 0 have arrived, and may be fetched again.
+    pub fn have_left(&mut self, first: u64) {
+        self.leaving.retain(|leaving| leaving.first != first);
     }
 
     fn run(&self, slot: Slot) -> &Run {
@@ -172,7 +172,7 @@ mod tests {
         in_flight.stay(67);
         in_flight.stay_all(0, 66);
         assert_eq!((in_flight.leaving(67), in_flight.leaving(64)), (None, None));
-        in_flight.all_left();
+        in_flight.have_left(64);
         let after = in_flight.begin(64, 8);
         assert_eq!((in_flight.keep(before, 0, 8), in_flight.keep(after, 0, 8)), (0b0100_1111, 0xff));
         assert_eq!(in_flight.leaving(64), None);

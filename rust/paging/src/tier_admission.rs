@@ -1,27 +1,97 @@
-//! Decides whether pages that leave are worth compressing, or should pass the compressed tier by.
+//! Decides whether an evicted block is worth compressing, or should bypass the compressed tier.
 //!
-//! A program that walks through far more than fits finds nothing in the tier, and pays for compressing every page. If most
-//! pages pass by, those that enter stay longer, so more of them are found (bimodal insertion; Qureshi and others, 2007).
+//! The tier replaces transfers by compression, so the answer depends on the link, the CPU and the content. All three are
+//! measured. It also depends on how the pages will return, and a block is assumed to return as it did last time:
+//! * A page that returns by its own fault saves a round trip, which nearly always outweighs compressing it.
+//! * A page that returns by readahead saves only its transfer. On a fast link, that is cheaper than compression.
+//!
+//! If a program uses far more than fits, few pages are found in the tier. Most blocks then bypass it, so that those that
+//! enter stay longer (bimodal insertion; Qureshi and others, 2007).
 
-/// Compressing a page costs about a fifth of what finding it saves. So the tier pays while fewer than this many pages leave
-/// it unused for each one that comes back.
-const UNUSED_PER_RESTORED: u64 = 4;
-/// One of so many blocks enters a tier that does not pay, and tells when it would again.
-const SAMPLE_BLOCKS: u32 = 8;
-/// Pages that must have left unused before any passes by.
-const UNUSED_MIN: u64 = 256;
+use std::time::Duration;
+
+/// The whole cost of a page in the tier, as a multiple of compressing it: it is also decompressed and copied, and it
+/// displaces uncompressed pages.
+const TIER_COST_FACTOR: f64 = 2.0;
+/// What a remote fault costs beyond its round trip and beyond a fault in the tier: the CPU time of both sides.
+const REMOTE_FAULT_EXTRA_US: f64 = 10.0;
+/// One of so many rejected blocks enters anyway, to keep the estimates current: more of them if only the hit rate is too low.
+const HIT_RATE_SAMPLE_BLOCKS: u32 = 8;
+const COST_SAMPLE_BLOCKS: u32 = 64;
+/// A transfer or a compression of fewer pages says little about the cost of each.
+const MEASURED_PAGES_MIN: u64 = 16;
+/// The hit rate starts from this many hits.
+const ASSUMED_HITS: u64 = 64;
 /// Earlier pages count half when this many have left the tier.
 const PAGES_MAX: u64 = 4096;
 
-/// Counts how pages left the tier lately.
+/// Follows the lowest recent samples of a time. Higher ones mostly measure how busy the CPUs are.
+#[derive(Clone, Copy, Debug, Default)]
+struct Estimate(Option<f64>);
+
+impl Estimate {
+    fn add(&mut self, us: f64) {
+        self.0 = Some(match self.0 {
+            None => us,
+            Some(old) if us < old => old.midpoint(us),
+            Some(old) => old + (us - old).min(old) / 16.0,
+        });
+    }
+
+    /// Zero before the first sample, so that whatever is unknown gets tried.
+    fn us(self) -> f64 {
+        self.0.unwrap_or(0.0)
+    }
+}
+
+/// An evicted block, in pages.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    /// How many are evicted.
+    pub pages: u32,
+    /// Those that would have to be written back.
+    pub modified: u32,
+    /// Those that last returned by a fault of their own.
+    pub faulted: u32,
+}
+
+/// The measured costs of one window, and how pages left its tier lately.
 #[derive(Debug, Default)]
 pub struct Admission {
+    round_trip: Estimate,
+    /// Per page, in batches.
+    transfer: Estimate,
+    compression: Estimate,
     restored: u64,
     unused: u64,
-    blocks: u32,
+    rejected: u32,
 }
 
 impl Admission {
+    /// A read of `pages` from a lender has ended.
+    pub fn read(&mut self, pages: u64, took: Duration) {
+        if pages == 1 {
+            self.round_trip.add(micros(took));
+        } else {
+            self.wrote(pages, took);
+        }
+    }
+
+    /// A lender has acknowledged `pages`.
+    pub fn wrote(&mut self, pages: u64, took: Duration) {
+        if pages >= MEASURED_PAGES_MIN {
+            let sending_us = (micros(took) - self.round_trip.us()).max(micros(took) / 4.0);
+            self.transfer.add(sending_us / pages as f64);
+        }
+    }
+
+    /// `pages` were compressed and stored.
+    pub fn compressed(&mut self, pages: u64, took: Duration) {
+        if pages >= MEASURED_PAGES_MIN {
+            self.compression.add(micros(took) / pages as f64);
+        }
+    }
+
     /// Pages left the tier: `restored` ones for the window, `unused` ones for their lenders.
     pub fn left(&mut self, restored: u64, unused: u64) {
         let older = if self.restored + self.unused >= PAGES_MAX { 2 } else { 1 };
@@ -29,24 +99,92 @@ impl Admission {
         self.unused = self.unused / older + unused;
     }
 
-    /// Whether the next block may enter a full tier.
-    pub fn admits_next(&mut self) -> bool {
-        self.blocks = self.blocks.wrapping_add(1);
-        self.unused < UNUSED_MIN.max(UNUSED_PER_RESTORED * self.restored) || self.blocks.is_multiple_of(SAMPLE_BLOCKS)
+    /// The round trip of a single page, without the time that it waited for a CPU.
+    pub fn round_trip_us(&self) -> u64 {
+        self.round_trip.us() as u64
     }
+
+    /// What a page costs that enters the tier and returns by readahead.
+    pub fn tier_us(&self) -> f64 {
+        TIER_COST_FACTOR * self.compression.us()
+    }
+
+    /// What a page costs that is written back and returns by readahead.
+    pub fn lender_us(&self) -> f64 {
+        2.0 * self.transfer.us()
+    }
+
+    /// Whether a block should enter the tier. If that `is_full`, the block displaces older pages. Pages that are then
+    /// written back save `sent_saving` of their transfers, which is 0 unless lenders store them compressed.
+    pub fn admits(&mut self, block: Candidate, is_full: bool, sent_saving: f64) -> bool {
+        let transfers_us = f64::from(block.pages + block.modified) * self.transfer.us();
+        let hit_us = transfers_us + f64::from(block.faulted) * (self.round_trip.us() + REMOTE_FAULT_EXTRA_US);
+        let hits = (self.restored + ASSUMED_HITS) as f64;
+        let hit_rate = if is_full { hits / (hits + self.unused as f64) } else { 1.0 };
+        let cost_us = f64::from(block.pages) * self.tier_us();
+        if hit_rate * hit_us + (1.0 - hit_rate) * sent_saving * transfers_us >= cost_us {
+            return true;
+        }
+        self.rejected = self.rejected.wrapping_add(1);
+        self.rejected.is_multiple_of(if hit_us >= cost_us { HIT_RATE_SAMPLE_BLOCKS } else { COST_SAMPLE_BLOCKS })
+    }
+}
+
+fn micros(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e6
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_samples_enter_while_few_pages_come_back() {
+    const SCANNED: Candidate = Candidate { pages: 64, modified: 64, faulted: 1 };
+    const RANDOM: Candidate = Candidate { pages: 8, modified: 0, faulted: 8 };
+
+    /// After a round trip of 40 µs, compression at 5 µs a page, and transfers of this many.
+    fn measured(transfer_us: u64) -> Admission {
         let mut admission = Admission::default();
+        admission.read(1, Duration::from_micros(40));
+        admission.wrote(1000, Duration::from_millis(transfer_us));
+        admission.compressed(1000, Duration::from_millis(5));
+        admission
+    }
+
+    fn admitted(admission: &mut Admission, block: Candidate, sent_saving: f64) -> usize {
+        (0..640).filter(|_| admission.admits(block, true, sent_saving)).count()
+    }
+
+    #[test]
+    fn scans_bypass_the_tier_only_on_a_fast_link() {
+        assert_eq!([2, 35].map(|transfer_us| admitted(&mut measured(transfer_us), SCANNED, 0.0)), [10, 640]);
+        assert_eq!(admitted(&mut measured(2), RANDOM, 0.0), 640);
+    }
+
+    #[test]
+    fn only_samples_enter_while_few_pages_return() {
+        let mut admission = measured(2);
         let mut admitted_after = |restored, unused| {
             (0..200).for_each(|_| admission.left(restored, unused));
-            (0..80).filter(|_| admission.admits_next()).count()
+            admitted(&mut admission, RANDOM, 0.0)
         };
-        assert_eq!([admitted_after(0, 0), admitted_after(4, 60), admitted_after(32, 32)], [80, 10, 80]);
+        assert_eq!([admitted_after(4, 60), admitted_after(32, 32)], [80, 640]);
+    }
+
+    #[test]
+    fn compression_pays_without_hits_if_it_shortens_slow_transfers() {
+        let mut admission = measured(35);
+        (0..200).for_each(|_| admission.left(0, 64));
+        assert_eq!([0.0, 0.5].map(|saving| admitted(&mut admission, SCANNED, saving)), [80, 640]);
+    }
+
+    #[test]
+    fn busy_moments_hardly_move_an_estimate_and_a_slower_link_does() {
+        let mut admission = measured(2);
+        for step in 0..100 {
+            admission.wrote(1000, Duration::from_millis(if step % 4 == 0 { 2 } else { 50 }));
+        }
+        assert_eq!(admitted(&mut admission, SCANNED, 0.0), 10);
+        (0..20).for_each(|_| admission.wrote(1000, Duration::from_millis(35)));
+        assert_eq!(admitted(&mut admission, SCANNED, 0.0), 640);
     }
 }

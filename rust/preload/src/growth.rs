@@ -6,9 +6,9 @@
 //!
 //! What if the program takes more than its share at once, before any page had to leave? It may never use that memory, and
 //! without `CAP_SYS_PTRACE` it could not fork once the pager serves it. So the pager is only made ready, and the follower looks
-//! at the memory more often the fuller it is. The program exceeds its share by what it fills between two looks.
+//! at the resident size more often the fuller it is. The program exceeds its share by what it fills between two looks.
 //!
-//! A forked child begins with what its parent had, which its parent's pager serves. Only what the child takes afterwards
+//! A forked child begins with what its parent had, which its parent's pager serves and evicts. Only what the child takes afterwards
 //! counts as its own, and gets a pager of its own.
 
 use std::ffi::c_void;
@@ -21,15 +21,16 @@ use std::time::Duration;
 
 use rustix::thread::futex;
 use weft_pager::{ChildWatch, LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, spawn};
-use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
+use weft_sys::{clock, cpu};
 
 use crate::messages::{Heard, Said, Use};
 use crate::obstacles::{self, warn};
+use crate::resident_size::ResidentSize;
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
-use crate::{own_stacks, pending_forks, program_heap, replaced, reserved_range, threads, throttle};
+use crate::{child_threads, own_stacks, pending_forks, program_heap, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -38,15 +39,21 @@ const STEP_BYTES: u64 = 2 << 20;
 /// The part of its share that stays ordinary memory, and its limits.
 const FRESH_PART: u64 = 8;
 const FRESH_BYTES_MAX: u64 = 64 << 20;
+/// Memory outside the heap takes at most this part of the share from it.
+const OUTSIDE_PART: u64 = 2;
 /// Looking at the newest part takes at most this part of a CPU.
 const LOOK_PART: u32 = 30;
 const LOOK_MIN: Duration = Duration::from_millis(2);
-/// How fast a program can fill memory: 4 GB/s.
+const LOOK_NEAR_LIMIT: Duration = Duration::from_millis(20);
+/// How fast a program can fill memory: 4 GB/s with each CPU.
 const FILLED_BYTES_PER_NS: u64 = 4;
 /// After this long without growth, the newest part is handed over too.
 const SETTLED: Duration = Duration::from_millis(200);
-/// How long the program is held back while pages do not leave. Then it gets the next part anyway.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long the program is held back while pages do not leave. Then it gets the next part anyway. This is a last resort: an
+/// evictor that is stuck says so and lifts the limit.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long an exit waits for the last report.
+const LAST_REPORT_WAIT: Duration = Duration::from_millis(100);
 /// How often `weft run` learns what the process uses.
 const REPORTED: Duration = Duration::from_millis(500);
 
@@ -88,7 +95,12 @@ fn used(until: u64) {
     {
         give_up(&io::Error::other(format!("no thread can be started: {error}")));
     }
-    throttle::await_allowed(until, wake_follower);
+    if !throttle::allows(until) {
+        let stalls = heap().and_then(|heap| heap.served.get()).map(|served| served.pager.stalls());
+        stalls.inspect(|stalls| stalls.begin(clock::now()));
+        throttle::await_allowed(until, wake_follower);
+        stalls.inspect(|stalls| stalls.end(clock::now()));
+    }
 }
 
 fn wake_follower() {
@@ -153,6 +165,7 @@ pub fn end() {
         served.pager.complete_children();
         threads::set_ours(false);
     }
+    heap().filter(|heap| heap.has_handed_over()).inspect(|heap| heap.await_last_report());
 }
 
 /// Whether this process has a pager, or is about to get one.
@@ -177,6 +190,10 @@ struct Heap {
     /// Where it begins in the room, and up to where the pager serves it.
     own_from: u64,
     handed_over: AtomicU64,
+    /// What memory outside the heap takes of the share.
+    outside_bytes: AtomicU64,
+    /// 1 while a thread waits for a report.
+    is_report_wanted: AtomicU32,
     served: OnceLock<Served>,
 }
 
@@ -186,6 +203,12 @@ struct Served {
     places: Places,
     /// The budget that the pager was last given; 0 before it serves anything.
     budget_bytes: AtomicU64,
+}
+
+impl Served {
+    fn resident_bytes(&self) -> u64 {
+        self.pager.resident_bytes().unwrap_or(0)
+    }
 }
 
 /// The thread that follows the growth.
@@ -207,6 +230,8 @@ fn connect() -> io::Result<&'static Heap> {
         share: AtomicU64::new(share),
         own_from,
         handed_over: AtomicU64::new(own_from),
+        outside_bytes: AtomicU64::new(0),
+        is_report_wanted: AtomicU32::new(0),
         served: OnceLock::new(),
     }));
     throttle::starting_threads(|| spawn("weft-listen", || heap.listen())).map_err(io::Error::other)?;
@@ -215,6 +240,12 @@ fn connect() -> io::Result<&'static Heap> {
 }
 
 impl Heap {
+    /// How much of the heap may be on this machine.
+    fn share_bytes(&self) -> u64 {
+        let share = self.share.load(Ordering::Relaxed);
+        share - self.outside_bytes.load(Ordering::Relaxed).min(share / OUTSIDE_PART)
+    }
+
     /// How much of the newest memory stays ordinary.
     fn fresh_bytes(&self) -> u64 {
         (self.share.load(Ordering::Relaxed) / FRESH_PART).clamp(STEP_BYTES, FRESH_BYTES_MAX)
@@ -222,7 +253,7 @@ impl Heap {
 
     /// What is left for the pager beside so much ordinary memory.
     fn budget_bytes(&self, ordinary_bytes: u64) -> u64 {
-        self.share.load(Ordering::Relaxed).saturating_sub(ordinary_bytes).max(LOCAL_BYTES_MIN)
+        self.share_bytes().saturating_sub(ordinary_bytes).max(LOCAL_BYTES_MIN)
     }
 
     fn has_handed_over(&self) -> bool {
@@ -236,18 +267,29 @@ impl Heap {
         })?;
         let mut runs = Vec::new();
         let mut reported = clock::now();
-        let (mut known_until, mut grew) = (0, reported);
+        let (mut known_until, mut grew, mut most_here) = (0, reported, 0);
+        let mut resident = ResidentSize::new(self.own_from > 0);
+        let filled_bytes_per_ns = FILLED_BYTES_PER_NS * cpu::allowed_count() as u64;
         loop {
             let woken = WOKEN.load(Ordering::Acquire);
-            let (until, share, fresh) =
-                (reserved_range::used_until(), self.share.load(Ordering::Relaxed), self.fresh_bytes());
+            let (until, share, fresh) = (reserved_range::used_until(), self.share_bytes(), self.fresh_bytes());
             if until > known_until {
                 (known_until, grew) = (until, clock::now());
             }
             let may_outgrow = until - self.own_from > share - fresh / 2;
             let served = if may_outgrow { Some(self.served()?) } else { self.served.get() };
             let began = clock::now();
-            let mut here = self.look(&pagemap, &mut runs)?;
+            let is_report_wanted = self.is_report_wanted.load(Ordering::Acquire) == 1;
+            let is_report_due = is_report_wanted || clock::since(reported) > REPORTED;
+            // A scan of gigabytes takes so long that it cannot be repeated in time. While the whole process fits, none is needed.
+            let bound = resident
+                .bytes()
+                .filter(|bytes| *bytes <= share - fresh / 2 && !self.has_handed_over() && !is_report_due);
+            let mut here = bound.map_or_else(|| self.look(&pagemap, &mut runs), Ok)?;
+            if bound.is_none() {
+                resident.note_heap(here + served.map_or(0, Served::resident_bytes));
+                self.outside_bytes.store(resident.charged_bytes(), Ordering::Relaxed);
+            }
             let (allowed, pause) = match served {
                 Some(served) if self.has_handed_over() || here > share - fresh / 2 => {
                     // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
@@ -261,15 +303,23 @@ impl Heap {
                 // Memory that was taken and not touched may fill up at any time.
                 _ if may_outgrow => {
                     let left = share.saturating_sub(here);
-                    let pause = (clock::since(began) * LOOK_PART).max(Duration::from_nanos(left / FILLED_BYTES_PER_NS));
+                    let filling = Duration::from_nanos(left / filled_bytes_per_ns);
+                    // Close to the limit, looking often matters more than what it costs.
+                    let pause = filling.max((clock::since(began) * LOOK_PART).min(LOOK_NEAR_LIMIT));
                     (until + left, pause.clamp(LOOK_MIN, REPORTED))
                 }
                 _ => (self.own_from + share, REPORTED),
             };
             throttle::allow(allowed);
-            if clock::since(reported) > REPORTED {
+            // After the hand-over, the pager knows the peak of nearly all memory.
+            most_here = if self.has_handed_over() { here } else { most_here.max(here) };
+            if is_report_due {
                 reported = clock::now();
-                self.report(here + served.map_or(0, |served| served.pager.resident_bytes().unwrap_or(0)))?;
+                self.report(here, std::mem::take(&mut most_here))?;
+            }
+            if is_report_wanted {
+                self.is_report_wanted.store(0, Ordering::Release);
+                let _ = futex::wake(&self.is_report_wanted, futex::Flags::PRIVATE, 1);
             }
             // Before the program has to wait.
             WAKES_AT.store(until.max(allowed - fresh / 2), Ordering::Release);
@@ -296,6 +346,9 @@ impl Heap {
     /// Has the pager serve the room up to `until`. Waits until it has made room for ordinary memory up to `allowed`.
     fn hand_over(&self, served: &Served, until: u64, allowed: u64) -> io::Result<()> {
         if until > self.handed_over.load(Ordering::Relaxed) {
+            if !self.has_handed_over() {
+                served.pager.greeting_page()?.into_iter().for_each(child_threads::add_ancestor);
+            }
             replaced::hold(|| {
                 let parts = replaced::parts(self.handed_over.load(Ordering::Relaxed), until);
                 let ours = parts.iter().filter(|part| part.is_ours);
@@ -309,7 +362,10 @@ impl Heap {
         if served.budget_bytes.swap(budget_bytes, Ordering::Relaxed) != budget_bytes {
             served.pager.set_local(LocalBudget::Bytes(budget_bytes)).map_err(io::Error::other)?;
         }
-        served.pager.await_budget(clock::now() + ROOM_WAIT_MAX);
+        let began = clock::now();
+        while !served.pager.await_budget(clock::now() + SETTLED) && clock::since(began) < ROOM_WAIT_MAX {
+            throttle::keep_waiting();
+        }
         Ok(())
     }
 
@@ -346,24 +402,38 @@ impl Heap {
         while let Some(count) = pages.await_request() {
             let size_bytes = count * weft_paging::PAGE_BYTES;
             if self.supervisor.say(&Said::Place { size_bytes }).is_err() {
-                pages.refuse_place();
+                pages.refuse_place("`weft run` has ended");
             }
             // The answer ends the request. Until then, `await_request` would return at once.
             pages.await_answer();
         }
     }
 
-    fn report(&self, here_bytes: u64) -> io::Result<()> {
-        let mut used = Use { here_bytes, taken_bytes: reserved_range::taken(), ..Use::default() };
+    /// Has the follower report once more: only it has the connection to `weft run`.
+    fn await_last_report(&self) {
+        self.is_report_wanted.store(1, Ordering::Release);
+        wake_follower();
+        let limit = rustix::time::Timespec::try_from(LAST_REPORT_WAIT).expect("less than a second");
+        let _ = futex::wait(&self.is_report_wanted, futex::Flags::PRIVATE, 1, Some(&limit));
+    }
+
+    /// Reports the use, given how much ordinary memory there is, and was at most since the last report.
+    fn report(&self, ordinary_bytes: u64, ordinary_peak_bytes: u64) -> io::Result<()> {
+        let outside_bytes = self.outside_bytes.load(Ordering::Relaxed);
+        let (whole_bytes, peak_bytes) = (outside_bytes + ordinary_bytes, outside_bytes + ordinary_peak_bytes);
+        let mut used = Use { here_bytes: ordinary_bytes, whole_bytes, peak_bytes, ..Use::default() };
         if let Some(served) = self.served.get() {
-            let faults = served.pager.statistics();
-            let compressed = served.pager.compressed();
+            let (faults, compressed) = (served.pager.statistics(), served.pager.compressed());
+            let (resident_bytes, (content_bytes, most_bytes)) = (served.resident_bytes(), served.pager.content_bytes());
+            used.here_bytes += resident_bytes;
+            used.whole_bytes += content_bytes;
+            used.peak_bytes += most_bytes;
+            used.stalled_us = served.pager.stalls().total(clock::now()).as_micros() as u64;
             (used.compressed_bytes, used.compressed_memory_bytes) = (compressed.bytes, compressed.memory_bytes);
             used.compressed_faults = served.pager.counters().faults_compressed.get();
-            used.compressed_fault_us = served.pager.counters().compressed_wait_us.get();
             // Pages that came back keep their slots.
-            let content_here = here_bytes.saturating_sub(compressed.memory_bytes) + compressed.bytes;
-            used.away_bytes = served.pages.stored_bytes().min(used.taken_bytes.saturating_sub(content_here));
+            let content_here = resident_bytes.saturating_sub(compressed.memory_bytes) + compressed.bytes;
+            used.away_bytes = served.pages.stored_bytes().min(content_bytes.saturating_sub(content_here));
             used.remote_faults = faults.remote_faults;
             used.remote_fault_us = faults.remote.counted().iter().map(|(us, count)| us * count).sum();
             used.evicted_pages = served.pager.counters().pages_evicted.get();
@@ -400,8 +470,10 @@ impl Heap {
         // All others answer a request of the pager.
         let Some(Served { pages, places, .. }) = self.served.get() else { return Ok(()) };
         match heard {
-            Heard::Place(info) => places.add(*info, pages).inspect_err(|_| pages.refuse_place())?,
-            Heard::NoPlace {} => pages.refuse_place(),
+            Heard::Place(info) => {
+                places.add(*info, pages).inspect_err(|error| pages.refuse_place(&error.to_string()))?
+            }
+            Heard::NoPlace { reason } => pages.refuse_place(&reason),
             Heard::Grant { number, grant } => places.renew(number, &grant),
             Heard::Layout { number, region } => places.set_layout(number, region)?,
             Heard::Address { number, lender } => places.set_address(number, &lender),

@@ -14,6 +14,7 @@
 
 mod address_space_limits;
 mod allocation_calls;
+mod child_threads;
 mod deep_binding;
 mod exec_calls;
 mod growth;
@@ -33,6 +34,7 @@ mod program_heap;
 mod ranges_outside_room;
 mod replaced;
 mod reserved_range;
+mod resident_size;
 mod sticky_advice;
 mod supervisor;
 mod temporary_regions;
@@ -104,6 +106,7 @@ unsafe extern "C" fn begin_anew() {
     replaced::begin_anew();
     pending_forks::forget();
     growth::begin_anew();
+    child_threads::begin();
 }
 
 /// Called when the program has returned or called `exit`.

@@ -40,12 +40,14 @@ pub struct Use {
     pub compressed_memory_bytes: u64,
     /// Bytes of its heap that are only on other machines.
     pub away_bytes: u64,
-    /// Bytes of its heap in all.
-    pub taken_bytes: u64,
+    /// The share that would keep all of its memory on this machine: now, and at most since the last report.
+    pub whole_bytes: u64,
+    pub peak_bytes: u64,
+    /// For how long at least one of its threads has waited for memory.
+    pub stalled_us: u64,
     pub remote_faults: u64,
     pub remote_fault_us: u64,
     pub compressed_faults: u64,
-    pub compressed_fault_us: u64,
     pub evicted_pages: u64,
 }
 
@@ -61,7 +63,9 @@ pub enum Heard {
     File {},
     Place(Box<PlaceInfo>),
     /// There is no place to be had now.
-    NoPlace {},
+    NoPlace {
+        reason: String,
+    },
     /// The lease of a place was renewed.
     Grant {
         number: usize,

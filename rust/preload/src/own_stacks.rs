@@ -64,7 +64,8 @@ fn stack_bytes() -> usize {
     STACK_BYTES.load(Ordering::Relaxed)
 }
 
-fn has_ended(thread: i32) -> bool {
+/// Whether a thread of this process, by the kernel's number, is gone.
+pub fn has_ended(thread: i32) -> bool {
     // SAFETY: signal 0 is never delivered.
     thread != 0 && unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, 0) } != 0
 }

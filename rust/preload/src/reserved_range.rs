@@ -48,11 +48,6 @@ pub fn limit(bytes: u64) {
     LIMIT.store(bytes, Ordering::Relaxed);
 }
 
-/// How much of it the program has.
-pub fn taken() -> u64 {
-    TAKEN.load(Ordering::Relaxed)
-}
-
 /// Whether the program may have so many bytes more.
 pub fn may_take(bytes: u64) -> bool {
     TAKEN.load(Ordering::Relaxed).saturating_add(bytes) <= LIMIT.load(Ordering::Relaxed)

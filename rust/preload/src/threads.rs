@@ -54,6 +54,14 @@ pub fn with_own_stack(create: impl FnOnce(*const libc::pthread_attr_t) -> i32) -
 /// The program may hold the loader's lock: OpenBLAS takes 32 MiB while it is loaded. A new Rust thread needs that lock for
 /// a moment.
 pub fn start(body: Body) -> std::io::Result<()> {
+    let id = create(body, std::ptr::null_mut())?;
+    // SAFETY: the thread is new, and nobody else knows it.
+    unsafe { libc::pthread_detach(id) };
+    Ok(())
+}
+
+/// As [`start`], for a thread with an argument that can be joined.
+pub fn create(body: Body, argument: *mut c_void) -> std::io::Result<libc::pthread_t> {
     // SAFETY: the masks are live values, initialised before use. Errors leave the thread unstarted.
     unsafe {
         let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
@@ -61,11 +69,8 @@ pub fn start(body: Body) -> std::io::Result<()> {
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         let mut id = 0;
         let create = real_create();
-        let failed = with_own_stack(|attributes| create(&raw mut id, attributes, body, std::ptr::null_mut()));
-        if failed == 0 {
-            libc::pthread_detach(id);
-        }
+        let failed = with_own_stack(|attributes| create(&raw mut id, attributes, body, argument));
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
-        if failed == 0 { Ok(()) } else { Err(std::io::Error::from_raw_os_error(failed)) }
+        if failed == 0 { Ok(id) } else { Err(std::io::Error::from_raw_os_error(failed)) }
     }
 }

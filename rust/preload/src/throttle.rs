@@ -5,8 +5,8 @@
 //!
 //! * What if the waiting thread holds the loader's lock, as OpenBLAS does? The follower needs that lock to start threads, so
 //!   the wait is short while it does.
-//! * What if the follower is stuck, or a child of a raw `clone` has none? One wait ends at its deadline, and no thread waits
-//!   again until the follower is back.
+//! * What if the follower is stuck, or a child of a raw `clone` has none? A wait ends when the follower has been silent for too
+//!   long, and no thread waits again until it is back.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,8 +17,8 @@ use weft_sys::clock;
 
 /// How long a thread sleeps before it checks whether waiting still makes sense.
 const SLICE: Duration = Duration::from_millis(100);
-/// When it gives up: later than the follower, which waits for pages to leave.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long the follower may be silent. It answers several times a second while it waits for pages to leave.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// How much of the room may be used.
 static ALLOWED_UNTIL: AtomicU64 = AtomicU64::new(u64::MAX);
@@ -31,6 +31,16 @@ pub fn allow(until: u64) {
     ALLOWED_UNTIL.store(until, Ordering::SeqCst);
     VERSION.fetch_add(1, Ordering::SeqCst);
     let _ = futex::wake(&VERSION, futex::Flags::PRIVATE, i32::MAX.cast_unsigned());
+}
+
+/// Whether the room may be used up to `until`.
+pub fn allows(until: u64) -> bool {
+    until <= ALLOWED_UNTIL.load(Ordering::SeqCst)
+}
+
+/// Tells waiting threads that the follower is at work, although it allows no more yet.
+pub fn keep_waiting() {
+    VERSION.fetch_add(1, Ordering::SeqCst);
 }
 
 /// Calls `body`, which starts threads and may wait for the loader's lock.
@@ -47,14 +57,15 @@ pub fn await_allowed(until: u64, wake_follower: impl Fn()) {
     let mut waited = Duration::ZERO;
     loop {
         let version = VERSION.load(Ordering::SeqCst);
-        if until <= ALLOWED_UNTIL.load(Ordering::SeqCst) {
+        if allows(until) {
             return;
         }
         wake_follower();
         let began = clock::now();
         let _ = futex::wait(&VERSION, futex::Flags::PRIVATE, version, Some(&slice));
-        waited += clock::since(began).min(SLICE);
-        if waited >= if STARTS_THREADS.load(Ordering::Relaxed) { SLICE } else { WAIT_MAX } {
+        let is_silent = VERSION.load(Ordering::SeqCst) == version;
+        waited = if is_silent { waited + clock::since(began).min(SLICE) } else { Duration::ZERO };
+        if waited >= if STARTS_THREADS.load(Ordering::Relaxed) { SLICE } else { SILENCE_MAX } {
             return allow(u64::MAX);
         }
     }

@@ -208,6 +208,11 @@ impl Span {
         })
     }
 
+    /// Makes forked children begin without the pages of this range.
+    pub fn wipe_in_children(self) -> io::Result<()> {
+        self.advise(libc::MADV_WIPEONFORK)
+    }
+
     /// Gives this process copies of its own of the pages that it shares with a forked child, or shared with one that has
     /// ended. Missing pages are touched.
     pub fn unshare(self) -> io::Result<()> {

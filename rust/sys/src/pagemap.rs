@@ -4,6 +4,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 
 /// Most runs of pages reported by one call; the list takes sixteen kilobytes of stack.
 const REGIONS_MAX: usize = 512;
@@ -13,6 +14,8 @@ const PAGE_IS_PRESENT: u64 = 1 << 3;
 const PAGE_IS_SWAPPED: u64 = 1 << 4;
 const PAGE_IS_PFNZERO: u64 = 1 << 5;
 
+/// `PM_PRESENT | PM_MMAP_EXCLUSIVE`, in an entry that is read from the file.
+const PM_PRESENT_EXCLUSIVE: u64 = 1 << 63 | 1 << 56;
 const PM_SCAN_WP_MATCHING: u64 = 1 << 0;
 const PM_SCAN_CHECK_WPASYNC: u64 = 1 << 1;
 
@@ -58,6 +61,17 @@ impl Pagemap {
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
         Ok(Self { file: crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))? })
+    }
+
+    /// Which of the 64 pages from `start` on are present and mapped by no other process, as bits.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn exclusive(&self, start: u64) -> io::Result<u64> {
+        let mut entries = [[0; 8]; 64];
+        self.file.read_exact_at(entries.as_flattened_mut(), start / crate::memory::PAGE_BYTES as u64 * 8)?;
+        let is_exclusive = |entry| u64::from_ne_bytes(entry) & PM_PRESENT_EXCLUSIVE == PM_PRESENT_EXCLUSIVE;
+        Ok(entries.into_iter().rev().fold(0, |bits, entry| bits << 1 | u64::from(is_exclusive(entry))))
     }
 
     /// Whether this kernel supports `PAGEMAP_SCAN`.

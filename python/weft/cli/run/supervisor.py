@@ -24,8 +24,8 @@ import msgspec
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.shares import share_out
 from weft.cli.run.sizes import Sizes
+from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
 from weft.cli.run.unserved_memory import find_unserved
-from weft.cli.run.waiting_time import WINDOW_S, WaitingTime, describe_waiting
 from weft.client import Cluster
 from weft.client.regions.region_of_other_process import RemotePlace
 from weft.dataplane import end_child, measure_memory
@@ -44,9 +44,6 @@ _END_S: Final = 10.0
 # How long a process may take to say what it is. It does so at once.
 _HELLO_S: Final = 5.0
 _LOOK_S: Final = 2.0
-# What may be here for a moment, while pages are on their way out.
-_EXCESS: Final = 1.5
-_EXCESS_REPORTS: Final = 2
 
 
 class Supervisor:
@@ -59,6 +56,8 @@ class Supervisor:
         """Processes of the program have it in their environment. Every user can list the socket's name."""
         self.is_verbose = is_verbose
         """Whether each process says at its end where its memory was."""
+        self.peak_bytes = 0
+        """The most that all processes have used together."""
         self._cluster = cluster
         self._region = region
         self._sizes = sizes
@@ -117,16 +116,11 @@ class Supervisor:
                 )
         raise CapacityExceeded("the other machines are full; `weft up` on another machine lends more")
 
-    @property
-    def whole_bytes(self) -> int:
-        """What all processes use here and on other machines."""
-        with self._lock:
-            return sum(process.whole_bytes for process in self._processes)
-
     def share_out(self) -> None:
-        """Divide this machine's share anew."""
+        """Divide this machine's share anew, and note the peak."""
         with self._lock:
             processes = [process for process in self._processes if process.is_connected]
+            self.peak_bytes = max(self.peak_bytes, sum(process.peak_bytes for process in processes))
             if processes:
                 uses = [process.wanted_bytes for process in processes]
                 shares = share_out(self._sizes.local_bytes, uses, _SHARE_BYTES_MIN)
@@ -203,12 +197,8 @@ class _Process:
         self._use: Mapping[str, int] = {}
         self._peak_use: Mapping[str, int] = {}
         self._share_bytes = 0
-        self._refusal = ""
-        self._compressed_bytes = 0
-        self._excess_reports = 0
-        self._has_warned = False
-        self._has_warned_of_waiting = False
-        self._waiting = WaitingTime(time.monotonic())
+        self._has_warned_of_stalls = False
+        self._stalls = Stalls(_start_of(number))
         self._name = _name_of(number)
         self.is_connected = True
         self.has_given_up = False
@@ -227,14 +217,12 @@ class _Process:
     @property
     def wanted_bytes(self) -> int:
         """What it would use if all of it could be here, and an eighth more to grow."""
-        return self.whole_bytes * 9 // 8
+        return self._use.get("whole_bytes", 0) * 9 // 8
 
     @property
-    def whole_bytes(self) -> int:
-        """What it uses here and on other machines, without compression. Pages that came back may count twice."""
-        saved_bytes = self._use.get("compressed_bytes", 0) - self._use.get("compressed_memory_bytes", 0)
-        counted_bytes = self.here_bytes + saved_bytes + self._use.get("away_bytes", 0)
-        return min(counted_bytes, self._use.get("taken_bytes", counted_bytes))
+    def peak_bytes(self) -> int:
+        """The most that it used between its last two reports: local, compressed and remote."""
+        return self._use.get("peak_bytes", 0)
 
     def say(self, name: str, message: Mapping[str, Any]) -> None:
         """Send it a message. Does nothing if it has ended."""
@@ -277,9 +265,8 @@ class _Process:
                 self._use = message
                 self._peak_use = max(self._peak_use, message, key=_moved_bytes)
                 self._report()
-                self._warn_of_excess()
-                self._warn_of_waiting()
                 self._supervisor.share_out()
+                self._warn_of_stalls()
             case "needs_file":
                 self._open_for_it(message["name"])
             case "unserved":
@@ -301,39 +288,24 @@ class _Process:
             for descriptor in descriptors:
                 os.close(descriptor)
 
-    def _warn_of_excess(self) -> None:
-        """Say once that more of the program is here than should be, because there is no place for it."""
-        # While more and more is compressed, the pager may only lag behind.
-        compressed_bytes, self._compressed_bytes = self._compressed_bytes, self._use["compressed_bytes"]
-        is_stuck = self._refusal and self._compressed_bytes <= compressed_bytes
-        self._excess_reports = (
-            self._excess_reports + 1 if is_stuck and self.here_bytes > _EXCESS * self._share_bytes else 0
-        )
-        if self._excess_reports >= _EXCESS_REPORTS and not self._has_warned:
-            self._has_warned = True
-            click.echo(f"weft: more of the program stays on this machine than it should: {self._refusal}", err=True)
+    def _warn_of_stalls(self) -> None:
+        """Say once that it is stalled most of the time."""
+        part = self._stalls.note(self._use["stalled_us"] / 1e6, time.monotonic())
+        if part >= STALLED_PART_MIN and not self._has_warned_of_stalls:
+            self._has_warned_of_stalls = True
+            self._advise(part, f"the last {WINDOW_S:.0f} s")
 
-    def _warn_of_waiting(self) -> None:
-        """Say once that it waits for its memory most of the time."""
-        waited_us = self._use["remote_fault_us"] + self._use["compressed_fault_us"]
-        part = self._waiting.note(waited_us / 1e6, time.monotonic())
-        if not self._has_warned_of_waiting:
-            self._has_warned_of_waiting = self._say_waiting(part, f"the last {WINDOW_S:.0f} s")
-
-    def _say_waiting(self, part: float, when: str) -> bool:
-        free_bytes = measure_memory().available_bytes + self.here_bytes
-        sentence = describe_waiting(self._name, part, when, self._supervisor.whole_bytes, free_bytes)
-        if sentence is not None:
-            click.echo(f"weft: {sentence}", err=True)
-        return sentence is not None
+    def _advise(self, part: float, when: str) -> None:
+        free_bytes = measure_memory().available_bytes + (self.here_bytes if self.is_connected else 0)
+        sentence = describe_stalls(self._name, part, when, self._supervisor.peak_bytes, free_bytes)
+        click.echo(f"weft: {sentence}", err=True)
 
     def _make_place(self, size_bytes: int) -> None:
         try:
             place = self._supervisor.make_place(self, size_bytes, len(self._places))
         except WeftError as refusal:
-            # It asks early, so this may do no harm.
-            self._refusal = str(refusal)
-            self.say("no_place", {})
+            # It asks early, so this may do no harm. It prints the reason if it exceeds its share.
+            self.say("no_place", {"reason": str(refusal)})
             return
         self._places.append(place)
 
@@ -348,9 +320,12 @@ class _Process:
             click.echo("weft: a process was killed, and with it the memory that its children had from it", err=True)
             end_child(descriptor, address, size_bytes)
             os.close(descriptor)
-        self._say_waiting(self._waiting.whole(time.monotonic()), "the time that it ran")
-        if self._supervisor.is_verbose and _moved_bytes(self._peak_use):
+        wall_s, part = self._stalls.whole(time.monotonic())
+        is_verbose = self._supervisor.is_verbose and _moved_bytes(self._peak_use) > 0
+        if is_verbose:
             click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self._use)}", err=True)
+        if is_verbose or (part >= STALLED_PART_MIN and wall_s >= WINDOW_S):
+            self._advise(part, f"its {wall_s:.1f} s")
         for place in self._places:
             with contextlib.suppress(WeftError):
                 place.end()
@@ -364,11 +339,20 @@ def _describe_use(peak: Mapping[str, int], last: Mapping[str, int]) -> str:
     """Where the memory of a process was at its peak, and how often it waited."""
     memory_bytes = peak["compressed_memory_bytes"]
     return (
-        f"had {format_size(max(0, peak['here_bytes'] - memory_bytes))} plain, {format_size(peak['compressed_bytes'])} "
-        f"compressed to {format_size(memory_bytes)} and {format_size(peak['away_bytes'])} away; "
-        f"{last['evicted_pages']:,} pages made room, {last['compressed_faults']:,} faults found theirs compressed, and "
-        f"{last['remote_faults']:,} did not"
+        f"had {format_size(max(0, peak['here_bytes'] - memory_bytes))} uncompressed, "
+        f"{format_size(peak['compressed_bytes'])} compressed to {format_size(memory_bytes)} and "
+        f"{format_size(peak['away_bytes'])} remote; {last['evicted_pages']:,} pages were evicted, "
+        f"{last['compressed_faults']:,} faults hit the compressed tier, and {last['remote_faults']:,} were remote"
     )
+
+
+def _start_of(process: int) -> float:
+    """When a process began, in the time of `time.monotonic`. It connects only once it has grown."""
+    try:
+        ticks = int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[19])
+    except (OSError, IndexError):
+        return time.monotonic()
+    return time.monotonic() - max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - ticks / os.sysconf("SC_CLK_TCK"))
 
 
 def _name_of(process: int) -> str:

@@ -38,7 +38,7 @@ def _serve(region: str, pages: PrivatePages, make_place: Callable[[int], Attachm
             place.memory.become_place(pages)
             places.append(place)
         except Exception as refusal:  # Whatever went wrong, the pager waits for an answer.
-            pages.refuse_place()
+            pages.refuse_place(str(refusal))
             _log.warning(
                 "region %r: what this program changes stays in this machine's memory, which may exceed its budget: %s",
                 region,

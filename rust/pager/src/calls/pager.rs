@@ -219,8 +219,7 @@ impl Pager {
             threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve())?);
         }
         if self.target.local().is_some() {
-            let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
-            threads.push(spawn("weft-evictor", move || evictor.serve())?);
+            Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink)).start(threads)?;
         }
         Ok(())
     }

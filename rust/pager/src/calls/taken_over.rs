@@ -5,11 +5,11 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::low_bits;
-use weft_sys::memory::Span;
+use weft_sys::memory::{Mapping, Span};
 use weft_sys::uffd::Features;
 
 use crate::calls::pager::{Memory, Pager, check_len};
@@ -17,12 +17,16 @@ use crate::children::forked_child::ChildWatch;
 use crate::error_messages::PagerError;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
-use crate::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
+use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::source::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
 use crate::reactor::Reactor;
+use crate::stall_clock::StallClock;
 use crate::window::window_state::{Origin, WindowState};
+
+/// How long the program is held back for a place. Another process makes it, so that never waits for the program.
+const PLACE_PATIENCE: Duration = Duration::from_secs(30);
 
 impl Pager {
     /// Serves private memory that the program uses already, once [`take_over`](Self::take_over) is called. What is missing
@@ -38,7 +42,7 @@ impl Pager {
         options: &Options,
     ) -> Result<(Self, Arc<PrivatePages>), PagerError> {
         check_len(span.len())?;
-        let pages = PrivatePages::new(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES);
+        let pages = PrivatePages::with_patience(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES, PLACE_PATIENCE);
         let source = Origin::Homes(Arc::new(PrivateSource(Arc::clone(&pages))));
         let shared = SharedParts::default();
         let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?;
@@ -91,16 +95,43 @@ impl Pager {
         Ok(here)
     }
 
-    /// Returns when no more pages are here than the budget allows, or no more can leave; at the latest at the deadline.
-    pub fn await_budget(&self, deadline: Instant) {
-        if let Some(local) = self.target.local() {
-            local.budget.take(0, deadline);
-        }
+    /// Waits until no more pages are here than the budget allows, or no more can leave. Returns `false` at the deadline.
+    pub fn await_budget(&self, deadline: Instant) -> bool {
+        self.target.local().is_none_or(|local| local.budget.take(0, deadline))
+    }
+
+    /// How many bytes have content, wherever it is: now, and at most since the last call.
+    pub fn content_bytes(&self) -> (u64, u64) {
+        let (now, peak) = self.target.local().map_or((0, 0), |local| local.footprint.take());
+        (now * PAGE_BYTES, peak * PAGE_BYTES)
+    }
+
+    /// How long the program has waited for this memory. Faults are counted, and the caller may add other waits.
+    pub fn stalls(&self) -> &StallClock {
+        self.target.tally().stalls()
     }
 
     /// Whether forked children see this memory as it was when they were made.
     pub fn serves_children(&self) -> bool {
         self.target.uffd().features().has(Features::EVENT_FORK)
+    }
+
+    /// Lets forked children evict what they inherit. Returns the page through which the [`ChildEvictor`](crate::ChildEvictor) of
+    /// each finds this pager; `None` if children are not served. From this call on, every fork waits for the pager.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn greeting_page(&self) -> io::Result<Option<Span>> {
+        if !self.serves_children() {
+            return Ok(None);
+        }
+        // It stays mapped, like the memory itself, and is never missing in this process.
+        let page = Mapping::anonymous(PAGE, true)?.into_span();
+        page.unshare()?;
+        page.wipe_in_children()?;
+        self.target.children().greet_at(page.base() as u64);
+        self.target.uffd().register(page, false)?;
+        Ok(Some(page))
     }
 
     /// Returns when no forked child needs this process any more; for a process that is about to end.

@@ -1,5 +1,6 @@
 //! A forked child as the fault engine sees it: its pages come from what the parent held when it forked.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -10,17 +11,23 @@ use weft_paging::faults::{Event, Fault, Memory, Need, Read};
 use weft_paging::inflight::{InFlight, Slot};
 use weft_paging::mapped_addresses::Window;
 use weft_paging::readahead::{Advice, DenseReadahead, Prefetcher, Run, Touch};
+use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::readiness::Waker;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::FetchError;
+use crate::children::child_link::ChildLink;
+use crate::children::child_pages::ChildPages;
 use crate::engine::fault_loop::Served;
 use crate::lost_pages::announce;
+use crate::page_bits::first_of;
+use crate::page_hash::checksum_of;
 use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
+use crate::residency::free_room::Budget;
 
-/// Fewest pages that one fault brings. A child evicts nothing, so neighbours are seldom fetched in vain.
+/// Fewest pages that one fault brings. A child that saves a snapshot or collects garbage reads most of its neighbours too.
 const NEIGHBOURS: u32 = 16;
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
@@ -32,6 +39,8 @@ pub(crate) struct Child {
     pub span: Span,
     pub uffd: Uffd,
     pub memory: Box<dyn ForkedPages>,
+    /// The pages that it began with, by block.
+    pub shared: BTreeMap<u32, u64>,
 }
 
 /// The memory of one child.
@@ -40,19 +49,46 @@ pub(super) struct ChildFaults {
     /// Serves a child of the child.
     serve: Box<dyn Fn(Child) + Send>,
     waker: Arc<Waker>,
-    in_flight: InFlight,
+    pub in_flight: InFlight,
+    pub pages: ChildPages,
+    pub link: ChildLink,
+    /// The address of the greeting page; see [`super::orders`].
+    greeting_page: u64,
+    /// How many events of the kernel were read.
+    events: u64,
     prefetcher: DenseReadahead,
     /// Faults that were read and not handed to the loop yet.
     faults: Vec<Fault>,
+    holds_faults: bool,
     /// Where restored pages are assembled.
     scratch: Mapping,
 }
 
 impl ChildFaults {
-    pub fn new(child: Child, waker: Arc<Waker>, serve: Box<dyn Fn(Child) + Send>) -> io::Result<Self> {
+    pub fn new(
+        mut child: Child,
+        budget: Arc<Budget>,
+        greeting_page: u64,
+        waker: Arc<Waker>,
+        serve: Box<dyn Fn(Child) + Send>,
+    ) -> io::Result<Self> {
+        let (pages, link) = (ChildPages::new(budget, std::mem::take(&mut child.shared)), ChildLink::None);
         let scratch = Mapping::anonymous(RUN_PAGES_MAX as usize * PAGE, true)?;
         let (in_flight, prefetcher) = (InFlight::default(), DenseReadahead::new(0));
-        Ok(Self { child, serve, waker, in_flight, prefetcher, faults: Vec::new(), scratch })
+        Ok(Self {
+            child,
+            serve,
+            waker,
+            in_flight,
+            pages,
+            link,
+            greeting_page,
+            events: 0,
+            prefetcher,
+            faults: Vec::new(),
+            holds_faults: false,
+            scratch,
+        })
     }
 
     /// Whether the child has exited or runs another program. The kernel tells only by refusing to change its memory.
@@ -60,10 +96,27 @@ impl ChildFaults {
         matches!(self.child.uffd.protect(self.child.span.base() as u64, PAGE, false), Err(Halt { why: Why::Gone, .. }))
     }
 
+    /// Keeps new faults from the loop, or hands them to it again. Their deadlines begin then.
+    pub fn hold_faults(&mut self, holds: bool) {
+        self.holds_faults = holds;
+        if !holds && !self.faults.is_empty() {
+            self.waker.wake();
+        }
+    }
+
     fn read_messages(&mut self) {
         let child = &mut self.child;
         while let Ok(Some(message)) = child.uffd.next() {
+            self.events += u64::from(!matches!(message, Message::Fault { .. }));
             match message {
+                Message::Fault { address, .. } if address & !(PAGE_BYTES - 1) == self.greeting_page => {
+                    // If the copy fails, the thread faults again, and is greeted anew.
+                    let mut greeting = self.link.greet();
+                    greeting.resize(PAGE, 0);
+                    if child.uffd.copy(self.greeting_page, Span::of_const(&greeting), false).is_err() {
+                        let _ = child.uffd.wake(self.greeting_page, PAGE);
+                    }
+                }
                 Message::Fault { address, write, thread } => match child.window.offset_at(address) {
                     Some(offset) => {
                         self.faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: clock::now() })
@@ -75,6 +128,7 @@ impl ChildFaults {
                         let (first, end) = (piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
                         child.memory.dropped(first, end);
                         self.in_flight.drop_range(first, end);
+                        self.pages.dropped(first, end);
                     }
                 }
                 Message::Unmap { start, end } => {
@@ -90,13 +144,14 @@ impl ChildFaults {
                     span: child.span,
                     uffd: Uffd::of_child(descriptor, &child.uffd),
                     memory: child.memory.again(),
+                    shared: self.pages.all(),
                 }),
             }
         }
     }
 
     /// The kernel changes nothing until the child's event is read, and its thread has resumed.
-    fn follow_change(&mut self) {
+    pub fn follow_change(&mut self) {
         self.read_messages();
         self.waker.wake();
         std::thread::yield_now();
@@ -119,9 +174,11 @@ impl ChildFaults {
             let pages = content.part(index as usize * PAGE, count * PAGE).expect("as long as the run");
             let stale = Halt { done: 0, why: Why::Present };
             let Err(halt) = (if count == 0 { Err(stale) } else { self.child.uffd.copy(address, pages, false) }) else {
+                self.charge(run.first + u64::from(index), pages);
                 index += count as u32;
                 continue;
             };
+            self.charge(run.first + u64::from(index), pages.part(0, halt.done).expect("no more than was copied"));
             index += (halt.done / PAGE) as u32;
             match halt.why {
                 Why::Changing => self.follow_change(),
@@ -135,6 +192,36 @@ impl ChildFaults {
             }
         }
         Ok(())
+    }
+
+    /// Records that pages from `first` on were installed with this content, which the child can fetch again.
+    fn charge(&mut self, first: u64, content: Span) {
+        for (block, pages) in blocks_of(first, first + (content.len() / PAGE) as u64) {
+            let offset_of = |index: u32| (first_of(block) + u64::from(index) - first) as usize * PAGE;
+            self.pages
+                .charge(block, pages, |index| checksum_of(content.part(offset_of(index), PAGE).expect("a page of it")));
+        }
+    }
+
+    /// Returns evicted pages to the child, because they could not be stored.
+    pub fn put_back(&mut self, runs: &[(Run, Span)]) {
+        // Until a page is back, it must be found by a fault, and by a child that is forked meanwhile.
+        for (run, content) in runs {
+            self.child.memory.dropped(run.first, run.pages().end);
+            for (index, page) in run.pages().enumerate() {
+                let mut bytes = vec![0; PAGE];
+                content.part(index * PAGE, PAGE).expect("a page of the run").copy_to(&mut bytes);
+                self.child.memory.keep(page, bytes.into());
+            }
+        }
+        for (run, _) in runs {
+            let events = self.events;
+            // The copies are not needed any more, unless an event has changed which pages the child has.
+            if self.restore_run(*run).is_ok() && self.events == events {
+                self.child.memory.dropped(run.first, run.pages().end);
+                blocks_of(run.first, run.pages().end).for_each(|(block, pages)| self.pages.charge(block, pages, |_| 0));
+            }
+        }
     }
 
     /// Installs the pages at the beginning of a run that need no read. Returns how many there were.
@@ -176,7 +263,10 @@ impl Served for ChildFaults {
         if is_readable {
             self.read_messages();
         }
-        faults.append(&mut self.faults);
+        if !self.holds_faults {
+            let since = clock::now();
+            faults.extend(self.faults.drain(..).map(|fault| Fault { since, ..fault }));
+        }
         Ok(())
     }
 }
@@ -199,7 +289,7 @@ impl Memory for ChildFaults {
         }
     }
 
-    fn restore_ahead(&mut self, run: Run) -> Run {
+    fn restore_ahead(&mut self, run: Run, _write: bool) -> Run {
         let count = self.restore_run(run).unwrap_or(run.count);
         Run { first: run.first + u64::from(count), count: run.count - count }
     }

@@ -1,7 +1,8 @@
 //! What forked children see of a window: the pages that it held when each was made, or an explanation.
 //!
 //! The kernel hands over a userfaultfd for a child's memory. Pages that were here are shared, copy on write; the others are
-//! fetched by a thread of the *parent*. So the child needs no thread, and may run another program at once.
+//! fetched by a thread of the *parent*. So the child may run another program at once. What it fetches counts against the
+//! parent's budget, and is evicted with the help of a thread in the child: see [`super::child_eviction`].
 //!
 //! The awkward questions:
 //! * What if the parent ends first? Without its userfaultfd, missing pages would read as zeros. A parent that ends in order
@@ -28,18 +29,23 @@ use weft_sys::{clock, memory_left_for_others};
 
 use crate::FetchError;
 use crate::blocking_reader::BlockingReader;
+use crate::children::child_eviction::ChildEviction;
 use crate::children::child_faults::{Child, ChildFaults};
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
 use crate::lost_pages::warn;
 use crate::options::Options;
 use crate::page_source::{PageChannel, PageSource, Refusing};
+use crate::residency::free_room::Budget;
 use crate::threads::spawn;
 
 /// How often it is checked whether a child still exists.
 const CHECKED: Duration = Duration::from_millis(20);
 /// How often the process that waits for its children looks at them.
 const LOOKED: Duration = Duration::from_millis(2);
+/// All children together may take this part of the budget, and each at least so many pages: twice its readahead.
+const BUDGET_PART: u64 = 2;
+const ALLOWED_PAGES_MIN: u64 = 2048;
 /// How long marking the missing pages of a child may take.
 const END_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -60,14 +66,29 @@ pub(crate) struct Children {
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
     watch: OnceLock<Arc<dyn ChildWatch>>,
+    /// The address of the greeting page, or 0.
+    greeting_page: AtomicU64,
+    budget: Arc<Budget>,
     limits: Limits,
     dialers: Arc<Dialers>,
 }
 
 impl Children {
-    pub fn new(options: &Options, dialers: &Arc<Dialers>) -> Self {
-        let (served, completes, next, watched_bytes, watch) = Default::default();
-        Self { served, completes, next, watched_bytes, watch, limits: options.limits(), dialers: Arc::clone(dialers) }
+    pub fn new(options: &Options, dialers: &Arc<Dialers>, budget: Option<Arc<Budget>>) -> Self {
+        let (served, completes, next, watched_bytes, watch, greeting_page) = Default::default();
+        let budget = budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)));
+        let (limits, dialers) = (options.limits(), Arc::clone(dialers));
+        Self { served, completes, next, watched_bytes, watch, greeting_page, budget, limits, dialers }
+    }
+
+    /// Greets children that touch the page at this address; see [`super::orders`].
+    pub fn greet_at(&self, address: u64) {
+        self.greeting_page.store(address, Ordering::Release);
+    }
+
+    /// How many pages each child may have that it does not share.
+    fn allowed_pages(&self) -> u64 {
+        (self.budget.limit() / BUDGET_PART / self.served.load(Ordering::Relaxed).max(1) as u64).max(ALLOWED_PAGES_MIN)
     }
 
     /// Tells `watch` of every child from now on.
@@ -128,13 +149,27 @@ impl Children {
     /// Returns when the child needs this process no more.
     fn serve_until_done(self: &Arc<Self>, child: Child) -> io::Result<()> {
         let (waker, children, channel) = (Arc::new(Waker::new()?), Arc::clone(self), child.memory.channel());
-        let memory = ChildFaults::new(child, Arc::clone(&waker), Box::new(move |child| children.serve(child)))?;
+        let (budget, greeting_page) = (Arc::clone(&self.budget), self.greeting_page.load(Ordering::Acquire));
+        let memory = ChildFaults::new(
+            child,
+            budget,
+            greeting_page,
+            Arc::clone(&waker),
+            Box::new(move |child| children.serve(child)),
+        )?;
         let dialers = Some(Arc::clone(&self.dialers));
         let options = LoopOptions { limits: self.limits, spin: Duration::ZERO, follows: false, waker, dialers };
         let mut engine = FaultLoop::new(memory, channel, options)?;
-        let mut checked = clock::now();
+        let (mut checked, mut eviction) = (clock::now(), ChildEviction::new(self.limits.deadline));
         loop {
             engine.turn(Some(CHECKED))?;
+            // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
+            let (allowed, has_faults) = (self.allowed_pages(), engine.has_faults());
+            let is_due = eviction.is_due(engine.memory(), allowed);
+            if is_due && !has_faults {
+                eviction.step(engine.memory(), allowed);
+            }
+            engine.memory().hold_faults(is_due && has_faults);
             if clock::since(checked) < CHECKED {
                 continue;
             }
@@ -154,6 +189,12 @@ impl Children {
         if pages as u64 * PAGE_BYTES > spare {
             return Ok(false);
         }
+        if pages as u64 > self.budget.limit() {
+            let cause =
+                "its parent exits, and has to hand over all inherited memory; let the parent wait for its children";
+            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
+        }
+        faults.pages.stop_charging();
         let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
         // After a run has failed, its pages are read one by one: it may span several lenders.
         let (mut next, mut singles_until) = (0, 0);

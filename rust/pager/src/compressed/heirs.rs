@@ -1,6 +1,6 @@
 //! Which pages of the tier forked children need, and copies of those that have left it.
 //!
-//! Like the pages that the kernel copies for a child, these copies are beyond the parent's budget.
+//! The copies count as part of the tier, whose memory they took over.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +61,11 @@ impl Inheritance {
 }
 
 impl Heirs {
+    /// The pages of memory that the copies take.
+    pub fn used_pages(&self) -> u64 {
+        self.memory.used_frames()
+    }
+
     /// Whether a child needs a copy of a page that is about to leave the tier.
     pub fn need(&self, page: u64) -> bool {
         self.children.values().any(|child| child.reads(page))
@@ -101,7 +106,6 @@ impl Heirs {
     pub fn remove(&mut self, number: u64) {
         let copies = self.children.remove(&number).into_iter().flat_map(|child| child.copies.into_values());
         copies.for_each(|copy| self.release(copy));
-        self.memory.trim();
     }
 
     fn release(&mut self, copy: u64) {
@@ -110,6 +114,7 @@ impl Heirs {
         if let KeptPage { slot, len, children: 0 } = *kept {
             self.copies.remove(&copy);
             self.memory.remove(len.into(), slot).into_iter().for_each(|moved| self.kept(moved).slot = slot);
+            self.memory.trim();
         }
     }
 

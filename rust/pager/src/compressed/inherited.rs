@@ -3,7 +3,9 @@
 //! A fork copies no page. A child reads from the parent's tier, and gets a copy of a page only when that leaves the tier.
 
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
+use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
@@ -70,6 +72,15 @@ impl ForkedPages for InheritedPages {
     fn dropped(&mut self, first: u64, end: u64) {
         self.tier.lock_unpoisoned().heirs().dropped(self.number, first, end);
         self.beneath.dropped(first, end);
+    }
+
+    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String> {
+        self.beneath.store(writes, deadline)?;
+        for (offset, span) in writes {
+            let first = offset / PAGE_BYTES;
+            self.tier.lock_unpoisoned().heirs().dropped(self.number, first, first + (span.len() / PAGE) as u64);
+        }
+        Ok(())
     }
 
     fn next_page(&self, page: u64) -> Option<u64> {

@@ -13,6 +13,8 @@ pub(super) struct Record {
     /// size for one fault.
     pub stamp: u32,
     pub has_passed: bool,
+    /// Whether the page last returned to the window alone, and not by readahead.
+    pub has_faulted: bool,
 }
 
 /// A compressed page.
@@ -37,11 +39,12 @@ impl Records {
         Record {
             entry: (len != 0).then_some(Entry { slot, len: (len >> 1) as u16, is_changed: len & 1 == 1 }),
             stamp,
-            has_passed: len == 0 && slot == 1,
+            has_passed: len == 0 && slot & 1 != 0,
+            has_faulted: len == 0 && slot & 2 != 0,
         }
     }
 
-    pub fn set(&mut self, page: u64, Record { entry, stamp, has_passed }: Record) {
+    pub fn set(&mut self, page: u64, Record { entry, stamp, has_passed, has_faulted }: Record) {
         let index = (page / CHUNK_PAGES) as usize;
         if self.0.len() <= index {
             self.0.resize(index + 1, Vec::new());
@@ -49,7 +52,7 @@ impl Records {
         if self.0[index].is_empty() {
             self.0[index] = vec![[0; 3]; CHUNK_PAGES as usize];
         }
-        let (slot, len) = entry.map_or((has_passed.into(), 0), |entry| {
+        let (slot, len) = entry.map_or((u32::from(has_passed) | u32::from(has_faulted) << 1, 0), |entry| {
             (entry.slot, u32::from(entry.len) << 1 | u32::from(entry.is_changed))
         });
         self.0[index][(page % CHUNK_PAGES) as usize] = [slot, len, stamp];

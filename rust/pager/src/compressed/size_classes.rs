@@ -17,8 +17,11 @@ const HEADER_BYTES: usize = size_of::<u64>();
 const SLOT_BYTES_MAX: usize = (HEADER_BYTES + COMPRESSED_BYTES_MAX).next_multiple_of(STEP_BYTES);
 /// Frames in one mapping: 16 MiB of address space, which takes memory only where it is used.
 const ARENA_FRAMES: usize = 4096;
-/// Unused frames that stay, because the next pages need them at once.
-const SPARE_FRAMES: usize = 16;
+/// Unused frames that stay, because the next pages need them at once: this part of the used ones, within these limits. As many
+/// are allocated with one system call, which costs less than their page faults.
+const SPARE_PART: usize = 128;
+const SPARE_FRAMES_MIN: usize = 16;
+const SPARE_FRAMES_MAX: usize = 512;
 
 /// Compressed pages, each found by its length and its slot.
 pub(super) struct SizeClasses {
@@ -132,7 +135,24 @@ struct Frames {
 
 impl Frames {
     fn take(&mut self) -> io::Result<u32> {
-        if let Some(frame) = self.unused.pop().or_else(|| self.released.pop()) {
+        if self.unused.is_empty() {
+            for _ in 0..self.spare() {
+                let frame = self.take_unbacked()?;
+                self.unused.push(frame);
+            }
+            self.unused.sort_unstable();
+            // If this fails, the faults come.
+            runs_of(&self.unused).for_each(|run| drop(self.span(run[0], run.len()).unshare()));
+        }
+        Ok(self.unused.pop().expect("filled above"))
+    }
+
+    fn spare(&self) -> usize {
+        ((self.count as usize - self.released.len()) / SPARE_PART).clamp(SPARE_FRAMES_MIN, SPARE_FRAMES_MAX)
+    }
+
+    fn take_unbacked(&mut self) -> io::Result<u32> {
+        if let Some(frame) = self.released.pop() {
             return Ok(frame);
         }
         let count = self.count.checked_add(1).ok_or(io::ErrorKind::OutOfMemory)?;
@@ -152,16 +172,21 @@ impl Frames {
     }
 
     fn trim(&mut self) {
-        if self.unused.len() <= 2 * SPARE_FRAMES {
+        if self.unused.len() <= 2 * self.spare() {
             return;
         }
         self.unused.sort_unstable();
-        let surplus = self.unused.split_off(SPARE_FRAMES);
-        for run in surplus.chunk_by(|one, next| one + 1 == *next && !(*next as usize).is_multiple_of(ARENA_FRAMES)) {
+        let surplus = self.unused.split_off(self.spare());
+        for run in runs_of(&surplus) {
             let is_released = self.span(run[0], run.len()).unlock_and_discard().is_ok();
             if is_released { &mut self.released } else { &mut self.unused }.extend(run);
         }
     }
+}
+
+/// The runs of ascending frames that are neighbours in one arena.
+fn runs_of(frames: &[u32]) -> impl Iterator<Item = &[u32]> {
+    frames.chunk_by(|one, next| one + 1 == *next && !(*next as usize).is_multiple_of(ARENA_FRAMES))
 }
 
 #[cfg(test)]

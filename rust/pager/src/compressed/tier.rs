@@ -1,10 +1,11 @@
 //! The compressed pages of one window: which there are, which came first, and how much room they may take.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
-use weft_paging::tier_admission::Admission;
+use weft_paging::tier_admission::{Admission, Candidate};
 use weft_paging::tier_size::TierSize;
 
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom};
@@ -62,6 +63,9 @@ pub(crate) struct Tier {
     is_flushing: bool,
     size: TierSize,
     admission: Admission,
+    admits_all: bool,
+    /// Whether lenders hold compressed pages, whose reads say nothing about the link's bandwidth.
+    has_sent_packed: bool,
     /// The pages of the budget that it has taken.
     charged: u64,
     heirs: Heirs,
@@ -70,8 +74,8 @@ pub(crate) struct Tier {
 }
 
 impl Tier {
-    /// An empty tier.
-    pub fn new() -> Self {
+    /// An empty tier. Unless it `admits_all`, blocks bypass it where their lenders are cheaper.
+    pub fn new(admits_all: bool) -> Self {
         Self {
             memory: SizeClasses::default(),
             records: Records::default(),
@@ -85,6 +89,8 @@ impl Tier {
             is_flushing: false,
             size: TierSize::default(),
             admission: Admission::default(),
+            admits_all,
+            has_sent_packed: false,
             charged: 0,
             heirs: Heirs::default(),
             incompressible: Incompressible::default(),
@@ -136,14 +142,38 @@ impl Tier {
         Some(Copied { bytes, is_changed })
     }
 
-    /// Whether more pages fit, with a budget of `limit` pages.
-    pub fn has_room(&self, limit: u64) -> bool {
-        self.used_pages() + self.incompressible.count() < ceiling(limit)
+    /// Whether more pages fit after the `pending` ones, with a budget of `limit` pages.
+    pub fn has_room(&self, pending: u64, limit: u64) -> bool {
+        self.used_pages() + self.heirs.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
-    /// Whether the pages of the next block are worth compressing, if they could go to their lenders as well.
-    pub fn admits_next(&mut self, limit: u64) -> bool {
-        self.used_pages() < self.wanted_pages(limit) / 8 * 7 || self.admission.admits_next()
+    /// Whether `pages` of a block are worth compressing, if they could go to their lenders as well. With `packs`, those store
+    /// pages of the tier compressed.
+    pub fn admits(&mut self, block: u32, pages: u64, changed: u64, packs: bool, limit: u64) -> bool {
+        let faulted = bits_of(pages).filter(|index| self.records.get(first_of(block) + u64::from(*index)).has_faulted);
+        let (faulted, modified) = (faulted.count() as u32, (pages & changed).count_ones());
+        let is_full = self.used_pages() >= self.wanted_pages(limit) / 8 * 7;
+        let sent_saving = if packs { 1.0 - self.ratio().max(1.0).recip() } else { 0.0 };
+        let candidate = Candidate { pages: pages.count_ones(), modified, faulted };
+        self.admits_all || self.admission.admits(candidate, is_full, sent_saving)
+    }
+
+    /// `pages` were compressed and inserted in this time.
+    pub fn note_compressed(&mut self, pages: u32, took: Duration) {
+        self.admission.compressed(pages.into(), took);
+    }
+
+    /// A lender has returned `pages` in this time.
+    pub fn note_read(&mut self, pages: u32, took: Duration) {
+        if pages == 1 || !self.has_sent_packed {
+            self.admission.read(pages.into(), took);
+        }
+    }
+
+    /// Lenders have taken `bytes` in this time, which `are_packed` compressed pages or not.
+    pub fn note_written(&mut self, bytes: u64, are_packed: bool, took: Duration) {
+        self.has_sent_packed |= are_packed;
+        self.admission.wrote(bytes / PAGE_BYTES, took);
     }
 
     /// Whether changed pages may enter.
@@ -165,7 +195,7 @@ impl Tier {
             let Ok(slot) = self.memory.push(page, compressed) else { break };
             let is_changed = changed >> index & 1 == 1;
             let entry = Some(Entry { slot, len: compressed.len() as u16, is_changed });
-            self.records.set(page, Record { entry, stamp: self.entered, has_passed: false });
+            self.records.set(page, Record { entry, stamp: self.entered, ..Record::default() });
             self.pages += 1;
             self.changed += u64::from(is_changed);
             inserted |= 1 << index;
@@ -181,22 +211,55 @@ impl Tier {
     pub fn note_passed(&mut self, block: u32, pages: u64) {
         let passed = pages & !self.bits(first_of(block), BLOCK_PAGES as u32);
         for index in bits_of(passed) {
-            self.records
-                .set(first_of(block) + u64::from(index), Record { entry: None, stamp: self.entered, has_passed: true });
+            self.records.set(
+                first_of(block) + u64::from(index),
+                Record { stamp: self.entered, has_passed: true, ..Record::default() },
+            );
         }
         self.entered = self.entered.wrapping_add(passed.count_ones());
     }
 
     /// Pages `first..end` are in the window now.
-    pub fn arrived(&mut self, first: u64, end: u64) {
-        let before = self.pages;
-        (first..end).for_each(|page| self.remove(page));
+    pub fn arrived(&mut self, first: u64, end: u64, limit: u64) {
+        let (before, is_alone) = (self.pages, end - first == 1);
+        if !is_alone {
+            self.note_readahead(first, end - first, limit);
+        }
+        for page in first..end.min(self.records.end()) {
+            let record = self.records.get(page);
+            self.remove(page);
+            if record.stamp != 0 {
+                // The fault on a remote page is noted next, and needs to know when it left.
+                let left = if record.entry.is_none() { record } else { Record::default() };
+                self.records.set(page, Record { has_faulted: is_alone, ..left });
+            }
+        }
         self.admission.left(before - self.pages, 0);
+    }
+
+    /// Adjusts the size for `pages` that return together. The first stands for all: neighbours mostly left together.
+    fn note_readahead(&mut self, first: u64, pages: u64, limit: u64) {
+        let Record { entry, stamp: stamp @ 1.., has_passed, .. } = self.records.get(first) else { return };
+        let (tier_us, lender_us) = (self.admission.tier_us(), self.admission.lender_us());
+        if entry.is_some() || has_passed {
+            let cost_us = if has_passed { lender_us } else { tier_us };
+            self.size.near_readahead(pages, self.entered.wrapping_sub(stamp).into(), cost_us, limit);
+        } else {
+            let age = self.left.wrapping_sub(stamp).into();
+            self.size.far_return(age, pages as f64 * (lender_us - tier_us), self.ratio(), limit);
+        }
     }
 
     /// The program dropped pages `first..end`.
     pub fn dropped(&mut self, first: u64, end: u64) {
-        (first..end.min(self.records.end())).for_each(|page| self.remove(page));
+        for page in first..end.min(self.records.end()) {
+            self.remove(page);
+            // How the old content was used says nothing about the next.
+            let record = self.records.get(page);
+            if record.stamp != 0 || record.has_faulted {
+                self.records.set(page, Record::default());
+            }
+        }
         self.incompressible.dropped(first, end);
         for each in &mut self.sending {
             let start = u64::from(each.block) * BLOCK_PAGES;
@@ -208,7 +271,7 @@ impl Tier {
     /// Gives unused memory back to the kernel, and has the budget count the rest.
     pub fn charge(&mut self, budget: &Budget) {
         self.memory.trim();
-        let pages = self.memory.resident_frames() + self.pages * RECORD_BYTES / PAGE_BYTES;
+        let pages = self.memory.resident_frames() + self.heirs.used_pages() + self.pages * RECORD_BYTES / PAGE_BYTES;
         let before = std::mem::replace(&mut self.charged, pages);
         if pages > before { budget.take_always(pages - before) } else { budget.give_back(before - pages) }
     }
@@ -222,17 +285,22 @@ impl Tier {
         }
     }
 
-    /// A fault has waited for a page from a lender.
-    pub fn note_far_fault(&mut self, page: u64, waited_us: u64, limit: u64) {
-        let Record { entry: None, stamp: stamp @ 1.., has_passed } = self.records.get(page) else { return };
-        self.records.set(page, Record::default());
+    /// A fault has waited for a page from a lender. If the page was not read `alone`, the size was adjusted when it arrived.
+    pub fn note_far_fault(&mut self, page: u64, alone: bool, limit: u64) {
+        let Record { entry: None, stamp: stamp @ 1.., has_passed, has_faulted } = self.records.get(page) else {
+            return;
+        };
+        self.records.set(page, Record { has_faulted, ..Record::default() });
+        // The fault's own wait includes the time in which other threads of the program had the CPUs.
+        let waited_us = self.admission.round_trip_us();
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
-            self.size.passed_fault(distance, waited_us, limit);
+            if alone {
+                self.size.passed_fault(distance, waited_us, limit);
+            }
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
-        } else {
-            let ratio = self.pages as f64 / self.used_pages().max(1) as f64;
-            self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, ratio, limit);
+        } else if alone {
+            self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
         }
     }
 
@@ -322,7 +390,7 @@ impl Tier {
         let unchanged = pages & self.bits_where(first_of(block), BLOCK_PAGES as u32, |_, entry| !entry.is_changed);
         for page in bits_of(unchanged).map(|index| first_of(block) + u64::from(index)) {
             self.remove(page);
-            self.records.set(page, Record { entry: None, stamp: self.left, has_passed: false });
+            self.records.set(page, Record { stamp: self.left, ..Record::default() });
         }
         self.admission.left(0, unchanged.count_ones().into());
         self.left = self.left.wrapping_add(unchanged.count_ones());
@@ -342,6 +410,11 @@ impl Tier {
     fn wanted_pages(&self, limit: u64) -> u64 {
         // A tier at its ceiling would turn pages away, and keep older ones.
         self.size.pages(limit).min(ceiling(limit) / 8 * 7)
+    }
+
+    /// How many pages it holds in the memory of one.
+    fn ratio(&self) -> f64 {
+        self.pages as f64 / self.used_pages().max(1) as f64
     }
 
     fn used_pages(&self) -> u64 {

@@ -1,8 +1,13 @@
 //! Compresses pages that leave the window, and puts them into the tier.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use weft_paging::PAGE_BYTES;
+use weft_sys::clock;
 
 use crate::compressed::codec::Compressor;
+use crate::eviction::workers::Job;
 use crate::options::RegionMode;
 use crate::page_bits::{bits_of, first_of, runs_of};
 use crate::page_source::PAGE;
@@ -17,22 +22,101 @@ pub(crate) struct Entering {
     bytes: Vec<u8>,
     /// Each page's index in the block, and where it begins and ends in `bytes`.
     pages: Vec<(u32, usize, usize)>,
+    /// How long compressing them took.
+    took: Duration,
 }
 
 impl Entering {
-    /// Compresses `pages` of a block that are in a place of the staging memory, and puts them into the tier. Unless it
-    /// `tries_all`, it passes over pages that are unlikely to compress. Returns the pages that need not be sent any more: they
-    /// are in the tier, are back in the window, or were dropped. The sink must be locked.
-    pub fn take_staged(&mut self, target: &WindowState, staging: &Staging, from: Staged, tries_all: bool) -> u64 {
-        let Some(local) = target.local() else { return 0 };
-        let Staged { block, place, pages, changed } = from;
-        self.clear();
+    /// Compresses pages of a read-only window that are about to be dropped. Call it without a lock: a page that the program
+    /// drops just now faults.
+    pub fn read_from_window(&mut self, target: &WindowState, local: &LocalMemory, block: u32, pages: u64) {
+        let began = self.clear();
+        let mut content = [0; PAGE];
         for index in bits_of(pages) {
-            if self.compressor.tries_next() || tries_all {
-                staging.read(staging.page(place, index), |content| self.add(index, content));
+            let address = target.addresses().address_of((first_of(block) + u64::from(index)) * PAGE_BYTES);
+            if self.compressor.tries_next()
+                && address.is_some_and(|(address, _)| local.memory.read(address, &mut content).is_ok())
+            {
+                self.add(index, &content);
             }
         }
-        let compressed = self.pages.iter().fold(0, |bits, (index, ..)| bits | 1 << index);
+        self.took = clock::since(began);
+    }
+
+    /// Puts those of the compressed `pages` into the tier that are not in the window. Returns them, and those for which there
+    /// was memory.
+    pub fn insert(
+        &self,
+        target: &WindowState,
+        local: &LocalMemory,
+        block: u32,
+        pages: u64,
+        changed: u64,
+    ) -> (u64, u64) {
+        let Some(mut tier) = local.tier() else { return (pages, 0) };
+        // A page that arrives after this look takes the tier's lock next, and removes its entry.
+        let wanted = pages & !target.share().bits(block);
+        let chosen = self.pages.iter().filter(|(index, ..)| wanted >> index & 1 == 1);
+        let began = clock::now();
+        let entered = tier.insert(block, chosen.map(|&(index, start, end)| (index, &self.bytes[start..end])), changed);
+        tier.note_compressed(self.pages.len() as u32, self.took + clock::since(began));
+        target.counters().pages_compressed.add(entered.count_ones().into());
+        (wanted, entered)
+    }
+
+    /// Begins with another block, and returns the time.
+    fn clear(&mut self) -> Instant {
+        self.bytes.clear();
+        self.pages.clear();
+        clock::now()
+    }
+
+    fn add(&mut self, index: u32, content: &[u8]) {
+        if let Some(compressed) = self.compressor.compress(content) {
+            self.pages.push((index, self.bytes.len(), self.bytes.len() + compressed.len()));
+            self.bytes.extend_from_slice(compressed);
+        }
+    }
+}
+
+/// The compression of a block in staging, which any thread may run.
+pub(super) struct Compression {
+    entering: Entering,
+    staging: Arc<Staging>,
+    from: Staged,
+    pages: u64,
+    tries_all: bool,
+}
+
+impl Job for Compression {
+    fn run(&mut self) {
+        let Self { entering, staging, from, .. } = self;
+        let began = entering.clear();
+        for index in bits_of(self.pages) {
+            if entering.compressor.tries_next() || self.tries_all {
+                staging.read(staging.page(from.place, index), |content| entering.add(index, content));
+            }
+        }
+        entering.took = clock::since(began);
+    }
+}
+
+impl Compression {
+    /// For `pages` of a block. Unless it `tries_all`, it skips pages that are unlikely to compress.
+    pub fn new(entering: Entering, staging: &Arc<Staging>, from: Staged, pages: u64, tries_all: bool) -> Self {
+        Self { entering, staging: Arc::clone(staging), from, pages, tries_all }
+    }
+
+    /// Its buffer, for the next one, and its block.
+    pub fn into_parts(self) -> (Entering, Staged) {
+        (self.entering, self.from)
+    }
+
+    /// Puts the compressed pages into the tier. Returns the pages that need not be sent any more: they are in the tier, are
+    /// back in the window, or were dropped. The sink must be locked.
+    pub fn store(&self, target: &WindowState, local: &LocalMemory) -> u64 {
+        let Staged { block, changed, .. } = self.from;
+        let compressed = self.entering.pages.iter().fold(0, |bits, (index, ..)| bits | 1 << index);
         if compressed == 0 {
             return 0;
         }
@@ -42,7 +126,7 @@ impl Entering {
         let mut in_flight = target.in_flight();
         let leaving = bits_of(compressed).filter(|index| in_flight.leaving(first + u64::from(*index)).is_some());
         let (wanted, entered) =
-            self.insert(target, local, block, leaving.fold(0, |bits, index| bits | 1 << index), changed);
+            self.entering.insert(target, local, block, leaving.fold(0, |bits, index| bits | 1 << index), changed);
         let done = compressed & !wanted | entered;
         for (index, count) in runs_of(done) {
             in_flight.stay_all(first + u64::from(index), first + u64::from(index + count));
@@ -62,52 +146,6 @@ impl Entering {
             target.pinned_writes().forget(start, end);
         }
         done
-    }
-
-    /// Compresses pages of a read-only window that are about to be dropped. Call it without a lock: a page that the program
-    /// drops just now faults.
-    pub fn read_from_window(&mut self, target: &WindowState, local: &LocalMemory, block: u32, pages: u64) {
-        self.clear();
-        let mut content = [0; PAGE];
-        for index in bits_of(pages) {
-            let address = target.addresses().address_of((first_of(block) + u64::from(index)) * PAGE_BYTES);
-            if self.compressor.tries_next()
-                && address.is_some_and(|(address, _)| local.memory.read(address, &mut content).is_ok())
-            {
-                self.add(index, &content);
-            }
-        }
-    }
-
-    /// Puts those of the compressed `pages` into the tier that are not in the window. Returns them, and those for which there
-    /// was memory.
-    pub fn insert(
-        &self,
-        target: &WindowState,
-        local: &LocalMemory,
-        block: u32,
-        pages: u64,
-        changed: u64,
-    ) -> (u64, u64) {
-        let Some(mut tier) = local.tier() else { return (pages, 0) };
-        // A page that arrives after this look takes the tier's lock next, and removes its entry.
-        let wanted = pages & !target.share().bits(block);
-        let chosen = self.pages.iter().filter(|(index, ..)| wanted >> index & 1 == 1);
-        let entered = tier.insert(block, chosen.map(|&(index, start, end)| (index, &self.bytes[start..end])), changed);
-        target.counters().pages_compressed.add(entered.count_ones().into());
-        (wanted, entered)
-    }
-
-    fn clear(&mut self) {
-        self.bytes.clear();
-        self.pages.clear();
-    }
-
-    fn add(&mut self, index: u32, content: &[u8]) {
-        if let Some(compressed) = self.compressor.compress(content) {
-            self.pages.push((index, self.bytes.len(), self.bytes.len() + compressed.len()));
-            self.bytes.extend_from_slice(compressed);
-        }
     }
 }
 

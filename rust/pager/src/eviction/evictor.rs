@@ -11,7 +11,7 @@
 //!   they arrived ([`crate::residency::lender_checksums`]). For the others, one is taken while the kernel counts them as
 //!   unwritten. That alone does not prove it, because moving a page drops its mark, so a write between the check and
 //!   the move would be missed.
-//! * What if that page is due to leave again at once? Not in the same round: a page is in staging once.
+//! * What if that page is due to leave again at once? Not before its write has ended: a page is in staging once.
 //! * What if a flush sends the same page? Both send under one lock, so a page's writes reach its home in order.
 //! * Where do changed pages of a private window go? See [`crate::private_pages::space_on_lenders`].
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
@@ -23,17 +23,22 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
-use weft_sys::clock;
 use weft_sys::lock::MutexExt;
+use weft_sys::{clock, cpu};
 
-use crate::eviction::entering::Entering;
+use crate::error_messages::PagerError;
+use crate::eviction::entering::{Compression, Entering};
 use crate::eviction::overflow::Overflow;
-use crate::eviction::pace::Pace;
+use crate::eviction::pace::{AIM, Pace};
+use crate::eviction::rounds::BATCHES_MAX;
+use crate::eviction::sending::Write;
 use crate::eviction::taking_out::mapped;
+use crate::eviction::workers::Workers;
 use crate::lost_pages::warn;
 use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
@@ -41,8 +46,10 @@ use crate::page_operations::span_at;
 use crate::page_source::PageSink;
 use crate::refusing_lenders::Refusals;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
+use crate::threads::spawn;
 use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::WindowState;
+use crate::window::write_back::Outgoing;
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;
@@ -52,14 +59,24 @@ pub(crate) type Victims<'a> = &'a mut dyn FnMut() -> Option<(u32, u64)>;
 
 /// How long it waits before it tries again when no page could leave.
 const RETRY: Duration = Duration::from_millis(50);
+/// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
+/// leave.
+const STUCK_AFTER: Duration = Duration::from_millis(20);
+/// Most threads that compress beside the evictor. With more, taking pages out of the window is the limit.
+const COMPRESSORS_MAX: usize = 3;
 
 pub(crate) struct Evictor {
     pub(super) target: Arc<WindowState>,
     pub(super) sink: SharedSink,
     pub(super) refusals: Refusals,
     pub(super) pace: Cell<Pace>,
-    /// `None` if pages pass the compressed tier by.
-    entering: Option<RefCell<Entering>>,
+    /// Whether pages may enter the compressed tier.
+    uses_tier: bool,
+    pub(super) writer: Workers<Write>,
+    pub(super) compressors: Workers<Compression>,
+    /// Buffers that are used again, so that eviction causes no page faults.
+    pub(super) spare_buffers: RefCell<Vec<Entering>>,
+    pub(super) outgoing: RefCell<Outgoing>,
     /// When a home node last refused pages of the tier.
     pub(super) refused_at: Cell<Option<Instant>>,
 }
@@ -73,19 +90,38 @@ impl Evictor {
             sink,
             refusals: Refusals::default(),
             pace: Cell::new(pace),
-            entering: None,
+            uses_tier: false,
+            writer: Workers::new(),
+            compressors: Workers::new(),
+            spare_buffers: RefCell::default(),
+            outgoing: RefCell::default(),
             refused_at: Cell::new(None),
         }
     }
 
-    /// Evicts until the target is stopped.
-    pub fn serve(mut self) {
+    /// Starts the threads that evict until the target is stopped.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn start(mut self, threads: &mut Vec<JoinHandle<()>>) -> Result<(), PagerError> {
+        self.uses_tier = self.target.tier().is_some();
+        // A window that fits at first evicts only when the machine runs short of memory, and one thread does for that.
+        if self.target.limit().is_some() && self.target.mode() != RegionMode::Read {
+            threads.push(self.writer.add_thread("weft-writer")?);
+            for _ in (1..cpu::allowed_count()).take(COMPRESSORS_MAX).filter(|_| self.uses_tier) {
+                threads.push(self.compressors.add_thread("weft-compress")?);
+            }
+        }
+        threads.push(spawn("weft-evictor", move || self.serve())?);
+        Ok(())
+    }
+
+    fn serve(self) {
         let target = Arc::clone(&self.target);
-        self.entering = target.tier().map(|_| RefCell::default());
         let local = target.local().expect("an evictor needs a budget");
         let _exempt = local.exempt(Exempt::Evictor);
         let mut next_look = clock::now();
-        let (mut has_failed, mut overflow) = (false, Overflow::default());
+        let (mut has_failed, mut overflow, mut fruitless_since) = (false, Overflow::default(), None);
         while !target.stopped() {
             let mut until_look = next_look.saturating_duration_since(clock::now());
             if until_look.is_zero() {
@@ -96,30 +132,49 @@ impl Evictor {
             let excess = local.budget.excess();
             if excess == 0 {
                 overflow.end();
+                fruitless_since = None;
                 local.budget.await_shortage(until_look, || target.stopped());
                 continue;
             }
+            let has_repacked = self.repack(local);
             let sendable = local.staging.as_ref().map_or(u64::MAX, |_| self.pace.get().bytes() / PAGE_BYTES);
-            let released = self.shrink_tier(local, sendable);
-            let wanted = local.budget.excess().min(sendable);
-            let tried = self.pages_tried(local);
+            let (began, mut has_released) = (clock::now(), false);
+            for _ in (0..BATCHES_MAX).take_while(|_| clock::since(began) < AIM && self.shrink_tier(local, sendable) > 0)
+            {
+                has_released = true;
+            }
+            let wanted = local.budget.excess();
+            let (tried, had_room) = (self.pages_tried(local), self.has_room());
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
                 warn(target.lost().region(), &format!("pages cannot leave ({error}); more will stay in local memory"));
             }
-            match evicted {
-                _ if wanted == 0 || released > 0 || self.pages_tried(local) > tried => local.budget.enforce(),
-                Ok(0) if local.tier().is_some_and(|mut tier| tier.forget_use()) => {}
-                Ok(left) if left < wanted && self.await_room() => {}
-                Ok(0) | Err(_) => {
-                    // Better than faults that fail.
-                    local.budget.exceed(overflow.allowed_pages(&target));
-                    local.budget.pause(RETRY, || target.stopped());
-                }
-                Ok(_) => local.budget.enforce(),
+            let left = evicted.unwrap_or(0);
+            let has_progressed = wanted == 0 || has_released || has_repacked || self.pages_tried(local) > tried;
+            if has_progressed
+                || left == 0 && local.tier().is_some_and(|mut tier| tier.forget_use())
+                || left < wanted && (self.await_room() || !had_room && self.has_room())
+                || left > 0
+            {
+                local.budget.enforce();
+                fruitless_since = None;
+            } else if clock::since(*fruitless_since.get_or_insert(began)) > STUCK_AFTER {
+                let refusal = || self.sink.lock_unpoisoned().as_ref().and_then(|sink| sink.refusal());
+                overflow.report(&target, local, refusal);
+                // Better than faults that fail.
+                local.budget.exceed(overflow.allowed_pages(&target));
+                local.budget.pause(RETRY, || target.stopped());
+            } else {
+                std::thread::yield_now();
             }
         }
+    }
+
+    /// Whether the lenders have room for modified pages.
+    fn has_room(&self) -> bool {
+        let local = self.target.local().expect("only windows with local memory evict");
+        local.before_flush(|| self.sink.lock_unpoisoned()).as_ref().is_some_and(|sink| sink.takes_pages())
     }
 
     /// Evicts about `pages_wanted` pages of the blocks that `next` names, each with the pages that may leave. Returns how
@@ -140,18 +195,20 @@ impl Evictor {
         self.target.counters().pages_compressed.get() + local.tier().map_or(0, |mut tier| tier.incompressible().count())
     }
 
-    /// What compresses the pages of the next block, if the tier takes them. If home nodes do too, it takes them only where that
-    /// pays. Those of a private window always get them compressed, and so hold more.
-    pub(super) fn entering(&self, local: &LocalMemory, homes_take_them: bool) -> Option<&RefCell<Entering>> {
-        let (limit, may_pass) = (local.budget.limit(), homes_take_them && self.target.mode() != RegionMode::Private);
-        self.entering.as_ref().filter(|_| {
-            local.tier().is_some_and(|mut tier| tier.has_room(limit) && (!may_pass || tier.admits_next(limit)))
-        })
+    /// Whether more pages can enter the tier after the `pending` ones.
+    pub(super) fn tier_has_room(&self, local: &LocalMemory, pending: u64) -> bool {
+        self.uses_tier && local.tier().is_some_and(|tier| tier.has_room(pending, local.budget.limit()))
+    }
+
+    /// Whether compressing `pages` of a block costs less than leaving them to their lenders.
+    pub(super) fn tier_admits(&self, local: &LocalMemory, block: u32, pages: u64, changed: u64) -> bool {
+        let packs = self.target.mode() == RegionMode::Private && changed != 0;
+        local.tier().is_some_and(|mut tier| tier.admits(block, pages, changed, packs, local.budget.limit()))
     }
 
     /// Tells the tier of pages that had to make room, and may have passed it by. Faults on them show that it is too large.
     pub(super) fn note_passed(&self, local: &LocalMemory, block: u32, pages: u64) {
-        if let Some(mut tier) = local.tier().filter(|_| pages != 0 && self.entering.is_some()) {
+        if let Some(mut tier) = local.tier().filter(|_| pages != 0 && self.uses_tier) {
             tier.note_passed(block, pages);
         }
     }
@@ -177,7 +234,8 @@ impl Evictor {
                 continue;
             }
             let events = self.target.counters().events.get();
-            let mut entering = self.entering(local, true).map(RefCell::borrow_mut);
+            let enters = self.tier_has_room(local, 0) && self.tier_admits(local, block, pages, 0);
+            let mut entering = enters.then(|| self.spare_buffers.borrow_mut().pop().unwrap_or_default());
             if let Some(entering) = &mut entering {
                 entering.read_from_window(&self.target, local, block, pages);
             }
@@ -202,10 +260,11 @@ impl Evictor {
                 }
             }
             // If the program has moved the window meanwhile, other memory may have been read.
-            if let Some(entering) = entering.filter(|_| self.target.counters().events.get() == events) {
+            if let Some(entering) = entering.as_ref().filter(|_| self.target.counters().events.get() == events) {
                 entering.insert(&self.target, local, block, pages, 0);
                 local.charge_tier();
             }
+            self.spare_buffers.borrow_mut().extend(entering);
             self.note_passed(local, block, pages);
         }
         later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
@@ -215,7 +274,7 @@ impl Evictor {
 
     /// The pages of a block that stay because they are in use. A caller that names its pages gets all of them.
     pub(super) fn in_use(&self, local: &LocalMemory, block: u32) -> u64 {
-        let tier = local.tier().filter(|_| self.entering.is_some());
+        let tier = local.tier().filter(|_| self.uses_tier);
         tier.map_or(0, |mut tier| tier.in_use(block, local.budget.limit()))
     }
 }

@@ -8,3 +8,4 @@ mod rounds;
 mod sending;
 mod taking_out;
 mod tier_shrinking;
+mod workers;

@@ -1,4 +1,4 @@
-//! Decides how far a window may exceed its budget while none of its pages can leave.
+//! Decides how far a window may exceed its budget while none of its pages can leave, and reports that it does.
 
 use std::path::Path;
 use std::time::Instant;
@@ -7,19 +7,43 @@ use weft_paging::PAGE_BYTES;
 use weft_sys::{clock, memory_left_for_others};
 
 use crate::lost_pages::warn;
+use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
 
 /// With fewer spare pages than this, a program waits at nearly every fault.
 const SPARE_PAGES_MIN: u64 = 256;
+
+/// An excess of this part of the budget is not reported, nor one of this many pages.
+const UNREPORTED_PART: u64 = 32;
+const UNREPORTED_PAGES: u64 = 1024;
 
 /// Remembers since when the machine has had nothing to spare.
 #[derive(Default)]
 pub(super) struct Overflow {
     full_since: Option<Instant>,
     has_warned: bool,
+    has_reported: bool,
 }
 
 impl Overflow {
+    /// Says once that the budget is exceeded, as soon as that is more than pages in transit explain. `refusal` returns why no
+    /// more remote memory is to be had, if that is the cause.
+    pub fn report(&mut self, target: &WindowState, local: &LocalMemory, refusal: impl FnOnce() -> Option<String>) {
+        let limit = local.budget.limit();
+        if self.has_reported || local.budget.used() <= limit + (limit / UNREPORTED_PART).max(UNREPORTED_PAGES) {
+            return;
+        }
+        self.has_reported = true;
+        let cause = refusal().unwrap_or_else(|| {
+            let cause = match target.counters().evictions_refused.get() {
+                0 => "its pages are locked or pinned, or remote memory is late; raise the limit, or see `weft status`",
+                _ => "a lender does not accept evicted pages; see `weft status`",
+            };
+            cause.to_owned()
+        });
+        warn(target.lost().region(), &format!("the local memory limit is exceeded: {cause}"));
+    }
+
     /// How many more pages the window may have: half of what the machine can spare, so that the kernel need not kill the
     /// program. A program that would only crawl from then on is let go, if its options say so.
     pub fn allowed_pages(&mut self, target: &WindowState) -> u64 {

@@ -9,7 +9,7 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 
 /// How long sending a part should take. Round trips of several milliseconds still matter little.
-const AIM: Duration = Duration::from_millis(100);
+pub(super) const AIM: Duration = Duration::from_millis(100);
 /// The first part, which a link of 100 Mbit/s carries in this time.
 const FIRST_BYTES: u64 = 1 << 20;
 /// The smallest part: one block.

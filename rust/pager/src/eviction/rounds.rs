@@ -1,103 +1,123 @@
 //! One round of eviction from a writable window: pages are taken out, and then compressed or written back.
+//!
+//! A round holds the sink's lock, and is a pipeline of batches. While one batch is on its way to the lenders, the next is
+//! taken out, compared and compressed:
+//!
+//! ```text
+//!  evictor   take out 1 │ take out 2 │ free 1 │ take out 3 │ free 2 │ …
+//!  writer               │ write 1    │        │ write 2    │        │ write 3
+//! ```
 
 use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
 
+use weft_paging::PAGE_BYTES;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::pins;
 
-use crate::eviction::entering::{Entering, Staged};
+use crate::eviction::entering::{Compression, Staged};
+use crate::eviction::evictor::{Evictor, Victims};
+use crate::eviction::pace::AIM;
+use crate::eviction::taking_out::Victim;
+use crate::page_bits::first_of;
+use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::LocalMemory;
 
-use crate::eviction::evictor::{Evictor, Victims};
-use crate::eviction::taking_out::Victim;
-
-/// Blocks looked at in one round, so that blocks that cannot leave do not keep the sink from a flush.
+/// Blocks looked at for one batch, so that blocks that cannot leave do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;
+/// Most batches in a round, after which a flush gets its turn.
+pub(super) const BATCHES_MAX: u64 = 8;
+const BATCH_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
 
-/// The blocks that leave together.
-#[derive(Default)]
-struct Round {
-    /// Whether home nodes take changed pages now.
+/// What all batches of a round share.
+struct Round<'a> {
+    local: &'a LocalMemory,
+    staging: &'a Arc<Staging>,
+    /// Whether lenders take modified pages now.
     sends: bool,
-    /// Whether changed pages may enter the compressed tier.
+    /// Whether they are short of room, so that modified pages must be compressed, whatever that costs.
+    is_short_of_room: bool,
+    /// Whether modified pages may enter the compressed tier.
     compresses_changes: bool,
-    /// Whether home nodes may take them later, so that blocks with pages that stayed are tried again.
+    /// Whether lenders may take them later, so that blocks with pages that stayed are tried again.
     retries: bool,
-    leaving: Vec<Staged>,
-    /// Blocks with pages that stayed, to be tried again.
+    /// Blocks with pages that stayed.
     later: Vec<u32>,
-    /// How many pages left the window.
+    /// How many pages were taken out of the window, and how many of them have not gone back.
+    taken: u64,
+    evicted: u64,
+}
+
+/// Blocks that are written back together.
+#[derive(Default)]
+struct Batch {
+    leaving: Vec<Staged>,
+    /// How many pages of the budget they take.
     pages: u64,
-    /// Those of them whose room was given back already.
-    freed: u64,
 }
 
 impl Evictor {
-    /// Sends pages of a writable window home, and returns how many left.
+    /// Evicts about `pages_wanted` pages of a writable window, and returns how many left.
     pub(super) fn send_some(
         &self,
         local: &LocalMemory,
-        staging: &Staging,
+        staging: &Arc<Staging>,
         next: Victims<'_>,
         pages_wanted: u64,
     ) -> io::Result<u64> {
-        let shared = Arc::clone(&self.sink);
-        let mut sink = local.before_flush(|| shared.lock_unpoisoned());
-        let mut round = Round {
-            sends: sink.as_ref().is_some_and(|sink| sink.takes_pages()),
-            compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
-            retries: sink.is_some(),
-            ..Round::default()
-        };
-        if let Some(mut tier) = local.tier() {
-            tier.incompressible().expire(round.sends, clock::now());
+        let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
+        let mut round = Round::begin(local, staging, sink.as_deref());
+        let room = sink.as_ref().filter(|_| round.sends).map_or(u64::MAX, |sink| sink.room_pages());
+        let (began, mut result, mut written) = (clock::now(), Ok(()), Batch::default());
+        for _ in 0..(room / BATCH_PAGES).clamp(1, BATCHES_MAX) {
+            let (before, mut batch) = (round.taken, Batch::default());
+            let wanted = (pages_wanted - before).min(self.pace.get().bytes() / PAGE_BYTES);
+            // What left the window before an error still has to arrive.
+            result = self.take_batch(&mut round, next, wanted, &written, &mut batch);
+            self.store_compressed(&mut round, &mut batch);
+            let is_refused = self.end_batch(&mut round, &written, &mut sink);
+            written = batch;
+            if is_refused {
+                // Another write could take another deadline.
+                break;
+            }
+            let is_last = round.taken - before < wanted || round.taken >= pages_wanted || clock::since(began) > AIM;
+            if round.sends {
+                self.begin_write(staging, &written.leaving, &mut sink, !is_last);
+            }
+            if is_last || result.is_err() {
+                break;
+            }
         }
-        let has_changes = local.tier().is_some_and(|mut tier| tier.changed_pages() + tier.incompressible().count() > 0);
-        if let Some(sink) = sink.as_ref().filter(|_| !round.sends && has_changes) {
-            sink.ask_for_room();
-        }
-        // What left the window before an error still has to arrive.
-        let result = self.take_some(local, staging, next, pages_wanted, &mut round);
-        let Round { leaving, mut later, pages, freed, sends, .. } = round;
-        let refused = self.send(local, staging, &leaving, sink.as_mut().filter(|_| sends));
-        for (index, pages) in &refused {
-            self.put_back(staging, &leaving[*index], *pages);
-            later.push(leaving[*index].block);
-        }
-        // No thread copies from staging once the pages count as arrived.
-        self.target.in_flight().all_left();
-        let receives = self.target.reuses_pages();
-        for (index, each) in leaving.iter().enumerate() {
-            let all_left = refused.iter().all(|(refused, _)| *refused != index);
-            staging.left(each.place, receives && each.pages == u64::MAX && all_left)?;
-        }
-        later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
-        local.budget.give_back(pages - freed);
-        let left = pages - refused.iter().map(|(_, pages)| u64::from(pages.count_ones())).sum::<u64>();
-        self.target.counters().pages_evicted.add(left);
-        result.map(|()| left)
+        self.end_batch(&mut round, &written, &mut sink);
+        round.later.into_iter().for_each(|block| local.policy.lock_unpoisoned().stayed(block));
+        self.target.counters().pages_evicted.add(round.evicted);
+        result.map(|()| round.evicted)
     }
 
-    /// Takes blocks out of the window until about `pages_wanted` pages have left it.
-    fn take_some(
+    /// Takes blocks out of the window until about `pages_wanted` pages have left it. Those that are to enter the tier are
+    /// posted to the compressors, and the others join the `batch`.
+    fn take_batch(
         &self,
-        local: &LocalMemory,
-        staging: &Staging,
+        round: &mut Round<'_>,
         next: Victims<'_>,
         pages_wanted: u64,
-        round: &mut Round,
+        written: &Batch,
+        batch: &mut Batch,
     ) -> io::Result<()> {
+        let local = round.local;
         // Whether writes are tracked. Those through a pin are not. A page that is pinned later counts as written.
         let tracked = LazyCell::new(|| !pins::any());
-        let mut blocks = 0;
-        while blocks < BLOCKS_MAX && round.leaving.len() < STAGED_BLOCKS && round.pages < pages_wanted {
+        let mut staged: Vec<u32> = written.leaving.iter().map(|each| each.block).collect();
+        let (staged_max, taken_max) = (staged.len() + STAGED_BLOCKS, round.taken + pages_wanted);
+        let (mut blocks, mut compressing) = (0, 0);
+        while blocks < BLOCKS_MAX && staged.len() < staged_max && round.taken < taken_max {
             let Some((block, allowed)) = next() else { break };
-            if round.leaving.iter().any(|each| each.block == block) {
+            if staged.contains(&block) {
                 // A page that was touched again would leave with newer content than it left with before.
                 round.later.push(block);
                 continue;
@@ -109,54 +129,119 @@ impl Evictor {
                 round.later.push(block);
                 continue;
             }
+            // A program that has freed gigabytes leaves thousands of empty blocks, which must not end the batch.
+            if here == 0 {
+                continue;
+            }
             blocks += 1;
-            if here != 0 {
-                let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
-                self.compare(local, &mut victim, &tracked)?;
-                let entering = self.entering(local, round.sends);
-                let takes_changes = round.sends || round.compresses_changes && entering.is_some();
-                let mut left = self.take_out(local, staging, victim, takes_changes)?;
-                let stayed = self.target.share().bits(block) & here;
-                if stayed != 0 && self.target.children().began() {
-                    self.unshare(block, stayed);
+            let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
+            self.compare(local, &mut victim, &tracked)?;
+            let fits = self.tier_has_room(local, compressing);
+            let left = self.take_out(local, round.staging, victim, round.sends || round.compresses_changes && fits)?;
+            let stayed = self.target.share().bits(block) & here;
+            if stayed != 0 && self.target.children().began() {
+                self.unshare(block, stayed);
+            }
+            if round.retries && self.target.share().bits(block) != 0 {
+                // Some pages are pinned for now, have just arrived, or wait for room.
+                round.later.push(block);
+            }
+            round.taken += u64::from(left.pages.count_ones());
+            staged.push(block);
+            let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
+            let must = round.is_short_of_room && pages & left.changed != 0;
+            if fits && pages != 0 && (must || self.tier_admits(local, block, pages, left.changed)) {
+                let entering = self.spare_buffers.borrow_mut().pop().unwrap_or_default();
+                self.compressors.post(Compression::new(entering, round.staging, left, pages, !round.sends));
+                if compressing > 0 {
+                    self.compressors.wake();
                 }
-                if round.retries && self.target.share().bits(block) != 0 {
-                    // Some pages are pinned for now, have just arrived, or wait for room.
-                    round.later.push(block);
-                }
-                round.pages += u64::from(left.pages.count_ones());
-                let kept = entering
-                    .map_or(0, |entering| self.compress(local, staging, &mut entering.borrow_mut(), &mut left, round));
-                self.note_passed(local, block, left.pages & !kept);
-                if kept == left.pages {
-                    // Nothing is left to send, so faults need not wait for the end of the round.
-                    staging.left(left.place, false)?;
-                    round.freed += u64::from(kept.count_ones());
-                    local.budget.give_back(kept.count_ones().into());
-                } else {
-                    round.leaving.push(left);
-                }
+                compressing += u64::from(pages.count_ones());
+            } else {
+                self.note_passed(local, block, left.pages);
+                batch.add(left);
             }
         }
         Ok(())
     }
 
-    /// Puts pages that have left the window into the tier. Returns those that need not be sent any more.
-    fn compress(
-        &self,
-        local: &LocalMemory,
-        staging: &Staging,
-        entering: &mut Entering,
-        left: &mut Staged,
-        round: &Round,
-    ) -> u64 {
-        let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };
-        let kept = entering.take_staged(&self.target, staging, Staged { pages, ..*left }, !round.sends);
-        left.changed &= !kept;
-        if let Some(mut tier) = local.tier().filter(|_| !round.sends) {
-            tier.incompressible().add(left.block, left.changed, clock::now());
+    /// Puts what the compressors return into the tier. Blocks with pages that did not enter join the `batch`.
+    fn store_compressed(&self, round: &mut Round<'_>, batch: &mut Batch) {
+        let local = round.local;
+        while let Some(compression) = self.compressors.collect() {
+            let kept = compression.store(&self.target, local);
+            let (entering, mut left) = compression.into_parts();
+            self.spare_buffers.borrow_mut().push(entering);
+            left.changed &= !kept;
+            if let Some(mut tier) = local.tier().filter(|_| !round.sends) {
+                tier.incompressible().add(left.block, left.changed, clock::now());
+            }
+            local.charge_tier();
+            self.note_passed(local, left.block, left.pages & !kept);
+            if kept == left.pages {
+                // Nothing is left to send, so faults need not wait for the end of the batch.
+                self.release_staged(round, &[(left, 0)], kept.count_ones().into(), false);
+            } else {
+                batch.add(left);
+            }
         }
-        local.charge_tier();
-        kept
+    }
+
+    /// Waits for the write of a batch, puts back the pages that did not arrive, and frees the others. Returns whether a
+    /// lender refused any.
+    fn end_batch(&self, round: &mut Round<'_>, batch: &Batch, sink: &mut Option<Box<dyn PageSink>>) -> bool {
+        let (refused, has_failed) = self.end_write(round.local, &batch.leaving, sink);
+        let blocks: Vec<_> = batch.leaving.iter().copied().zip(refused).collect();
+        for (left, pages) in blocks.iter().filter(|(_, pages)| *pages != 0) {
+            self.put_back(round.staging, left, *pages);
+            round.later.push(left.block);
+        }
+        self.release_staged(round, &blocks, batch.pages, self.target.reuses_pages());
+        has_failed
+    }
+
+    /// Frees the staging memory of blocks, each given with its pages that went back, and their `pages` of the budget.
+    fn release_staged(&self, round: &mut Round<'_>, blocks: &[(Staged, u64)], pages: u64, receives: bool) {
+        for (left, _) in blocks {
+            // No thread copies from staging once the pages count as arrived.
+            self.target.in_flight().have_left(first_of(left.block));
+        }
+        for (left, refused) in blocks {
+            // A place that cannot be emptied is not used again, and eviction fails once none is left.
+            let _ = round.staging.left(left.place, receives && left.pages == u64::MAX && *refused == 0);
+        }
+        round.local.budget.give_back(pages);
+        round.evicted += pages - blocks.iter().map(|(_, refused)| u64::from(refused.count_ones())).sum::<u64>();
+    }
+}
+
+impl<'a> Round<'a> {
+    fn begin(local: &'a LocalMemory, staging: &'a Arc<Staging>, sink: Option<&dyn PageSink>) -> Self {
+        let sends = sink.is_some_and(PageSink::takes_pages);
+        let has_changes = local.tier().is_some_and(|mut tier| {
+            tier.incompressible().expire(sends, clock::now());
+            tier.changed_pages() + tier.incompressible().count() > 0
+        });
+        if let Some(sink) = sink.filter(|_| !sends && has_changes) {
+            sink.ask_for_room();
+        }
+        Self {
+            local,
+            staging,
+            sends,
+            is_short_of_room: !sends || sink.is_some_and(PageSink::is_short_of_room),
+            compresses_changes: sink.is_some() && local.tier().is_some_and(|tier| tier.takes_changes()),
+            retries: sink.is_some(),
+            later: Vec::new(),
+            taken: 0,
+            evicted: 0,
+        }
+    }
+}
+
+impl Batch {
+    fn add(&mut self, left: Staged) {
+        self.pages += u64::from(left.pages.count_ones());
+        self.leaving.push(left);
     }
 }

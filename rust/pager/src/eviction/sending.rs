@@ -1,6 +1,6 @@
 //! Writes modified pages from staging to their lenders.
 
-use std::time::Instant;
+use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
@@ -18,16 +18,35 @@ use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::pages_of;
 
 use crate::eviction::evictor::Evictor;
+use crate::eviction::workers::Job;
+
+/// The write of one batch, which has the sink until it is collected.
+pub(super) struct Write {
+    sink: Box<dyn PageSink>,
+    writes: Vec<(u64, Span)>,
+    patience: Duration,
+    errors: Vec<FetchError>,
+    took: Duration,
+}
+
+impl Job for Write {
+    fn run(&mut self) {
+        let began = clock::now();
+        self.errors = self.sink.write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
+        self.took = clock::since(began);
+    }
+}
 
 impl Evictor {
-    /// Sends the changed pages home. Returns the pages that were refused, each with the index of its block in `leaving`.
-    pub(super) fn send(
+    /// Begins to write the modified pages of these blocks, `in_background` if the caller has other work. The sink is taken
+    /// until [`end_write`](Self::end_write).
+    pub(super) fn begin_write(
         &self,
-        local: &LocalMemory,
         staging: &Staging,
         leaving: &[Staged],
-        sink: Option<&mut Box<dyn PageSink>>,
-    ) -> Vec<(usize, u64)> {
+        sink: &mut Option<Box<dyn PageSink>>,
+        in_background: bool,
+    ) {
         let mut writes = Vec::new();
         for each in leaving {
             for (index, count) in runs_of(each.changed) {
@@ -35,16 +54,32 @@ impl Evictor {
                 writes.push((page * PAGE_BYTES, staging.pages(each.place, index, count)));
             }
         }
-        if writes.is_empty() {
-            return Vec::new();
+        // Neighbours then get neighbouring slots, in whichever order they were evicted, and return by one request.
+        writes.sort_unstable_by_key(|(offset, _)| *offset);
+        if let Some(sink) = sink.take_if(|_| !writes.is_empty()) {
+            let patience = self.target.fault_deadline();
+            self.writer.post(Write { sink, writes, patience, errors: Vec::new(), took: Duration::ZERO });
+            if in_background {
+                self.writer.wake();
+            }
         }
-        let Some(sink) = sink else {
-            // Written between the check and the move, in a window whose writes stay in it.
-            return leaving.iter().map(|each| each.changed).enumerate().filter(|(_, pages)| *pages != 0).collect();
-        };
-        let (arrived, _) = self.write(sink.as_mut(), writes.clone());
-        self.target.forget_homes(pages_of(&writes));
+    }
+
+    /// Waits for the write of these blocks, if one was begun. Returns the modified pages of each that did not arrive, and
+    /// whether a lender failed.
+    pub(super) fn end_write(
+        &self,
+        local: &LocalMemory,
+        leaving: &[Staged],
+        sink: &mut Option<Box<dyn PageSink>>,
+    ) -> (Vec<u64>, bool) {
         let mut refused: Vec<u64> = leaving.iter().map(|each| each.changed).collect();
+        let Some(Write { sink: returned, writes, errors, took, .. }) = self.writer.collect() else {
+            return (refused, false);
+        };
+        *sink = Some(returned);
+        self.target.forget_homes(pages_of(&writes));
+        let arrived = self.arrived_of(writes, &errors, took);
         let mut unsent = self.target.unsent();
         let mut pinned_writes = self.target.pinned_writes();
         for (offset, span) in &arrived {
@@ -59,7 +94,7 @@ impl Evictor {
         }
         drop((unsent, pinned_writes));
         self.forget_dropped(&arrived);
-        refused.into_iter().enumerate().filter(|(_, pages)| *pages != 0).collect()
+        (refused, !errors.is_empty())
     }
 
     /// Writes pages to their home nodes. Returns those that arrived, and the errors of the others.
@@ -70,14 +105,29 @@ impl Evictor {
     ) -> (Vec<(u64, Span)>, Vec<FetchError>) {
         let began = clock::now();
         let errors = sink.write_unflushed(&writes, began + self.target.fault_deadline()).err().unwrap_or_default();
-        let arrived = if errors.is_empty() { writes } else { self.target.without(&writes, &errors) };
-        self.note_write(began, arrived.iter().map(|(_, span)| span.len() as u64).sum(), &errors);
-        (arrived, errors)
+        (self.arrived_of(writes, &errors, clock::since(began)), errors)
     }
 
-    pub(super) fn note_write(&self, began: Instant, arrived_bytes: u64, errors: &[FetchError]) {
-        self.pace.set(self.pace.get().after(clock::since(began)));
+    /// Records a write of uncompressed pages, and returns the parts that arrived.
+    fn arrived_of(&self, writes: Vec<(u64, Span)>, errors: &[FetchError], took: Duration) -> Vec<(u64, Span)> {
+        let arrived = if errors.is_empty() { writes } else { self.target.without(&writes, errors) };
+        self.note_write(took, arrived.iter().map(|(_, span)| span.len() as u64).sum(), None, errors);
+        arrived
+    }
+
+    /// Records a write. If the pages were compressed, `packed_bytes` is what they took.
+    pub(super) fn note_write(
+        &self,
+        took: Duration,
+        arrived_bytes: u64,
+        packed_bytes: Option<u64>,
+        errors: &[FetchError],
+    ) {
+        self.pace.set(self.pace.get().after(took));
         self.target.counters().bytes_evicted.add(arrived_bytes);
+        if let Some(mut tier) = self.target.tier().filter(|_| errors.is_empty()) {
+            tier.note_written(packed_bytes.unwrap_or(arrived_bytes), packed_bytes.is_some(), took);
+        }
         self.note_refusal(errors);
     }
 

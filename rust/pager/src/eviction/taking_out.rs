@@ -172,7 +172,7 @@ impl Evictor {
             moved
         };
         self.put_back(staging, &Staged { block, place, pages: moved, changed: 0 }, moved);
-        self.target.in_flight().all_left();
+        self.target.in_flight().have_left(first);
         if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
         }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
@@ -10,6 +10,7 @@ use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
+use crate::blocking_reader::BlockingReader;
 use crate::compressed::tier::Tier;
 use crate::eviction::evictor::Evictor;
 use crate::page_source::PageSink;
@@ -37,6 +38,24 @@ impl Evictor {
         self.release(local, &oldest.unwrap_or_default(), sink)
     }
 
+    /// Frees room on the lenders by compressing pages there, if it runs out. Returns whether there was work to do.
+    pub(super) fn repack(&self, local: &LocalMemory) -> bool {
+        if self.refused_at.get().is_some_and(|refused| clock::since(refused) < WRITE_BACK_PAUSE)
+            || local.compressed.is_none()
+        {
+            return false;
+        }
+        let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
+        let read = |channel, reads| {
+            let reader = BlockingReader::with_dialers(channel, Some(Arc::clone(self.target.dialers())));
+            let has_read = reader.is_ok_and(|reader| reader.read_all(reads));
+            self.refused_at.set((!has_read).then(clock::now));
+            has_read
+        };
+        let repacked = sink.as_mut().and_then(|sink| sink.repack(&read, clock::now() + self.target.fault_deadline()));
+        repacked.map(|runs| self.target.forget_homes(runs)).is_some()
+    }
+
     /// Sends the compressed pages of `first..end` home, and returns how many left.
     pub fn release_range(&self, local: &LocalMemory, first: u64, end: u64) -> u64 {
         let blocks: Vec<_> = blocks_of(first, end).filter(|_| local.compressed.is_some()).collect();
@@ -50,7 +69,9 @@ impl Evictor {
     fn release(&self, local: &LocalMemory, blocks: &[(u32, u64)], sink: Option<&mut Box<dyn PageSink>>) -> u64 {
         if let Some(sink) = sink {
             // Without memory for this, the pages stay.
-            let _ = self.target.write_back(blocks, |outgoing| self.write_outgoing(sink.as_mut(), outgoing));
+            let _ = self.target.write_back(blocks, &mut self.outgoing.borrow_mut(), |outgoing| {
+                self.write_outgoing(sink.as_mut(), outgoing)
+            });
         }
         let released = blocks.iter().filter_map(|(block, pages)| Some(local.tier()?.release(*block, *pages))).sum();
         local.charge_tier();
@@ -58,12 +79,13 @@ impl Evictor {
     }
 
     /// Writes pages of the tier to their home nodes, compressed if the sink takes them so. Returns those that arrived.
-    fn write_outgoing(&self, sink: &mut dyn PageSink, outgoing: &Outgoing) -> io::Result<Vec<Range<u64>>> {
+    fn write_outgoing(&self, sink: &mut dyn PageSink, outgoing: &mut Outgoing) -> io::Result<Vec<Range<u64>>> {
         let began = clock::now();
         if let Some(result) = sink.write_compressed(&outgoing.compressed(), began + self.target.fault_deadline()) {
             let errors = result.err().unwrap_or_default();
             let arrived = if errors.is_empty() { outgoing.pages() } else { Vec::new() };
-            self.note_write(began, arrived.iter().map(|pages| (pages.end - pages.start) * PAGE_BYTES).sum(), &errors);
+            let bytes = arrived.iter().map(|pages| (pages.end - pages.start) * PAGE_BYTES).sum();
+            self.note_write(clock::since(began), bytes, Some(outgoing.compressed_bytes()), &errors);
             self.refused_at.set((!errors.is_empty()).then(clock::now));
             return Ok(arrived);
         }

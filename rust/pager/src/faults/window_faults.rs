@@ -16,10 +16,11 @@ use weft_sys::readiness::Waker;
 
 use crate::FetchError;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
-use crate::options::Options;
+use crate::options::{Options, RegionMode};
 use crate::page_bits::runs_of;
 use crate::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
 use crate::residency::pages_in_transit::Landing;
+use crate::stall_clock::StallClock;
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
@@ -155,6 +156,10 @@ impl Served for WindowFaults {
         self.landings.push((read.id, landing));
         Some(span)
     }
+
+    fn stalls(&self) -> Option<&StallClock> {
+        Some(self.target.tally().stalls())
+    }
 }
 
 impl Memory for WindowFaults {
@@ -207,7 +212,7 @@ impl Memory for WindowFaults {
         self.target.give_room_back(1);
     }
 
-    fn restore_ahead(&mut self, run: Run) -> Run {
+    fn restore_ahead(&mut self, run: Run, write: bool) -> Run {
         let run = self.target.trim(run);
         if run.count == 0 {
             return run;
@@ -216,7 +221,9 @@ impl Memory for WindowFaults {
         let compressed = self.target.tier().map_or(0, |tier| tier.bits(run.first, run.count));
         self.with_room(compressed, |this| drop(this.restorer.restore(&this.target, run.first, run.pages().end, false)));
         let zeros = self.zeros(run) & !compressed & !self.target.resident(run);
-        self.with_room(zeros, |this| drop(this.install_zeros(run, false, || zeros & this.zeros(run))));
+        // Memory that is being filled gets its pages at once. The shared page of zeros would cost a fault for each.
+        let written = write && self.target.mode() == RegionMode::Private;
+        self.with_room(zeros, |this| drop(this.install_zeros(run, written, || zeros & this.zeros(run))));
         if compressed | zeros | self.target.resident(run) == low_bits(run.count) {
             return Run { count: 0, ..run };
         }
@@ -282,7 +289,7 @@ impl Memory for WindowFaults {
             let waited_us = elapsed_us(fault);
             target.statistics().record_remote(waited_us);
             if let Some((local, mut tier)) = target.local().zip(target.tier()) {
-                tier.note_far_fault(fault.page, waited_us, local.budget.limit());
+                tier.note_far_fault(fault.page, read.run.count == 1, local.budget.limit());
             }
         }
         drop(counting);
@@ -317,6 +324,9 @@ impl Memory for WindowFaults {
             Event::Coalesced => counters.faults_coalesced.add(1),
             Event::ReadAhead(pages) => counters.pages_ahead.add(pages.into()),
             Event::Queued(time) => counters.room_wait_us.add(time.as_micros() as u64),
+            Event::Arrived(pages, took) => {
+                self.target.tier().into_iter().for_each(|mut tier| tier.note_read(pages, took))
+            }
             Event::Depth(batches) => {
                 let fitting =
                     self.target.limit().map_or(u64::MAX, |pages| pages / AHEAD_PART / u64::from(RUN_PAGES_MAX));

@@ -44,6 +44,7 @@ use crate::page_source::PAGE;
 use crate::page_source::PageSink;
 use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::{WindowState, pages_of};
+use crate::window::write_back::Outgoing;
 use crate::window::write_back::WRITTEN_PAGES_MAX;
 
 /// Most ranges given to the sink at once. Bounds the list, and how much is sent again when one write fails.
@@ -349,7 +350,7 @@ impl Pager {
                 if writes.is_empty() { writes } else { self.write_part(sink.as_mut(), writes, progress) }
             };
             self.target
-                .write_back(blocks, |outgoing| outgoing.send_plain(send))
+                .write_back(blocks, &mut Outgoing::default(), |outgoing| outgoing.send_plain(send))
                 .map_err(PagerError::system("map memory for compressed pages"))?;
         }
         Ok(())

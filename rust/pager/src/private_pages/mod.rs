@@ -3,6 +3,7 @@
 
 pub(crate) mod fetching;
 pub(crate) mod packed_slots;
+mod repacking;
 pub(crate) mod slots;
 mod snapshot;
 pub(crate) mod source;

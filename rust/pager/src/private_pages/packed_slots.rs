@@ -16,24 +16,36 @@ const LENGTH_BITS: u32 = 16;
 #[derive(Default)]
 pub(crate) struct Packed {
     bytes: Vec<u8>,
-    /// The pages of each slot.
-    members: Vec<Vec<u64>>,
+    /// All pages, and how many of them are in each slot.
+    pages: Vec<u64>,
+    counts: Vec<usize>,
+    /// How much of the last slot is used.
+    used: usize,
 }
 
 impl Packed {
-    pub fn of(pages: &[(u64, &[u8])]) -> Self {
-        let mut packed = Self::default();
-        for (page, compressed) in pages {
-            if packed.bytes.len() + HEADER_BYTES + compressed.len() > packed.members.len() * PAGE {
-                packed.bytes.resize(packed.members.len() * PAGE, 0);
-                packed.members.push(Vec::new());
-            }
-            packed.bytes.extend((page << LENGTH_BITS | compressed.len() as u64).to_le_bytes());
-            packed.bytes.extend_from_slice(compressed);
-            packed.members.last_mut().expect("added above").push(*page);
+    /// Adds a compressed page.
+    pub fn push(&mut self, page: u64, compressed: &[u8]) {
+        let len = HEADER_BYTES + compressed.len();
+        if self.counts.is_empty() || self.used + len > PAGE {
+            self.bytes.resize(self.bytes.len() + PAGE, 0);
+            self.counts.push(0);
+            self.used = 0;
         }
-        packed.bytes.resize(packed.members.len() * PAGE, 0);
-        packed
+        let start = self.bytes.len() - PAGE + self.used;
+        let (header, content) = self.bytes[start..start + len].split_at_mut(HEADER_BYTES);
+        header.copy_from_slice(&(page << LENGTH_BITS | compressed.len() as u64).to_le_bytes());
+        content.copy_from_slice(compressed);
+        self.used += len;
+        self.pages.push(page);
+        *self.counts.last_mut().expect("added above") += 1;
+    }
+
+    /// Removes all pages, and keeps the memory.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.pages.clear();
+        self.counts.clear();
     }
 
     /// The content of all slots.
@@ -43,7 +55,8 @@ impl Packed {
 
     /// The pages of each slot.
     pub fn members(&self) -> impl Iterator<Item = &[u64]> {
-        self.members.iter().map(Vec::as_slice)
+        let mut rest = self.pages.as_slice();
+        self.counts.iter().map(move |count| rest.split_off(..*count).expect("each page is counted once"))
     }
 }
 
@@ -74,7 +87,8 @@ mod tests {
         fn pages_are_found_in_their_slots_only(lengths in prop::collection::vec(0usize..2900, 1..12)) {
             let content = |len: usize| (0..PAGE).map(|at| if at < len { ((at * at * 7919) >> 7) as u8 } else { 1 }).collect::<Vec<_>>();
             let compressed: Vec<_> = lengths.iter().map(|len| lz4::block::compress(&content(*len), None, false).expect("a page")).collect();
-            let packed = Packed::of(&(0..).zip(compressed.iter().map(Vec::as_slice)).collect::<Vec<_>>());
+            let mut packed = Packed::default();
+            (0..).zip(&compressed).for_each(|(page, bytes)| packed.push(page, bytes));
             let mut into = [0; PAGE];
             for (members, slot) in packed.members().zip(packed.bytes().chunks(PAGE)) {
                 for (page, len) in (0..).zip(&lengths) {

@@ -49,6 +49,8 @@ pub(crate) struct Slots {
     snapshots: usize,
     /// Slots that only children need.
     retired: Vec<u32>,
+    /// The pages before this one were offered for repacking.
+    repacked_until: usize,
 }
 
 impl Slots {
@@ -78,11 +80,15 @@ impl Slots {
     /// Takes a slot for these pages, which lose the ones they had: their content is elsewhere until it is written. A single
     /// page that is not `packed` keeps its slot, if nothing else needs that.
     pub fn take(&mut self, pages: &[u64], is_packed: bool) -> u64 {
-        let is_own = |slot: &u64| !self.contents[*slot as usize].is_packed && !self.contents[*slot as usize].is_shared;
-        if let Some(slot) = self.of(pages[0]).filter(is_own).filter(|_| !is_packed) {
+        if let Some(slot) = self.of(pages[0]).filter(|slot| !is_packed && self.is_own(*slot)) {
             return slot;
         }
         pages.iter().for_each(|page| self.release(*page));
+        self.take_free(is_packed)
+    }
+
+    /// Takes a slot that no page has.
+    pub fn take_free(&mut self, is_packed: bool) -> u64 {
         // New slots first, so that pages that leave together are together.
         let slot = if (self.contents.len() as u64) < self.count() {
             self.contents.push(Content::default());
@@ -104,7 +110,29 @@ impl Slots {
         }
     }
 
-    /// A slot that was taken could not be written.
+    /// Up to `most` pages that are stored uncompressed for this process alone, each with its slot, and no more than there are
+    /// free slots. Each is returned once, until [`repack_anew`](Self::repack_anew).
+    pub fn next_plain(&mut self, most: u64) -> Vec<(u64, u64)> {
+        let (most, mut found) = (most.min(self.count_free()) as usize, Vec::new());
+        while self.repacked_until < self.end && found.len() < most {
+            let page = self.repacked_until as u64;
+            found.extend(self.of(page).filter(|slot| self.is_own(*slot)).map(|slot| (page, slot)));
+            self.repacked_until += 1;
+        }
+        found
+    }
+
+    /// Pages may have been stored uncompressed since they were offered for repacking.
+    pub fn repack_anew(&mut self) {
+        self.repacked_until = 0;
+    }
+
+    /// Whether a slot holds one uncompressed page, which no child reads.
+    fn is_own(&self, slot: u64) -> bool {
+        !self.contents[slot as usize].is_packed && !self.contents[slot as usize].is_shared
+    }
+
+    /// A slot that was taken could not be written, or got no page.
     pub fn give_back(&mut self, slot: u64) {
         self.free_if_empty(slot as u32);
     }

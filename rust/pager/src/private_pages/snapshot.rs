@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -10,6 +11,7 @@ use crate::page_source::{ForkedPages, PageChannel};
 use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::slots::{ForkedSlots, slot_in};
 use crate::private_pages::space_on_lenders::PrivatePages;
+use crate::private_pages::storing::{PrivateSink, pages_in};
 
 /// The pages of one child. Those without a slot are zeros: only windows over memory that begins as zeros are passed on to
 /// children.
@@ -18,12 +20,45 @@ pub(crate) struct Snapshot {
     slots: ForkedSlots,
     /// Pages that were on their way to a slot.
     leaving: BTreeMap<u64, Arc<[u8]>>,
+    /// The slots of pages that the child, or the child that forked it, has modified and evicted.
+    own: BTreeMap<u64, Arc<OwnSlot>>,
+}
+
+/// A slot that no page of the parent has. It is free again when no child needs it.
+struct OwnSlot {
+    pages: Arc<PrivatePages>,
+    slot: u64,
+}
+
+impl Drop for OwnSlot {
+    fn drop(&mut self) {
+        self.pages.slots.lock_unpoisoned().give_back(self.slot);
+    }
 }
 
 impl Snapshot {
     pub fn of(pages: &Arc<PrivatePages>) -> Self {
         let slots = Arc::new(Mutex::new(pages.slots.lock_unpoisoned().share()));
-        Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new() }
+        Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new(), own: BTreeMap::new() }
+    }
+
+    /// Takes `count` free slots, and waits for another place if there are too few.
+    fn take_slots(&self, count: usize) -> Result<Vec<Arc<OwnSlot>>, String> {
+        loop {
+            let has_room = self.pages.has_room() || self.pages.await_room();
+            let mut slots = self.pages.slots.lock_unpoisoned();
+            if has_room && slots.count_free() >= count as u64 {
+                let take = |_| Arc::new(OwnSlot { pages: Arc::clone(&self.pages), slot: slots.take_free(false) });
+                return Ok((0..count).map(take).collect());
+            }
+            drop(slots);
+            if !has_room && !self.pages.has_room() {
+                return Err(self
+                    .pages
+                    .refusal()
+                    .unwrap_or_else(|| "remote memory is late; see `weft status`".to_owned()));
+            }
+        }
     }
 }
 
@@ -31,7 +66,7 @@ impl ForkedPages for Snapshot {
     fn again(&self) -> Box<dyn ForkedPages> {
         self.pages.slots.lock_unpoisoned().share_again();
         let slots = Arc::new(Mutex::new(self.slots.lock_unpoisoned().clone()));
-        Box::new(Self { pages: Arc::clone(&self.pages), slots, leaving: self.leaving.clone() })
+        Box::new(Self { pages: Arc::clone(&self.pages), slots, leaving: self.leaving.clone(), own: self.own.clone() })
     }
 
     fn keep(&mut self, page: u64, content: Arc<[u8]>) {
@@ -42,7 +77,29 @@ impl ForkedPages for Snapshot {
         let mut slots = self.slots.lock_unpoisoned();
         let len = slots.len();
         slots[(first as usize).min(len)..(end as usize).min(len)].fill(0);
+        drop(slots);
         self.leaving.retain(|page, _| !(first..end).contains(page));
+        while let Some((&page, _)) = self.own.range(first..end).next() {
+            self.own.remove(&page);
+        }
+    }
+
+    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String> {
+        let pages = pages_in(writes);
+        let Some(last) = pages.iter().max() else { return Ok(()) };
+        let taken = self.take_slots(pages.len())?;
+        let stored: Vec<_> = taken.iter().map(|own| self.pages.slots.lock_unpoisoned().find(own.slot)).collect();
+        let written = PrivateSink(Arc::clone(&self.pages)).write_plain(writes, &stored, deadline);
+        written.map_err(|errors| errors.first().map(ToString::to_string).unwrap_or_default())?;
+        let mut slots = self.slots.lock_unpoisoned();
+        let len = slots.len().max(*last as usize + 1);
+        slots.resize(len, 0);
+        for (page, own) in pages.iter().zip(taken) {
+            slots[*page as usize] = u32::try_from(own.slot + 1).expect("slots are counted in 32 bits");
+            self.leaving.remove(page);
+            self.own.insert(*page, own);
+        }
+        Ok(())
     }
 
     fn next_page(&self, page: u64) -> Option<u64> {

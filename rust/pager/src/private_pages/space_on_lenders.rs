@@ -10,8 +10,9 @@
 //!   and not before.
 //! * What if the program drops a changed page (`MADV_DONTNEED`)? It loses its slot, and its next touch shows the region's
 //!   content, as in a private mapping of a file.
-//! * What if the places are full? The evictor asks for the next one while there is still room for several rounds, so it
-//!   rarely waits. If there is none to be had, changed pages stay in local memory, which may exceed its budget.
+//! * What if the places are full? The evictor asks for the next one long before, and the program waits if it is late. If
+//!   there is none to be had, pages are compressed from then on, also those that are stored already ([`super::repacking`]).
+//!   After that, changed pages stay in local memory, which may exceed its budget.
 //! * What if the process forks? A child has the pages of that moment, so the slots that are in use then are shared with
 //!   it: none is written again while a child may read it. A page that leaves later gets another slot.
 
@@ -23,17 +24,25 @@ use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
+use crate::FetchError;
 use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
+use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::slots::{Part, Place, Slots};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 
-/// Pages that may leave in one round of the evictor.
-const ROUND_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
-/// The next place is asked for when fewer rounds than this fit into the others.
-const ROUNDS_AHEAD: u64 = 8;
-/// The size of the first place. Each further one is as large as all before it.
-const FIRST_PLACE_PAGES: u64 = (64 << 20) / PAGE_BYTES;
-/// How long the evictor waits for a place.
+/// Pages that may leave in one batch of the evictor.
+const BATCH_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
+/// Slots that only repacking uses, so that it can always begin.
+const RESERVED_PAGES: u64 = BLOCK_PAGES;
+/// The places are nearly full with fewer free slots than this.
+const NEARLY_FULL_PAGES: u64 = 4 * BATCH_PAGES;
+/// A place is half as large as all before it, within these limits. So little is reserved in vain, and none takes long to make.
+const PLACE_PAGES_MIN: u64 = (64 << 20) / PAGE_BYTES;
+const PLACE_PAGES_MAX: u64 = (1 << 30) / PAGE_BYTES;
+/// Each place has its own lease and connections, so those of a very large window are this part of all before them.
+const LARGE_PLACE_PART: u64 = 16;
+/// How long the evictor waits for a place that a thread of this process makes. That thread may need a lock, such as Python's,
+/// of a thread whose fault waits for room.
 const PLACE_PATIENCE: Duration = Duration::from_secs(1);
 /// How long after a refusal a place is asked for again.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
@@ -44,7 +53,8 @@ struct Request {
     is_open: bool,
     /// It was waited for in vain.
     is_late: bool,
-    refused_at: Option<Instant>,
+    /// When the last request was refused, and why.
+    refusal: Option<(Instant, String)>,
     /// The window is closed, and nothing will be asked for any more.
     is_closed: bool,
 }
@@ -53,6 +63,10 @@ struct Request {
 pub struct PrivatePages {
     region: Arc<dyn PageSource>,
     pub(crate) slots: Mutex<Slots>,
+    /// The buffer for packed slots. It is kept, so that writing them causes no page faults.
+    pub(super) packing: Mutex<Packed>,
+    /// How long the evictor waits for a place.
+    patience: Duration,
     request: Mutex<Request>,
     answered: Condvar,
     asked: Condvar,
@@ -63,10 +77,17 @@ pub struct PrivatePages {
 impl PrivatePages {
     /// The pages of a window of `pages` over `region`, none of them changed.
     pub fn new(region: Arc<dyn PageSource>, pages: u64) -> Arc<Self> {
+        Self::with_patience(region, pages, PLACE_PATIENCE)
+    }
+
+    /// The same, with an evictor that waits this long for each place.
+    pub(crate) fn with_patience(region: Arc<dyn PageSource>, pages: u64, patience: Duration) -> Arc<Self> {
         let pages = usize::try_from(pages).expect("a window fits into the address space");
         Arc::new(Self {
             region,
             slots: Mutex::new(Slots::new(pages)),
+            packing: Mutex::default(),
+            patience,
             request: Mutex::default(),
             answered: Condvar::new(),
             asked: Condvar::new(),
@@ -83,7 +104,7 @@ impl PrivatePages {
         }
         let slots = self.slots.lock_unpoisoned();
         let missing = slots.window_pages() - slots.count();
-        (!request.is_closed).then(|| slots.count().max(FIRST_PLACE_PAGES).min(missing))
+        (!request.is_closed).then(|| next_place_pages(slots.count()).min(missing))
     }
 
     /// Waits until the evictor's request is answered; for one that asks somebody else for a place.
@@ -106,13 +127,19 @@ impl PrivatePages {
         let first = slots.count();
         let pages = pages.min(u64::from(u32::MAX) - first);
         slots.add_place(Place { first, pages, source, sink: Arc::new(Mutex::new(sink)) });
+        slots.repack_anew();
         drop(slots);
         self.answer(None);
     }
 
-    /// Says that there is no place to be had now.
-    pub fn refuse_place(&self) {
-        self.answer(Some(clock::now()));
+    /// Says that there is no place to be had now. The `reason` should name a remedy.
+    pub fn refuse_place(&self, reason: &str) {
+        self.answer(Some((clock::now(), reason.to_owned())));
+    }
+
+    /// Why the last request for a place was refused, if it was.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.request.lock_unpoisoned().refusal.as_ref().map(|(_, reason)| reason.clone())
     }
 
     /// Ends all waiting, because the window is closed. Does nothing in a forked child, where the locks may be held.
@@ -125,31 +152,40 @@ impl PrivatePages {
         self.answered.notify_all();
     }
 
-    fn answer(&self, refused_at: Option<Instant>) {
+    fn answer(&self, refusal: Option<(Instant, String)>) {
         let mut request = self.request.lock_unpoisoned();
         request.is_open = false;
-        request.refused_at = refused_at;
+        request.refusal = refusal;
         self.answered.notify_all();
     }
 
-    /// Whether a round of pages can be stored. Asks for another place in time.
+    /// Whether a batch of pages can be stored. Asks for another place while half of one is still free.
     pub(crate) fn has_room(&self) -> bool {
+        let (room, count) = (self.room_pages(), self.slots.lock_unpoisoned().count());
+        if count > 0 && room < next_place_pages(count) / 2 {
+            self.ask();
+        }
+        room >= BATCH_PAGES
+    }
+
+    /// How many more pages can be stored.
+    pub(crate) fn room_pages(&self) -> u64 {
         let slots = self.slots.lock_unpoisoned();
         // With a slot for each page of the window, there is always one for a page that has none. (A window whose process
         // may fork is larger than all places together: its pages may need a second slot.)
         let is_complete = slots.count() >= slots.window_pages();
-        let (count, free) = (slots.count(), slots.count_free());
-        drop(slots);
-        if count > 0 && !is_complete && free < ROUNDS_AHEAD * ROUND_PAGES {
-            self.ask();
-        }
-        is_complete || free >= ROUND_PAGES
+        if is_complete { u64::MAX } else { slots.count_free().saturating_sub(RESERVED_PAGES) }
+    }
+
+    /// Whether the room lasts only for a few batches.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.room_pages() < NEARLY_FULL_PAGES
     }
 
     /// Asks for another place, unless one was refused just now. Returns whether an answer is to be expected.
     pub(crate) fn ask(&self) -> bool {
         let mut request = self.request.lock_unpoisoned();
-        if request.is_closed || request.refused_at.is_some_and(|refused| clock::now() < refused + REFUSAL_PAUSE) {
+        if request.is_closed || request.refusal.as_ref().is_some_and(|(at, _)| clock::since(*at) < REFUSAL_PAUSE) {
             return false;
         }
         let is_new = !std::mem::replace(&mut request.is_open, true);
@@ -160,15 +196,14 @@ impl PrivatePages {
         !request.is_late
     }
 
-    /// Waits until there is room, or until the place that was asked for is late. It may be made by a thread that waits for
-    /// the one whose fault waits for room, so it is waited for only once.
+    /// Waits until there is room, or until the place that was asked for is late. Each is waited for only once.
     pub(crate) fn await_room(&self) -> bool {
         if self.has_room() || !self.ask() {
             return false;
         }
         let request = self.request.lock_unpoisoned();
         let waits = |request: &mut Request| request.is_open && !request.is_closed;
-        let waited = self.answered.wait_timeout_while(request, PLACE_PATIENCE, waits);
+        let waited = self.answered.wait_timeout_while(request, self.patience, waits);
         let (mut request, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         request.is_late = request.is_open;
         drop(request);
@@ -235,13 +270,14 @@ impl PrivatePages {
     ///
     /// # Errors
     /// Those of `write`.
-    pub(crate) fn store<E>(
+    pub(crate) fn store(
         &self,
         members: &[&[u64]],
         are_packed: bool,
-        write: impl FnOnce(&[(usize, u64)]) -> Result<(), E>,
-    ) -> Result<(), E> {
+        write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
+    ) -> Result<(), Vec<FetchError>> {
         let mut slots = self.slots.lock_unpoisoned();
+        check_room(&slots, members.len())?;
         let taken: Vec<u64> = members.iter().map(|pages| slots.take(pages, are_packed)).collect();
         let stored: Vec<_> = taken.iter().map(|slot| slots.find(*slot)).collect();
         let are_new: Vec<bool> = members.iter().map(|pages| slots.of(pages[0]).is_none()).collect();
@@ -254,8 +290,68 @@ impl PrivatePages {
         result
     }
 
+    /// As [`store`](Self::store), for the packed content of pages that keep their `old` slots until it is written. `old` is
+    /// ascending by page.
+    ///
+    /// # Errors
+    /// Those of `write`. Nothing has changed then.
+    pub(super) fn replace(
+        &self,
+        members: &[&[u64]],
+        old: &[(u64, u64)],
+        write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
+    ) -> Result<(), Vec<FetchError>> {
+        let mut slots = self.slots.lock_unpoisoned();
+        check_room(&slots, members.len())?;
+        let taken: Vec<u64> = members.iter().map(|_| slots.take_free(true)).collect();
+        let stored: Vec<_> = taken.iter().map(|slot| slots.find(*slot)).collect();
+        drop(slots);
+        let result = write(&stored);
+        let mut slots = self.slots.lock_unpoisoned();
+        for (pages, slot) in members.iter().zip(taken) {
+            for &page in pages.iter().filter(|_| result.is_ok()) {
+                if slots.of(page).is_some_and(|now| old.binary_search(&(page, now)).is_ok()) {
+                    slots.release(page);
+                    slots.assign(&[page], slot);
+                }
+            }
+            slots.give_back(slot);
+        }
+        result
+    }
+
     /// The sink of a place.
     pub(crate) fn sink_to(&self, place: usize) -> Arc<Mutex<Box<dyn PageSink>>> {
         Arc::clone(&self.slots.lock_unpoisoned().place(place).sink)
+    }
+}
+
+/// Fails if `count` slots cannot be taken: forked children may have used the room since it was checked.
+fn check_room(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
+    if slots.count() >= slots.window_pages() || slots.count_free() >= count as u64 {
+        return Ok(());
+    }
+    let detail = "forked children have used the remote memory that was left".to_owned();
+    Err(vec![FetchError { node: "here".to_owned(), code: "internal", detail, temporary: true }])
+}
+
+/// The size of the place that follows places of `pages` together.
+fn next_place_pages(pages: u64) -> u64 {
+    (pages / 2).clamp(PLACE_PAGES_MIN, PLACE_PAGES_MAX).max(pages / LARGE_PLACE_PART).next_multiple_of(BATCH_PAGES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_few_and_reserve_little_in_vain() {
+        let (mut pages, mut places) = (0, 0);
+        while pages < (1 << 40) / PAGE_BYTES {
+            let next = next_place_pages(pages);
+            assert!(next <= PLACE_PAGES_MAX.max(pages / 15), "{next} after {pages}");
+            (pages, places) = (pages + next, places + 1);
+        }
+        assert!(places < 100, "{places} places for 1 TiB");
     }
 }

@@ -1,5 +1,6 @@
 //! Stores the changed pages of a private window that leave local memory.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,7 +10,7 @@ use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::page_source::PAGE;
-use crate::page_source::PageSink;
+use crate::page_source::{PageSink, ReadAll};
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::space_on_lenders::PrivatePages;
 
@@ -17,6 +18,26 @@ use crate::private_pages::space_on_lenders::PrivatePages;
 pub struct PrivateSink(pub Arc<PrivatePages>);
 
 impl PrivateSink {
+    /// Writes uncompressed pages to where they are `stored`.
+    pub(super) fn write_plain(
+        &self,
+        writes: &[(u64, Span)],
+        stored: &[(usize, u64)],
+        deadline: Instant,
+    ) -> Result<(), Vec<FetchError>> {
+        self.write_slots(runs_of(writes.iter().map(|(_, span)| *span), stored), deadline)
+    }
+
+    /// Writes packed slots to where they are `stored`.
+    pub(super) fn write_packed(
+        &self,
+        packed: &Packed,
+        stored: &[(usize, u64)],
+        deadline: Instant,
+    ) -> Result<(), Vec<FetchError>> {
+        self.write_slots(runs_of([Span::of_const(packed.bytes())].into_iter(), stored), deadline)
+    }
+
     fn write_slots(&self, mut runs: Vec<(usize, u64, Span)>, deadline: Instant) -> Result<(), Vec<FetchError>> {
         runs.sort_by_key(|(place, ..)| *place);
         let mut result = Ok(());
@@ -34,6 +55,22 @@ impl PageSink for PrivateSink {
         self.0.has_room()
     }
 
+    fn room_pages(&self) -> u64 {
+        self.0.room_pages()
+    }
+
+    fn is_short_of_room(&self) -> bool {
+        self.0.refusal().is_some()
+    }
+
+    fn refusal(&self) -> Option<String> {
+        self.0.refusal()
+    }
+
+    fn repack(&mut self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
+        if self.is_short_of_room() && self.0.is_nearly_full() { self.repack_some(read, deadline) } else { None }
+    }
+
     fn ask_for_room(&self) {
         if !self.0.has_room() {
             self.0.ask();
@@ -45,22 +82,17 @@ impl PageSink for PrivateSink {
     }
 
     fn write(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let pages = writes.iter().flat_map(|(offset, span)| {
-            let first = offset / PAGE_BYTES;
-            first..first + (span.len() / PAGE) as u64
-        });
-        let pages: Vec<u64> = pages.collect();
+        let pages = pages_in(writes);
         let members: Vec<_> = pages.chunks(1).collect();
-        self.0.store(&members, false, |stored| {
-            self.write_slots(runs_of(writes.iter().map(|(_, span)| *span), stored), deadline)
-        })
+        self.0.store(&members, false, |stored| self.write_plain(writes, stored, deadline))
     }
 
     fn write_compressed(&mut self, pages: &[(u64, &[u8])], deadline: Instant) -> Option<Result<(), Vec<FetchError>>> {
-        let packed = Packed::of(pages);
-        let content = [Span::of_const(packed.bytes())];
+        let mut packed = self.0.packing.lock_unpoisoned();
+        packed.clear();
+        pages.iter().for_each(|(page, compressed)| packed.push(*page, compressed));
         let members: Vec<_> = packed.members().collect();
-        Some(self.0.store(&members, true, |stored| self.write_slots(runs_of(content.into_iter(), stored), deadline)))
+        Some(self.0.store(&members, true, |stored| self.write_packed(&packed, stored, deadline)))
     }
 
     fn write_unflushed(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
@@ -70,6 +102,11 @@ impl PageSink for PrivateSink {
     fn commit(&mut self, _deadline: Instant) -> Result<(), Vec<FetchError>> {
         Ok(())
     }
+}
+
+/// The pages that these writes cover, in their order.
+pub(super) fn pages_in(writes: &[(u64, Span)]) -> Vec<u64> {
+    writes.iter().flat_map(|(offset, span)| (offset / PAGE_BYTES..).take(span.len() / PAGE)).collect()
 }
 
 /// Splits contents into runs of slots that are stored one after the other: the place, the offset there, and the content.

@@ -27,7 +27,8 @@ use crate::page_hash::checksum;
 pub(crate) const STAGED_BLOCKS: usize = 16;
 /// Places whose pages are kept to receive others into, and most that are used so at a time: 4 MiB.
 const LANDINGS_MAX: usize = STAGED_BLOCKS;
-const PLACES: usize = STAGED_BLOCKS + LANDINGS_MAX;
+/// One batch is being written while the next is taken out.
+const PLACES: usize = 2 * STAGED_BLOCKS + LANDINGS_MAX;
 const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
 /// Memory for pages that are leaving, in places of one block each.
@@ -86,7 +87,7 @@ impl Staging {
         Ok(Self { uffd, memory, places: Mutex::new(places), moves_zeros })
     }
 
-    /// Takes an empty place for pages that leave. There are enough for [`STAGED_BLOCKS`].
+    /// Takes an empty place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
     ///
     /// # Errors
     /// The kernel's.
@@ -211,7 +212,7 @@ mod tests {
     #[test]
     fn landings_leave_places_for_pages_on_their_way() {
         let Ok(staging) = Staging::new().map(Arc::new) else { return };
-        let take_all = || (0..STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
+        let take_all = || (0..2 * STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
         for _ in 0..2 {
             take_all().into_iter().for_each(|place| staging.left(place, true).expect("left"));
             let landings: Vec<_> = std::iter::from_fn(|| staging.landing()).collect();

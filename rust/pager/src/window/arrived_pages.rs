@@ -170,8 +170,7 @@ impl WindowState {
                 }
                 // The shared page of zeros would fault a second time for the write, and might never leave.
                 Content::Zeros if written || !self.zeros_leave() => {
-                    step = PAGE;
-                    self.installer().copy(at, self.zeros(), watched)
+                    self.installer().copy(at, self.zeros(step), watched)
                 }
                 Content::Zeros => self.installer().zero(at, step),
             };
@@ -248,7 +247,7 @@ impl WindowState {
                     span.part(0, PAGE).expect("the content is as long as its pages")
                 }
                 // The shared page of zeros cannot replace a mark; a copy can.
-                Content::Zeros => self.zeros(),
+                Content::Zeros => self.zeros(PAGE),
             };
             // If this fails, no page of the run counts as placed.
             self.place(address + u64::from(index) * PAGE_BYTES, page, 1, Content::Bytes(source), false)
@@ -283,7 +282,7 @@ impl WindowState {
         let mut sums = [0; BLOCK_PAGES as usize];
         let wanted = &mut sums[..count as usize];
         match content {
-            Content::Zeros => wanted.fill(checksum_of(self.zeros())),
+            Content::Zeros => wanted.fill(checksum_of(self.zeros(PAGE))),
             Content::Pages(pages) => fill_each(wanted, pages, |page| staging.checksum(page)),
             Content::Bytes(pages) => fill_each(wanted, pages, checksum_of),
         }

@@ -105,7 +105,9 @@ impl WindowState {
         }
         let Some(first) = window.pieces().first() else { return };
         let span = span_at(first.address - first.offset, self.children().watched_bytes());
-        self.children().serve(Child { window: window.clone(), span, uffd, memory });
+        let blocks = blocks_of(0, span.len() as u64 / PAGE_BYTES).map(|(block, _)| (block, self.share().bits(block)));
+        let shared = blocks.filter(|(_, pages)| *pages != 0).collect();
+        self.children().serve(Child { window: window.clone(), span, uffd, memory, shared });
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,

@@ -17,6 +17,7 @@ use weft_sys::memory_left_for_others::{self};
 use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
 use crate::options::{LocalBudget, Options};
+use crate::residency::footprint::Footprint;
 use crate::residency::free_room::Budget;
 use crate::residency::lender_checksums::HomeChecksums;
 use crate::residency::pages_in_transit::Staging;
@@ -34,7 +35,8 @@ const FILLED_BYTES_PER_NS: u64 = 4;
 
 /// The room for pages in local memory, and which of them leave.
 pub(crate) struct LocalMemory {
-    pub budget: Budget,
+    /// Forked children take room in it too.
+    pub budget: Arc<Budget>,
     /// What the program asked for.
     wanted: Mutex<LocalBudget>,
     /// Whether pages ever had to leave. From then on, arriving pages get checksums, and lose them when they are sent.
@@ -44,6 +46,7 @@ pub(crate) struct LocalMemory {
     pub unflushed: Residency,
     /// What the home nodes have of pages that the kernel counts as written, but which the program may not have changed.
     pub home_checksums: HomeChecksums,
+    pub footprint: Footprint,
     /// Pages on their way home. `None` for a read-only window: its pages can be dropped at any time.
     pub staging: Option<Arc<Staging>>,
     /// The compressed pages; `None` if pages are not compressed.
@@ -75,10 +78,11 @@ impl LocalMemory {
     /// The kernel's; `EINVAL` if it cannot move pages out of a writable window (before Linux 6.8).
     pub fn new(pages: u64, limit: Option<u64>, options: &Options, writable: bool) -> io::Result<Self> {
         Ok(Self {
-            budget: Budget::new(limit.unwrap_or(u64::MAX)),
+            budget: Arc::new(Budget::new(limit.unwrap_or(u64::MAX))),
             wanted: Mutex::new(options.local),
-            compressed: options.compresses.then(|| Arc::new(Mutex::new(Tier::new()))),
+            compressed: options.compresses.then(|| Arc::new(Mutex::new(Tier::new(options.always_compresses)))),
             is_limited: AtomicBool::new(limit.is_some()),
+            footprint: Footprint::new(pages),
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
             home_checksums: HomeChecksums::new(if writable { pages } else { 0 }),
@@ -146,14 +150,16 @@ impl LocalMemory {
         blocks_of(first, end).for_each(|(block, _)| policy.arrived(block));
         drop(policy);
         if let Some(mut tier) = self.tier() {
-            tier.arrived(first, end);
+            tier.arrived(first, end, self.budget.limit());
         }
+        self.footprint.add(first, end);
         self.budget.take_always(new);
     }
 
     /// Records that the program dropped pages `first..end`, of which `gone` were here.
     pub fn dropped(&self, first: u64, end: u64, gone: u64) {
         self.budget.give_back(gone);
+        self.footprint.remove(first, end);
         self.home_checksums.forget(first, end);
         if let Some(mut tier) = self.tier() {
             tier.dropped(first, end);

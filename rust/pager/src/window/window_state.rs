@@ -154,7 +154,7 @@ impl WindowState {
             made => made.and_then(Result::ok),
         };
         let dialers = Arc::<Dialers>::default();
-        let children = Children::new(options, &dialers);
+        let children = Children::new(options, &dialers, local.as_ref().map(|local| Arc::clone(&local.budget)));
         children.watch_until(span.len() as u64);
         Ok(Self {
             pages,
@@ -166,7 +166,8 @@ impl WindowState {
                 uffd,
                 keeper: Arc::default(),
                 pagemap: open_pagemap()?,
-                zeros: Mapping::anonymous(PAGE, true).map_err(PagerError::system("map a page of zeros"))?,
+                zeros: Mapping::missing(WINDOW_PAGES_MAX as usize * PAGE, false)
+                    .map_err(PagerError::system("map a page of zeros"))?,
             },
             inboxes: std::iter::repeat_with(Inbox::new)
                 .take(options.threads)
@@ -235,9 +236,9 @@ impl WindowState {
         &self.kernel.pagemap
     }
 
-    /// A page of zeros, for writes to pages without content.
-    pub fn zeros(&self) -> Span {
-        self.kernel.zeros.span()
+    /// `len` bytes of zeros, at most those of a run, for writes to pages without content.
+    pub fn zeros(&self, len: usize) -> Span {
+        self.kernel.zeros.span().part(0, len).expect("no longer than a run")
     }
 
     /// The inboxes of the fault loops. The first loop reads the userfaultfd.

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use weft_paging::PAGE_BYTES;
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::Span;
 
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::options::RegionMode;
@@ -18,12 +18,14 @@ pub(crate) const WRITTEN_PAGES_MAX: u64 = 1024;
 /// Ranges of the region, each with its content.
 type Writes = Vec<(u64, Span)>;
 
-/// Copies of changed pages of the tier, ascending.
+/// Copies of changed pages of the tier, ascending. Its memory is used again, so that write-back causes no page faults.
 #[derive(Default)]
 pub(crate) struct Outgoing {
     bytes: Vec<u8>,
     /// Each page's number, and where it is in `bytes`.
     pages: Vec<(u64, Range<usize>)>,
+    /// Where they are decompressed.
+    plain: Vec<u8>,
 }
 
 impl Outgoing {
@@ -38,20 +40,23 @@ impl Outgoing {
         self.pages.iter().map(|(page, bytes)| (*page, &self.bytes[bytes.clone()])).collect()
     }
 
+    /// How many bytes they take.
+    pub fn compressed_bytes(&self) -> u64 {
+        self.bytes.len() as u64
+    }
+
     /// Decompresses them for `send`, which returns what has arrived. Returns the same, as runs of pages.
     ///
     /// # Errors
     /// There is no memory to decompress them into.
-    pub fn send_plain(&self, send: impl FnOnce(Writes) -> Writes) -> io::Result<Vec<Range<u64>>> {
-        let memory = Mapping::missing(self.pages.len() * PAGE, true)?;
-        let part = |index: usize, count: usize| memory.span().part(index * PAGE, count * PAGE).expect("room for all");
-        // One system call instead of a fault for each page. If it fails, the faults come.
-        let _ = memory.span().unshare();
-        let mut content = [0; PAGE];
-        for (index, (_, bytes)) in self.pages.iter().enumerate() {
-            decompress_own(&self.bytes[bytes.clone()], &mut content);
-            part(index, 1).copy_from(&content);
+    pub fn send_plain(&mut self, send: impl FnOnce(Writes) -> Writes) -> io::Result<Vec<Range<u64>>> {
+        let len = self.plain.len().max(self.pages.len() * PAGE);
+        self.plain.try_reserve_exact(len - self.plain.len()).map_err(io::Error::other)?;
+        self.plain.resize(len, 0);
+        for ((_, bytes), into) in self.pages.iter().zip(self.plain.chunks_exact_mut(PAGE)) {
+            decompress_own(&self.bytes[bytes.clone()], into);
         }
+        let part = |index: usize, count: usize| Span::of_const(&self.plain[index * PAGE..][..count * PAGE]);
         let mut done = 0;
         let write_of = |pages: Range<u64>| {
             let count = (pages.end - pages.start) as usize;
@@ -71,9 +76,12 @@ impl WindowState {
     pub fn write_back(
         &self,
         blocks: &[(u32, u64)],
-        send: impl FnOnce(&Outgoing) -> io::Result<Vec<Range<u64>>>,
+        outgoing: &mut Outgoing,
+        send: impl FnOnce(&mut Outgoing) -> io::Result<Vec<Range<u64>>>,
     ) -> io::Result<()> {
-        let (mut outgoing, mut room) = (Outgoing::default(), [0; COMPRESSED_BYTES_MAX]);
+        outgoing.bytes.clear();
+        outgoing.pages.clear();
+        let mut room = [0; COMPRESSED_BYTES_MAX];
         for &(block, pages) in blocks {
             let Some(mut tier) = self.tier() else { break };
             for page in bits_of(tier.begin_sending(block, pages)).map(|index| first_of(block) + u64::from(index)) {
@@ -85,7 +93,7 @@ impl WindowState {
         if outgoing.pages.is_empty() {
             return Ok(());
         }
-        let arrived = send(&outgoing);
+        let arrived = send(outgoing);
         // This waits for a fork that is being recorded, which must find these pages changed, or their new slots.
         self.forget_homes(outgoing.pages());
         if let Some(mut tier) = self.tier() {

@@ -15,7 +15,7 @@ const FORGOTTEN_PART: u32 = 32;
 /// The state of the link when a read was sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sent {
-    at: Instant,
+    pub at: Instant,
     delivered: u64,
 }
 

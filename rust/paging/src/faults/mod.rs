@@ -88,6 +88,8 @@ pub enum Event {
     ReadAhead(u32),
     /// A fault waited this long for room or for a buffer.
     Queued(Duration),
+    /// A read brought this many pages of payload, this long after it was sent.
+    Arrived(u32, Duration),
     /// This many batches of readahead, over all streams, now cover the link's bandwidth-delay product.
     Depth(usize),
 }
@@ -105,8 +107,9 @@ pub trait Memory {
     fn is_restorable(&mut self, page: u64) -> bool;
     /// Installs a restorable page, for which room was taken, and returns that room. The thread is woken in any case.
     fn restore(&mut self, fault: &Fault);
-    /// Installs the restorable pages of a run, if there is room. Returns the part of the run that needs a read.
-    fn restore_ahead(&mut self, run: Run) -> Run;
+    /// Installs the restorable pages of a run, if there is room. Returns the part of the run that needs a read. The fault
+    /// that led here was a `write`, or not.
+    fn restore_ahead(&mut self, run: Run, write: bool) -> Run;
 
     /// What to fetch for a fault. Its page is `under_way` if it was requested ahead.
     fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice;
@@ -171,6 +174,8 @@ struct Planned {
     run: Run,
     /// Numbers the fault that caused it; `None` if it is to be installed without waiting for a touch.
     round: Option<u64>,
+    /// Whether that fault was a write.
+    write: bool,
 }
 
 /// A read, from its request to its installation.

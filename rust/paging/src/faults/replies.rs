@@ -30,6 +30,7 @@ impl<R> FaultTable<R> {
                     (None, None) => self.unawaited.push_back(id),
                     (None, Some(_)) => self.parked.push_back((id, now)),
                 }
+                memory.note(Event::Arrived(pages, now.saturating_duration_since(sent.at)));
                 if let Some(batches) = self.depth.arrived(sent, pages, now) {
                     memory.note(Event::Depth(batches));
                 }

@@ -43,7 +43,7 @@ impl<R> FaultTable<R> {
             && self.buffers.has(RUN_PAGES_MAX, Use::Ahead)
             && let Some(run) = pass.memory.next_wanted()
         {
-            self.read_ahead(&mut pass, Planned { run, round: None });
+            self.read_ahead(&mut pass, Planned { run, round: None, write: false });
         }
     }
 
@@ -69,7 +69,8 @@ impl<R> FaultTable<R> {
             let advice = pass.memory.advise(&fault, false);
             queued.count = if is_restorable { 1 } else { advice.now };
             if is_restorable && advice.now > 1 {
-                self.planned.push(Planned { run: Run { first: fault.page + 1, count: advice.now - 1 }, round: None });
+                let run = Run { first: fault.page + 1, count: advice.now - 1 };
+                self.planned.push(Planned { run, round: None, write: fault.write });
             }
             self.plan(&fault, advice.ahead);
         }
@@ -104,7 +105,7 @@ impl<R> FaultTable<R> {
             (read.deadline, read.is_optional) =
                 ((fault.since + deadline).max(pass.now + READ_GRACE.min(deadline)), false);
         } else {
-            pass.memory.restore_ahead(Run { first: fault.page + 1, count: count - 1 });
+            pass.memory.restore_ahead(Run { first: fault.page + 1, count: count - 1 }, fault.write);
         }
         self.waiting += 1;
         let fetch = self.fetch(id);
@@ -161,15 +162,15 @@ impl<R> FaultTable<R> {
         self.rounds += 1;
         // A block around the touched page belongs to no stream, so no later fault is needed to continue one.
         let round = |run: Run| (!run.has(fault.page) && !self.limits.parked_max.is_zero()).then_some(self.rounds);
-        self.planned.extend(ahead.runs().map(|run| Planned { run, round: round(run) }));
+        self.planned.extend(ahead.runs().map(|run| Planned { run, round: round(run), write: fault.write }));
     }
 
     /// Starts a read before any touch. Without room or a buffer, its pages are left to their faults.
-    fn read_ahead<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, Planned { run, round }: Planned) {
+    fn read_ahead<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, Planned { run, round, write }: Planned) {
         if pass.is_blocked {
             return;
         }
-        let mut run = pass.memory.restore_ahead(run);
+        let mut run = pass.memory.restore_ahead(run, write);
         if run.count > 0 {
             run.count = run.count.min(pass.memory.run_at(run.first));
         }

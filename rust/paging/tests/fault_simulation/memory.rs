@@ -118,7 +118,7 @@ impl Memory for Model {
         self.reserved -= 1;
     }
 
-    fn restore_ahead(&mut self, run: Run) -> Run {
+    fn restore_ahead(&mut self, run: Run, _write: bool) -> Run {
         if self.resident + self.reserved + u64::from(run.count) <= self.limit {
             run.pages().for_each(|page| self.restore_page(page));
         }
@@ -195,7 +195,7 @@ impl Memory for Model {
         match event {
             Event::Depth(batches) => self.prefetcher.set_batches_ahead(batches),
             Event::Queued(_) => self.queued += 1,
-            Event::Coalesced | Event::ReadAhead(_) => {}
+            Event::Coalesced | Event::ReadAhead(_) | Event::Arrived(..) => {}
         }
     }
 }

@@ -143,7 +143,7 @@ impl Process {
                 };
                 model.in_flight.leave(page, 1, 0);
                 if compresses {
-                    model.in_flight.stay(page);
+                    model.in_flight.have_left(page);
                     model.set(page, Page::Compressed(content));
                 } else {
                     model.leaving.insert(page, content);
@@ -155,10 +155,10 @@ impl Process {
         }
         if random.one_in(8) {
             // The lenders acknowledge the evicted pages.
-            std::mem::take(&mut model.leaving)
-                .into_iter()
-                .for_each(|(page, content)| model.stored[page as usize] = content);
-            model.in_flight.all_left();
+            for (page, content) in std::mem::take(&mut model.leaving) {
+                model.stored[page as usize] = content;
+                model.in_flight.have_left(page);
+            }
         }
         if random.one_in(40) {
             let pages = first + random.below(32)..first + 32 + random.below(32);

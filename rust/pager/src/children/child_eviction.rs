@@ -1,0 +1,175 @@
+//! Keeps a forked child within its part of the budget. This runs between two turns of the child's fault loop, so a child that
+//! fetches faster than its pages are evicted waits, and no fault is served while a page is on its way out.
+//!
+//! * What if the child writes to a page meanwhile? The page leaves in one step, as the parent's do. A later write faults.
+//! * How is a page known to be unmodified? By the checksum of what was installed. It is then dropped, and fetched again.
+//! * Where does a modified page go? To a slot that belongs to this child and its later children.
+//! * What if there is none? The page goes back, the child exceeds its part, and says so.
+
+use std::time::{Duration, Instant};
+
+use weft_paging::PAGE_BYTES;
+use weft_paging::readahead::Run;
+use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::clock;
+use weft_sys::memory::Span;
+use weft_sys::uffd::{Halt, Why};
+
+use crate::children::child_faults::ChildFaults;
+use crate::children::orders::{Action, Order};
+use crate::lost_pages::warn;
+use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
+use crate::page_hash::checksum;
+use crate::page_source::PAGE;
+
+/// Blocks that are evicted together: 4 MiB, so that the round trip of their modified pages hardly counts.
+const EVICTED_BLOCKS: usize = 16;
+const BLOCK_BYTES: usize = BLOCK_PAGES as usize * PAGE;
+/// Blocks of shared pages that are checked at a time: 64 MiB, in a few milliseconds.
+const CHECKED_BLOCKS: usize = 256;
+/// The time between two checks, after one that found pages to charge and after one that found none.
+const CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
+const CHECK_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How long eviction rests after it has failed.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// An excess of so many pages is not reported.
+const UNREPORTED_PAGES: u64 = 4096;
+
+/// When the next steps are due for one child.
+pub(super) struct ChildEviction {
+    write_patience: Duration,
+    next_check: Instant,
+    check_pause: Duration,
+    next_eviction: Instant,
+    has_reported: bool,
+    content: Vec<u8>,
+}
+
+impl ChildEviction {
+    pub fn new(write_patience: Duration) -> Self {
+        // A child that runs another program at once is left alone.
+        let (check_pause, now) = (2 * CHECK_PAUSE_MIN, clock::now());
+        let next_check = now + check_pause;
+        Self { write_patience, next_check, check_pause, next_eviction: now, has_reported: false, content: Vec::new() }
+    }
+
+    /// Whether [`step`](Self::step) has work to do.
+    pub fn is_due(&self, faults: &ChildFaults, allowed: u64) -> bool {
+        let now = clock::now();
+        now >= self.next_check || now >= self.next_eviction && faults.pages.count() > allowed
+    }
+
+    /// Charges the pages that are no longer shared, and evicts until the child has at most `allowed` pages.
+    pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64) {
+        let now = clock::now();
+        if now >= self.next_check {
+            let has_found = faults.link.is_ready() && charge_exclusive(faults);
+            self.check_pause =
+                if has_found { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
+            self.next_check = clock::now() + self.check_pause;
+        }
+        if now < self.next_eviction {
+            return;
+        }
+        // Each block is tried twice at most: its pages may have to be unshared first.
+        let mut tries = 2 * faults.pages.count() / BLOCK_PAGES / EVICTED_BLOCKS as u64 + 2;
+        while faults.pages.count() > allowed {
+            if faults.link.exists() && !faults.link.is_ready() {
+                self.next_eviction = clock::now() + CHECK_PAUSE_MIN;
+                return;
+            }
+            let before = faults.pages.count();
+            let failure = match faults.link.exists() {
+                true => self.evict(faults, allowed - allowed / 8).err(),
+                false => {
+                    Some("it cannot evict pages, because it was not made by `fork` or has dropped privileges".into())
+                }
+            };
+            tries -= u64::from(faults.pages.count() >= before);
+            if let Some(cause) = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into())) {
+                self.next_eviction = clock::now() + FAILURE_PAUSE;
+                if faults.pages.count() > allowed + UNREPORTED_PAGES
+                    && !faults.is_gone()
+                    && !std::mem::replace(&mut self.has_reported, true)
+                {
+                    warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
+                }
+                return;
+            }
+        }
+    }
+
+    /// Evicts one batch of the oldest blocks, or until the child has `wanted` pages.
+    ///
+    /// # Errors
+    /// Why modified pages could not be stored. They are back in the child.
+    fn evict(&mut self, faults: &mut ChildFaults, wanted: u64) -> Result<(), String> {
+        self.content.resize(EVICTED_BLOCKS * BLOCK_BYTES, 0);
+        settle(faults);
+        let (mut modified, mut stayed) = (Vec::new(), Vec::new());
+        for content in self.content.chunks_exact_mut(BLOCK_BYTES) {
+            let is_wanted = faults.pages.count() > wanted;
+            let Some((block, each)) = is_wanted.then(|| faults.pages.take_oldest()).flatten() else { break };
+            let (mapped, moved) = order(faults, Action::Evict, block, each.pages, content);
+            let page_of = |index: u32| &content[index as usize * PAGE..][..PAGE];
+            let differs = |index: &u32| checksum(page_of(*index)) != each.sums[*index as usize];
+            for (index, count) in runs_of(bits_of(moved).filter(differs).fold(0, |bits, index| bits | 1 << index)) {
+                let run = Run { first: first_of(block) + u64::from(index), count };
+                faults.in_flight.drop_range(run.first, run.pages().end);
+                modified.push((run, Span::of_const(&content[index as usize * PAGE..][..count as usize * PAGE])));
+            }
+            stayed.push((block, mapped & !moved, each.sums));
+        }
+        for (block, pages, sums) in &stayed {
+            faults.pages.charge(*block, *pages, |index| sums[index as usize]);
+        }
+        let writes: Vec<_> = modified.iter().map(|(run, content)| (run.first * PAGE_BYTES, *content)).collect();
+        let stored = faults.child.memory.store(&writes, clock::now() + self.write_patience);
+        if stored.is_err() {
+            faults.put_back(&modified);
+        }
+        for (block, pages, _) in stayed {
+            order(faults, Action::Unshare, block, pages, &mut []);
+        }
+        stored
+    }
+}
+
+/// Charges some of the shared pages that only the child maps by now. Returns whether there were any.
+fn charge_exclusive(faults: &mut ChildFaults) -> bool {
+    let mut found = Vec::new();
+    for (block, shared) in faults.pages.next_shared(CHECKED_BLOCKS) {
+        let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
+        faults.pages.charge(block, exclusive, |_| 0);
+        found.extend((exclusive != 0).then_some((block, exclusive)));
+    }
+    for &(block, pages) in &found {
+        order(faults, Action::Unshare, block, pages, &mut []);
+    }
+    !found.is_empty()
+}
+
+/// Gives an order for pages of a block, in as many parts as the child has moved them to. Returns those that it maps at all,
+/// and those of the answers.
+fn order(faults: &mut ChildFaults, action: Action, block: u32, pages: u64, content: &mut [u8]) -> (u64, u64) {
+    let (mut left, mut mapped, mut answered) = (pages, 0, 0);
+    while left != 0 {
+        let index = u64::from(left.trailing_zeros());
+        let Some((address, contiguous)) = faults.child.window.address_of((first_of(block) + index) * PAGE_BYTES) else {
+            left &= left - 1;
+            continue;
+        };
+        let pages = left & bits_between(index, index + contiguous / PAGE_BYTES);
+        answered |=
+            faults.link.order(Order { action, address: address.wrapping_sub(index * PAGE_BYTES), pages }, content);
+        (left, mapped) = (left & !pages, mapped | pages);
+    }
+    (mapped, answered)
+}
+
+/// Returns when the window matches the child's address space; see [`crate::window::kernel_messages`].
+fn settle(faults: &mut ChildFaults) {
+    while matches!(faults.child.uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
+        faults.follow_change();
+    }
+}

@@ -1,0 +1,61 @@
+//! Compresses pages that are on lenders uncompressed, once no more room is to be had there.
+//!
+//! Pages bypass the compressed tier while the link is faster than compression. Without this, they would fill the lenders
+//! several times as fast, and a program that fits only compressed would exceed its budget.
+//!
+//! * What if a page is modified meanwhile? It is stored only under the sink's lock, which the caller holds.
+//! * What if it is dropped? It has lost its slot then, and gets no new one.
+//! * What if a read of the old slot is in flight? The caller marks it as stale before any slot is used again.
+//! * What if a forked child may read the old slot? Repacking would free nothing, so the page is left alone.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use weft_sys::lock::MutexExt;
+use weft_sys::memory::Mapping;
+
+use crate::compressed::codec::Compressor;
+use crate::page_source::{PAGE, PageRead, RUN_PAGES_MAX, ReadAll};
+use crate::private_pages::fetching::PrivateChannel;
+use crate::private_pages::packed_slots::Packed;
+use crate::private_pages::storing::PrivateSink;
+
+/// Pages in one step: 4 MiB, so that the round trips hardly count.
+const STEP_PAGES: u64 = 1024;
+
+impl PrivateSink {
+    /// See [`PageSink::repack`](crate::page_source::PageSink::repack).
+    pub(super) fn repack_some(&self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
+        let plain = self.0.slots.lock_unpoisoned().next_plain(STEP_PAGES);
+        if plain.is_empty() {
+            return None;
+        }
+        let pages: Vec<u64> = plain.iter().map(|(page, _)| *page).collect();
+        let runs: Vec<&[u64]> =
+            pages.chunk_by(|one, next| one + 1 == *next).flat_map(|run| run.chunks(RUN_PAGES_MAX as usize)).collect();
+        let memory = Mapping::missing(pages.len() * PAGE, true).ok()?;
+        let (mut reads, mut index) = (Vec::new(), 0);
+        for run in &runs {
+            let into = memory.span().part(index * PAGE, run.len() * PAGE).expect("room for all");
+            let (id, count) = (index as u64, run.len() as u32);
+            reads.push(PageRead { id, page: run[0], count, into, deadline, is_optional: true });
+            index += run.len();
+        }
+        if !read(Box::new(PrivateChannel::new(Arc::clone(&self.0), None)), reads) {
+            return None;
+        }
+        let (mut compressor, mut content, mut packed) = (Compressor::default(), [0; PAGE], Packed::default());
+        for (index, page) in pages.iter().enumerate() {
+            memory.span().part(index * PAGE, PAGE).expect("room for all").copy_to(&mut content);
+            if compressor.tries_next()
+                && let Some(compressed) = compressor.compress(&content)
+            {
+                packed.push(*page, compressed);
+            }
+        }
+        let members: Vec<_> = packed.members().collect();
+        self.0.replace(&members, &plain, |stored| self.write_packed(&packed, stored, deadline)).ok()?;
+        Some(runs.iter().map(|run| run[0]..run[0] + run.len() as u64).collect())
+    }
+}

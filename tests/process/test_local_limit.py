@@ -1,0 +1,71 @@
+"""`weft run --local` is a limit, also for forked children, and its advice holds."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
+
+from weft.cli.run.unservable_programs import find_obstacle
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
+]
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="forks need root")
+
+
+@pytest.fixture(scope="module")
+def spender(tmp_path_factory):
+    path = tmp_path_factory.mktemp("spender") / "spender"
+    subprocess.run(["cc", "-O2", "-pthread", PROGRAMS / "spender.c", "-o", path], check=True)
+    return str(path)
+
+
+@pytest.fixture
+def large_pool(pool):
+    pool.lend("large", 512)
+    return pool
+
+
+def run(pool, *arguments):
+    child = pool.run_module("weft.cli", "run", *arguments)
+    assert child.wait(4 * DEADLINE_S) == 0, child.lines
+    return lines_of_program(child)
+
+
+@pytest.mark.parametrize(
+    "habit",
+    ["reuse", pytest.param("child-reads", marks=needs_root), pytest.param("child-writes", marks=needs_root)],
+)
+def test_limit_holds_without_a_warning(large_pool, spender, habit):
+    [peak_mib] = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
+    # Without the limit it is 192. The rest is for the library, and for a busy machine that notices the first fill late.
+    assert int(peak_mib) <= 48 + 40
+
+
+@needs_root
+@pytest.mark.parametrize("habit", ["child-unshares", "thread-forks"])
+def test_child_may_rely_on_having_one_thread(pool, spender, habit):
+    if habit == "child-unshares" and subprocess.run([spender, habit, "1"], capture_output=True, check=False).returncode:
+        pytest.skip("user namespaces are not allowed here")
+    assert len(run(pool, "--local", "16MiB", "--remote", "100MiB", "--", spender, habit, "32")) == 1
+
+
+@needs_root
+def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
+    lines = run(pool, "--local", "16MiB", "--remote", "64MiB", "--", spender, "child-writes", "64")
+    assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
+
+
+def test_advised_limit_holds_the_program(pool, spender):
+    job = ("--remote", "100MiB", "--", spender, "reuse", "64")
+    said = "\n".join(run(pool, "-v", "--local", "16MiB", *job))
+    found = re.search(r"stalled on memory for (\d+)% of its .* peak was ([\d.]+) MiB, and `--local (\w+)`", said)
+    assert found, said
+    assert 0 < int(found[1]) <= 100
+    assert 64 <= float(found[2]) <= 80
+    assert "evicted" not in "\n".join(run(pool, "-v", "--local", found[3], *job))
