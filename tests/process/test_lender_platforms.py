@@ -64,7 +64,7 @@ def test_lender_with_large_pages_and_an_old_kernel(pool: Pool, tmp_path: Path) -
     one.delete()
     # A region makes the lender fit its caches, and return their free pages.
     pool.cluster.region("large", size=192 * MIB, lenders=1).wait_ready()
-    assert int(status.read_text().partition("RssShmem:")[2].split()[0]) << 10 >= 192 * MIB
+    wait_until(lambda: int(status.read_text().partition("RssShmem:")[2].split()[0]) << 10 >= 192 * MIB)
     pool.cluster.cache("kept", size="1MiB").close()
     wait_until(lambda: kept.stats().total.evictions > 0)
     found = {key: block for key in blocks if (block := kept.read(key)) is not None}

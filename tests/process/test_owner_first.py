@@ -36,6 +36,23 @@ for _ in range(int(sys.argv[1]) // (10 << 20)):
 print("has it", flush=True)
 input()
 """
+TWO_EXTENTS = """
+import sys
+from pathlib import Path
+from weft.dataplane import Lender
+from weft.model.errors import NoMemory
+names = {"cluster_id": bytes(16), "secret": b"a secret", "name": "lender", "incarnation": 1}
+with Lender.listen(host="127.0.0.1", port_first=0, port_last=0, **names) as lender:
+    lender.server.spill_to(Path(sys.argv[1]))
+    lender.reserve_extent("first", 0, 256 << 20, 1)
+    try:
+        lender.reserve_extent("second", 0, 256 << 20, 1)
+    except NoMemory:
+        lender.release_extent("first", 0)
+        lender.reserve_extent("second", 0, 256 << 20, 1)
+    else:
+        sys.exit("the same memory was promised twice")
+"""
 
 
 @pytest.fixture
@@ -131,6 +148,42 @@ def test_owners_program_gets_lent_memory(pool: Pool, machine: ControlGroup, paus
             stop.set()
         assert wrong_words.result() == 0
     assert node.child.process.poll() is None
+
+
+def test_memory_is_promised_only_once(machine: ControlGroup, tmp_path: Path) -> None:
+    command = [sys.executable, "-c", TWO_EXTENTS, str(tmp_path)]
+    subprocess.run(command, preexec_fn=machine.add_this_process, timeout=DEADLINE_S, check=True)
+
+
+def test_promise_is_kept_when_the_owner_takes_the_memory_before_the_first_write(
+    pool: Pool, machine: ControlGroup
+) -> None:
+    node, content = lend(pool, machine), content_of(HELD)
+    region = pool.cluster.region("kept", size=HELD, lenders=1).wait_ready()
+    with owners_program(machine), region.attach("exclusive") as memory:
+        memory.write(0, content)
+        memory.flush()
+    with region.attach("exclusive") as memory:
+        assert memory.read(0, HELD) == content
+    assert node.child.process.poll() is None
+
+
+def test_lender_returns_to_its_idle_size(pool: Pool) -> None:
+    status = Path(f"/proc/{pool.lend('idle', 256).child.process.pid}/status")
+
+    def resident_bytes() -> int:
+        return sum(int(status.read_text().partition(name)[2].split()[0]) << 10 for name in ("RssAnon:", "RssShmem:"))
+
+    idle_bytes = resident_bytes()
+    region = pool.cluster.region("rewritten", size=HELD, lenders=1)
+    assert holders(region) == {"idle"}
+    with region.attach("exclusive", local="8MiB") as memory:
+        # The second pass makes the lender keep the flushed content of every stripe.
+        for value in (1, 2):
+            memory.numpy("u8")[::512] = value
+            memory.flush()
+    region.delete()
+    wait_until(lambda: resident_bytes() < idle_bytes + 16 * MIB)
 
 
 def test_cache_gives_way_to_owners_program(pool: Pool, machine: ControlGroup) -> None:

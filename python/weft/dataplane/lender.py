@@ -52,8 +52,8 @@ class Message(Struct, frozen=True, kw_only=True):
 class Lender(Closeable):
     """The extents of one run of a node, served at `host` and `port` until it is closed.
 
-    Made by `Lender.listen`. Threads may share it. Methods may block; reserving a large extent takes a while, because
-    its memory is backed before the call returns.
+    Made by `Lender.listen`. Threads may share it. Methods may block; reserving a large extent takes a while if its
+    memory cannot be backed in the background.
     """
 
     def __init__(

@@ -31,7 +31,9 @@ use rustix::mm::{MapFlags, ProtFlags, mmap};
 
 use crate::lock::{MutexExt, RwLockExt};
 use crate::memory::{Mapping, PAGE_BYTES, Span, kernel_page_bytes};
+use crate::promised_memory::Promise;
 use crate::scratch_file::ScratchFile;
+use crate::view::POPULATE_BYTES_MAX;
 use crate::write_errors::WriteErrors;
 
 /// How much moves at once. Stores wait for that long: a few milliseconds.
@@ -44,6 +46,8 @@ const IRREVOCABLE: libc::off_t = 1;
 /// An extent's content, followed by one bit for each page that was ever written.
 #[derive(Debug)]
 pub struct LentMemory {
+    /// `None` if the content was backed from the start. It is declared first, to be dropped before the mapping.
+    promise: Option<Promise>,
     mapping: Mapping,
     content: usize,
     /// The content that can spill: whole pages of the kernel. A larger page may also hold the start of the bitmap.
@@ -63,6 +67,21 @@ pub struct LentMemory {
     change_count: AtomicU64,
     synced_count: AtomicU64,
     is_lost: AtomicBool,
+}
+
+/// When the kernel allocates the content's pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backing {
+    /// Before the constructor returns.
+    Now,
+    /// In the background; see [`promised_memory`](crate::promised_memory).
+    Promised,
+}
+
+impl Backing {
+    fn promised_bytes(self, content: usize) -> usize {
+        if self == Self::Promised { whole_pages(content) } else { 0 }
+    }
 }
 
 /// Whether spilling waits for the disk.
@@ -91,18 +110,37 @@ impl LentMemory {
         Self::new(mapping, content, None)
     }
 
+    /// Allocates `len` bytes that never spill.
+    ///
+    /// # Errors
+    /// As [`Mapping::lendable`].
+    pub fn resident(name: &str, len: usize, content: usize, backing: Backing) -> io::Result<Self> {
+        let promised = backing.promised_bytes(content);
+        Self::new(Mapping::sealed(name, len, promised)?, content, None).promising(promised)
+    }
+
     /// Allocates `len` bytes that can spill.
     ///
     /// # Errors
     /// As [`Mapping::lendable`].
-    pub fn spillable(name: &str, len: usize, content: usize) -> io::Result<Self> {
-        let (mapping, memfd) = Mapping::with_holes(name, len)?;
-        Ok(Self::new(mapping, content, Some(memfd)))
+    pub fn spillable(name: &str, len: usize, content: usize, backing: Backing) -> io::Result<Self> {
+        let promised = backing.promised_bytes(content);
+        let (mapping, memfd) = Mapping::with_holes(name, len, promised)?;
+        Self::new(mapping, content, Some(memfd)).promising(promised)
+    }
+
+    fn promising(mut self, bytes: usize) -> io::Result<Self> {
+        if bytes > 0 {
+            let (memfd, rest_bytes) = (self.mapping.duplicate_file()?, self.mapping.len() - bytes);
+            self.promise = Some(Promise::new(self.part(&(0..bytes)), memfd, rest_bytes)?);
+        }
+        Ok(self)
     }
 
     fn new(mapping: Mapping, content: usize, memfd: Option<OwnedFd>) -> Self {
-        let movable = content / kernel_page_bytes() * kernel_page_bytes();
+        let movable = whole_pages(content);
         Self {
+            promise: None,
             in_memory: AtomicUsize::new(movable),
             movable,
             write_errors: RwLock::new(mapping.write_errors.clone()),
@@ -133,6 +171,16 @@ impl LentMemory {
         let guard = self.stores.read_unpoisoned();
         self.change_count.fetch_add(1, Ordering::Relaxed);
         guard
+    }
+
+    /// Backs a range of the content, if it is only promised so far. Call it before a system call stores bytes there.
+    pub fn back(&self, offset: usize, len: usize) {
+        self.promise.iter().for_each(|promise| promise.back(offset, len));
+    }
+
+    /// The bytes of the content that are promised and not backed yet.
+    pub fn promised_bytes(&self) -> usize {
+        self.promise.as_ref().map_or(0, Promise::missing_bytes)
     }
 
     /// Whether the disk has failed to write a part of the content, which may then read as zeros. It stays lost.
@@ -183,7 +231,17 @@ impl LentMemory {
     ///
     /// The descriptor gets a lock that says whether the caller can revoke that process's mapping. The kernel keeps the
     /// lock until the last mapping and the last copy of the descriptor are gone.
+    ///
+    /// A process that touches a hole is charged for the page. Lanes skip unwritten pages, except that they populate
+    /// small mappings. So in the other cases the memory is backed first, or is not shared if that would take long.
     pub fn share(&self, is_revocable: bool) -> Option<OwnedFd> {
+        if !is_revocable || self.content <= POPULATE_BYTES_MAX {
+            match self.promised_bytes() {
+                0 => {}
+                1..=POPULATE_BYTES_MAX => self.back(0, self.content),
+                _ => return None,
+            }
+        }
         let access = self.access.lock_unpoisoned();
         let descriptor = self.mapping.lent().filter(|_| *access != Access::Closed)?;
         if self.memfd.is_none() {
@@ -247,7 +305,7 @@ impl LentMemory {
             self.map_in_place(&piece, file.as_fd())?;
             *self.write_errors.write_unpoisoned() = Some(Arc::clone(&file.1));
         }
-        self.in_memory.store(piece.start, Ordering::Relaxed);
+        self.set_in_memory(piece.start);
         fallocate(memfd, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?;
         Ok(piece.len())
     }
@@ -274,7 +332,7 @@ impl LentMemory {
                 }
                 self.map_in_place(&piece, memfd.as_fd())?;
             }
-            self.in_memory.store(piece.end, Ordering::Relaxed);
+            self.set_in_memory(piece.end);
             self.part(&piece).populate().unwrap_or_else(|_| self.part(&piece).touch());
             on_disk.release(offset, len);
         }
@@ -283,6 +341,11 @@ impl LentMemory {
             *self.access.lock_unpoisoned() = Access::Open;
         }
         Ok(piece.len())
+    }
+
+    fn set_in_memory(&self, end: usize) {
+        self.in_memory.store(end, Ordering::Relaxed);
+        self.promise.iter().for_each(|promise| promise.set_end(end));
     }
 
     /// Whether a device or a mapping that cannot be revoked uses the memory.
@@ -336,6 +399,10 @@ impl LentMemory {
     }
 }
 
+fn whole_pages(bytes: usize) -> usize {
+    bytes / kernel_page_bytes() * kernel_page_bytes()
+}
+
 /// Sets or tests a lock on one byte that belongs to the open file, not to a process. Returns the kind that was found.
 fn lock(file: &OwnedFd, command: libc::c_int, kind: libc::c_int, byte: libc::off_t) -> io::Result<libc::c_int> {
     let (l_type, l_whence) = (kind as libc::c_short, libc::SEEK_SET as libc::c_short);
@@ -368,6 +435,8 @@ fn write_all_at(target: BorrowedFd<'_>, bytes: Span, offset: usize) -> io::Resul
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use rustix::fs::fstat;
 
     use super::*;
@@ -377,7 +446,7 @@ mod tests {
     const CONTENT: usize = 2 * PIECE_BYTES + 3 * PAGE_BYTES;
 
     fn memory() -> LentMemory {
-        LentMemory::spillable("lent", CONTENT + PAGE_BYTES, CONTENT).expect("memory")
+        LentMemory::spillable("lent", CONTENT + PAGE_BYTES, CONTENT, Backing::Now).expect("memory")
     }
 
     fn spill(memory: &LentMemory) -> usize {
@@ -394,12 +463,12 @@ mod tests {
     fn store(memory: &LentMemory, page: usize, value: u64) {
         let _storing = memory.storing();
         memory.written()[page / 64].fetch_or(1 << (page % 64), Ordering::Release);
-        memory.part(&(page * PAGE_BYTES..CONTENT)).copy_from(&value.to_le_bytes());
+        memory.part(&(page * PAGE_BYTES..memory.content)).copy_from(&value.to_le_bytes());
     }
 
     fn load(memory: &LentMemory, page: usize) -> u64 {
         let mut bytes = [0; 8];
-        memory.part(&(page * PAGE_BYTES..CONTENT)).copy_to(&mut bytes);
+        memory.part(&(page * PAGE_BYTES..memory.content)).copy_to(&mut bytes);
         u64::from_le_bytes(bytes)
     }
 
@@ -451,6 +520,53 @@ mod tests {
         let _revocable = memory.share(true);
         assert!(memory.is_mapped_by_others());
         assert_eq!(spill(&memory), CONTENT);
+    }
+
+    fn promised(content: usize) -> LentMemory {
+        LentMemory::spillable("lent", content + PIECE_BYTES, content, Backing::Promised).expect("memory")
+    }
+
+    fn wait_until_backed(memory: &LentMemory) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while memory.promised_bytes() > 0 {
+            assert!(Instant::now() < deadline, "{} bytes stay promised", memory.promised_bytes());
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn backing_keeps_what_was_written_before() {
+        let (memory, pages) = (promised(16 * PIECE_BYTES), (0..16 * PIECE_BYTES / PAGE_BYTES).rev().step_by(97));
+        pages.clone().for_each(|page| store(&memory, page, page as u64));
+        wait_until_backed(&memory);
+        assert_eq!(allocated(&memory), 17 * PIECE_BYTES);
+        assert!(pages.into_iter().all(|page| load(&memory, page) == page as u64));
+    }
+
+    #[test]
+    fn promised_memory_spills_and_returns() {
+        let (memory, last) = (promised(16 * PIECE_BYTES), 16 * PIECE_BYTES / PAGE_BYTES - 1);
+        store(&memory, last, 77);
+        assert_eq!((spill(&memory), memory.promised_bytes()), (16 * PIECE_BYTES, 0));
+        assert_eq!(allocated(&memory), PIECE_BYTES, "only the bitmap stays");
+        store(&memory, 5, 55);
+        unspill(&memory);
+        assert_eq!((allocated(&memory), load(&memory, 5), load(&memory, last)), (17 * PIECE_BYTES, 55, 77));
+    }
+
+    #[test]
+    fn memory_is_backed_before_another_process_can_touch_a_hole() {
+        for is_revocable in [false, true] {
+            let memory = promised(POPULATE_BYTES_MAX);
+            assert!(memory.share(is_revocable).is_some());
+            assert_eq!(allocated(&memory), POPULATE_BYTES_MAX + PIECE_BYTES);
+        }
+    }
+
+    #[test]
+    fn promise_can_be_dropped_while_it_is_being_backed() {
+        (0..20).for_each(|_| drop(promised(64 * PIECE_BYTES)));
+        wait_until_backed(&promised(PIECE_BYTES));
     }
 
     #[test]

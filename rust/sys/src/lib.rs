@@ -19,6 +19,7 @@ pub mod memory_left_for_others;
 pub mod neighbour;
 pub mod pagemap;
 pub mod pins;
+pub mod promised_memory;
 pub mod random;
 pub mod readiness;
 pub mod reserved_addresses;

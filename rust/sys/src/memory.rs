@@ -19,7 +19,7 @@ use rustix::mm::{
 };
 use smallvec::SmallVec;
 
-use crate::memory_left_for_others;
+use crate::promised_memory::unpromised_memory;
 use crate::scratch_file::ScratchFile;
 use crate::write_errors::WriteErrors;
 
@@ -219,6 +219,22 @@ impl Span {
         self.advise(libc::MADV_POPULATE_READ)
     }
 
+    /// Allocates and maps the pages of a range of shared memory, so that serving never takes a minor fault.
+    pub(crate) fn allocate(self) -> io::Result<()> {
+        while let Err(error) = self.advise(libc::MADV_POPULATE_WRITE) {
+            match error.raw_os_error() {
+                Some(libc::EINTR | libc::EAGAIN) => {}
+                // Linux before 5.14 does not support this.
+                Some(libc::EINVAL) => {
+                    self.touch();
+                    break;
+                }
+                _ => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// Maps each page by reading it. Shared memory that is not mapped does not count as this process's.
     pub(crate) fn touch(self) {
         for offset in (0..self.len).step_by(PAGE_BYTES) {
@@ -297,9 +313,9 @@ pub fn prefetch(spans: &[Span]) {
 
 /// Memory allocated in one call: little enough to finish between two signals of a profiler. Until a part is mapped,
 /// it looks like another program's memory, so it is also too little to make extents spill.
-const BACK_BYTES: usize = 4 << 20;
+pub(crate) const BACK_BYTES: usize = 4 << 20;
 /// What is available is read again after so much, because other programs may take memory meanwhile.
-const CHECK_BYTES: usize = 32 << 20;
+pub(crate) const CHECK_BYTES: usize = 32 << 20;
 
 /// Pages mapped by this process, unmapped when dropped.
 #[derive(Debug)]
@@ -365,27 +381,33 @@ impl Mapping {
     /// # Errors
     /// `ENOSPC` or `ENOMEM` if the machine has too little memory, and then nothing stays allocated; out of descriptors.
     pub fn lendable(name: &str, len: usize) -> io::Result<Self> {
-        let mut mapping = Self::allocated(name, len)?;
-        // If sealing fails, the memory is still mapped, allocated and private, which is all that others may rely on.
+        Self::sealed(name, len, 0)
+    }
+
+    /// As [`lendable`](Self::lendable), but the first `promised` bytes are left for the caller to back.
+    pub(crate) fn sealed(name: &str, len: usize, promised: usize) -> io::Result<Self> {
+        let mut mapping = Self::allocated(name, len, promised)?;
+        // If sealing fails, the memory is still mapped and private, which is all that others may rely on.
         mapping.is_shareable = mapping.seal(SealFlags::FUTURE_WRITE).is_ok();
         Ok(mapping)
     }
 
-    /// As [`lendable`](Self::lendable), with a descriptor that can write and punch holes. The seal against writing would
+    /// As [`sealed`](Self::sealed), with a descriptor that can write and punch holes. The seal against writing would
     /// forbid that, so the memfd's permissions keep other users from opening it for writing.
-    pub(crate) fn with_holes(name: &str, len: usize) -> io::Result<(Self, OwnedFd)> {
-        let mut mapping = Self::allocated(name, len)?;
+    pub(crate) fn with_holes(name: &str, len: usize, promised: usize) -> io::Result<(Self, OwnedFd)> {
+        let mut mapping = Self::allocated(name, len, promised)?;
         let writable = mapping.file.as_ref().expect("it has a memfd").try_clone()?;
         mapping.is_shareable = fchmod(&writable, Mode::RUSR).is_ok() && mapping.seal(SealFlags::empty()).is_ok();
         Ok((mapping, writable))
     }
 
-    fn allocated(name: &str, len: usize) -> io::Result<Self> {
+    fn allocated(name: &str, len: usize, promised: usize) -> io::Result<Self> {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         let memfd = memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         rustix::fs::ftruncate(&memfd, len as u64)?;
         let mapping = Self::shared(memfd, len)?;
-        mapping.back()?;
+        check_available(len)?;
+        mapping.back(promised)?;
         Ok(mapping)
     }
 
@@ -437,30 +459,19 @@ impl Mapping {
         Ok(std::mem::replace(file, reading))
     }
 
-    /// Allocates every page of a memfd mapping now, so that no later write can fail for lack of memory.
-    fn back(&self) -> io::Result<()> {
+    /// Allocates every page of a memfd mapping from `start` on, so that no later write can fail for lack of memory.
+    fn back(&self, start: usize) -> io::Result<()> {
         let memfd = self.file.as_ref().expect("only memfd mappings are backed ahead of use");
         // A signal interrupts the call; whether the pages allocated so far are kept depends on the kernel version.
         // Allocating in parts lets a process with a timer make progress in either case.
-        for offset in (0..self.len).step_by(BACK_BYTES) {
-            if offset.is_multiple_of(CHECK_BYTES) {
+        for offset in (start..self.len).step_by(BACK_BYTES) {
+            if offset > start && (offset - start).is_multiple_of(CHECK_BYTES) {
                 check_available(self.len - offset)?;
             }
             let part = self.span().part(offset, BACK_BYTES.min(self.len - offset)).expect("inside the mapping");
             let flags = rustix::fs::FallocateFlags::empty();
             rustix::io::retry_on_intr(|| rustix::fs::fallocate(memfd, flags, offset as u64, part.len() as u64))?;
-            // This also fills the process's page table, so that serving never takes a minor fault.
-            while let Err(error) = part.advise(libc::MADV_POPULATE_WRITE) {
-                match error.raw_os_error() {
-                    Some(libc::EINTR | libc::EAGAIN) => {}
-                    // Linux before 5.14 does not support this.
-                    Some(libc::EINVAL) => {
-                        part.touch();
-                        break;
-                    }
-                    _ => return Err(error),
-                }
-            }
+            part.allocate()?;
         }
         Ok(())
     }
@@ -498,6 +509,11 @@ impl Mapping {
         self.file.as_ref().filter(|_| self.is_shareable).map(AsFd::as_fd)
     }
 
+    /// A new descriptor of the file behind it.
+    pub(crate) fn duplicate_file(&self) -> io::Result<OwnedFd> {
+        self.file.as_ref().ok_or(io::ErrorKind::NotFound)?.try_clone()
+    }
+
     /// Whether the kernel may move its pages to a disk. Such memory must not be pinned.
     pub fn is_on_disk(&self) -> bool {
         self.is_on_disk
@@ -517,10 +533,10 @@ impl Mapping {
     }
 }
 
-/// Refuses to allocate more than is available. The kernel would not refuse, but allocate page after page until it has to
-/// kill a process.
+/// Refuses to allocate more than is available and not promised. The kernel would not refuse, but allocate page after
+/// page until it has to kill a process.
 fn check_available(len: usize) -> io::Result<()> {
-    match memory_left_for_others::memory(Path::new("/")) {
+    match unpromised_memory() {
         Some(memory) if len as u64 > memory.available => Err(io::ErrorKind::OutOfMemory.into()),
         _ => Ok(()),
     }

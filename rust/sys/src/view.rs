@@ -18,7 +18,7 @@ use crate::memory::{PAGE_BYTES, Span, kernel_page_bytes};
 
 /// Up to this size the page table is filled when the memory is mapped, so that no read takes a minor fault. Larger
 /// mappings are filled as they are read, sixteen pages at a time.
-const POPULATE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const POPULATE_BYTES_MAX: usize = 64 << 20;
 
 /// The kernel's id for ordinary shared memory (`TMPFS_MAGIC`). Huge pages are refused: if promised but not available,
 /// they kill the process that touches them.

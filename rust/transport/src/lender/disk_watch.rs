@@ -92,6 +92,11 @@ impl DiskWatch {
         *place.lock_unpoisoned() = Some(trouble);
     }
 
+    /// Whether this much could spill now.
+    pub fn can_take(&self, bytes: u64) -> bool {
+        self.trouble().is_none() && ScratchFile::check_space(self.folder(), bytes).is_ok()
+    }
+
     pub fn trouble(&self) -> Option<DiskTrouble> {
         self.shared.failure.lock_unpoisoned().clone().or_else(|| self.shared.lack.lock_unpoisoned().clone())
     }

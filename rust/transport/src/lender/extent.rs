@@ -275,6 +275,11 @@ impl Extent {
         Storing { _in_place, _turn: self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned()) }
     }
 
+    /// Backs a range that a system call is about to write; see [`LentMemory::back`].
+    pub(crate) fn back(&self, range: Range) {
+        self.lent_memory().inspect(|memory| memory.back(range.offset as usize, range.length as usize));
+    }
+
     pub(crate) fn lent_memory(&self) -> Option<&LentMemory> {
         match &self.memory {
             Memory::Lent(memory) => Some(memory),

@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use weft_sys::lent_memory::{Haste, LentMemory, PIECE_BYTES};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory_left_for_others::{Memory, free_swap_bytes, memory, own_shared_bytes, stalled};
+use weft_sys::promised_memory::promised_bytes;
 
 use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::{Caches, Extent};
@@ -224,8 +225,12 @@ impl Shared {
         if seen.is_empty() && cached == 0 {
             return PAUSE_MAX;
         }
+        let promised = promised_bytes();
         // A process without a free descriptor cannot read them.
         let Some((memory, lent)) = memory(root).zip(own_shared_bytes()) else { return PAUSE_MAX };
+        // Promised memory counts as if it were backed. It is cheap to spill, because there is nothing to copy.
+        let promised = promised.min(memory.available);
+        let (memory, lent) = (Memory { available: memory.available - promised, ..memory }, lent + promised);
         // Whether so much lent memory could not leave as fast as a program takes what is available.
         let is_exposed = |lent: u64| lent > memory.available / GROWTH_TIMES && lent > free_swap_bytes(root, memory);
         let step = forecast.next(memory, lent + cached, stalled(root), now);

@@ -8,9 +8,10 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use weft_sys::clock;
-use weft_sys::lent_memory::LentMemory;
+use weft_sys::lent_memory::{Backing, LentMemory};
 use weft_sys::lock::RwLockExt;
-use weft_sys::memory::{Mapping, PAGE_BYTES};
+use weft_sys::memory::{Mapping, PAGE_BYTES, trim_heap};
+use weft_sys::promised_memory::{can_promise, promised_bytes, unpromised_memory};
 use weft_wire::{Code, Refusal};
 
 use crate::Caches;
@@ -23,6 +24,10 @@ use crate::lender::undo_log_file::UndoLogFile;
 
 /// Most extents of one server: a list that people can still read, and far more than one machine lends.
 const EXTENTS_MAX: usize = 65_536;
+
+/// Without a disk to fall back on, this part of the available memory may be promised. Other lenders and programs of the
+/// machine do not see a promise, and may count on the same memory.
+const PROMISED_PART: u64 = 4;
 
 /// One region's extents on this server, behind their gate.
 struct Served {
@@ -138,8 +143,8 @@ impl Store {
         extents.filter(|extent| has(extent)).map(|extent| (extent.region_id.to_string(), extent.index)).collect()
     }
 
-    /// Reserves `size_bytes` for one extent: on the disk, or by allocating every page before it returns. Repeating the
-    /// call returns at once.
+    /// Reserves `size_bytes` for one extent: on the disk, or in memory, which is usually backed in the background.
+    /// Repeating the call returns at once.
     ///
     /// # Errors
     /// `NoMemory` if the machine has too little, `TooLarge` if the size is not a whole number of pages or the table is
@@ -184,7 +189,7 @@ impl Store {
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
     fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
         if self.spiller.read_unpoisoned().is_some() {
-            return LentMemory::spillable("weft-extent", len, content);
+            return LentMemory::spillable("weft-extent", len, content, self.backing(len as u64, true));
         }
         let has_failed = |disk: &DiskWatch| disk.trouble().is_some_and(|trouble| trouble.kind == "failed");
         if let Some(disk) = self.disk.read_unpoisoned().as_deref().filter(|disk| !has_failed(disk)) {
@@ -193,7 +198,15 @@ impl Store {
                 allocated => return Ok(LentMemory::fixed(allocated?, content)),
             }
         }
-        Ok(LentMemory::fixed(Mapping::lendable("weft-extent", len)?, content))
+        LentMemory::resident("weft-extent", len, content, self.backing(len as u64, false))
+    }
+
+    /// An extent is only promised if the promise holds even when others take memory before it is backed.
+    fn backing(&self, len: u64, can_spill: bool) -> Backing {
+        let promised = promised_bytes().saturating_add(len);
+        let fits_disk = || self.disk.read_unpoisoned().as_ref().is_some_and(|disk| disk.can_take(promised));
+        let is_small = || unpromised_memory().is_some_and(|memory| promised <= memory.available / PROMISED_PART);
+        if can_promise() && ((can_spill && fits_disk()) || is_small()) { Backing::Promised } else { Backing::Now }
     }
 
     /// Serves memory that another object owns.
@@ -272,6 +285,8 @@ impl Store {
             }
         }
         self.bypasses.release(region_id, index);
+        // Earlier content that never reached a disk was on the heap.
+        trim_heap();
     }
 
     /// Registers `bypass`, to be told of every right that ends.

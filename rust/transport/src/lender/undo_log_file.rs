@@ -5,14 +5,14 @@
 //! share the file, in slots of a stripe each.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::PAGE_BYTES;
-use weft_sys::memory_left_for_others;
+use weft_sys::memory::{PAGE_BYTES, trim_heap};
+use weft_sys::promised_memory::unpromised_memory;
 use weft_sys::scratch_file::ScratchFile;
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
@@ -22,19 +22,31 @@ const DISK_FREE_MIN: u64 = 256 << 20;
 /// much less than the deadline of a page fault.
 const WRITE_MAX: Duration = Duration::from_secs(1);
 const WRITE_LOOK: Duration = Duration::from_millis(1);
+/// After so long without work, the thread returns the heap's free memory to the kernel.
+const TRIM_AFTER: Duration = Duration::from_millis(500);
 
 /// The file of one lender. Nothing is created before it is needed.
 #[derive(Debug, Default)]
 pub(crate) struct UndoLogFile {
     /// The folder of the file; the one for temporary files if none was set.
     folder: Mutex<Option<PathBuf>>,
-    /// What the thread is to write. The thread ends when this is dropped.
-    unwritten: Mutex<Option<Sender<Weak<Mutex<Content>>>>>,
+    /// The thread exits when this and all kept content are dropped.
+    jobs: Mutex<Option<Sender<Job>>>,
+}
+
+/// Work for the thread.
+enum Job {
+    Write(Weak<Mutex<Content>>),
+    /// Freeing a slot can wait for the disk, and a flush frees thousands.
+    Free(Arc<Mutex<Content>>),
 }
 
 /// The earlier content of one stripe.
 #[derive(Debug)]
-pub(crate) struct Kept(Arc<Mutex<Content>>);
+pub(crate) struct Kept {
+    content: Arc<Mutex<Content>>,
+    jobs: Option<Sender<Job>>,
+}
 
 #[derive(Debug)]
 enum Content {
@@ -66,8 +78,7 @@ impl UndoLogFile {
     /// # Errors
     /// `NoMemory` if the disk cannot keep up then, or is full.
     pub fn keep(&self, bytes: Vec<u8>) -> Result<Kept, Refusal> {
-        let memory = memory_left_for_others::memory(Path::new("/"));
-        let is_short = memory.is_some_and(|memory| memory.spare() < bytes.len() as u64);
+        let is_short = unpromised_memory().is_some_and(|memory| memory.spare() < bytes.len() as u64);
         let kept = self.keep_soon(bytes);
         if is_short && !kept.is_written_within(WRITE_MAX) {
             return Err(Refusal::new(
@@ -81,37 +92,45 @@ impl UndoLogFile {
 
     /// Keeps content in memory until the thread has written it.
     fn keep_soon(&self, bytes: Vec<u8>) -> Kept {
-        let kept = Arc::new(Mutex::new(Content::Memory(bytes)));
-        let mut unwritten = self.unwritten.lock_unpoisoned();
-        if unwritten.is_none() {
-            *unwritten = self.start_writing();
+        let content = Arc::new(Mutex::new(Content::Memory(bytes)));
+        let mut jobs = self.jobs.lock_unpoisoned();
+        if jobs.is_none() {
+            *jobs = self.start_writing();
         }
-        if let Some(unwritten) = &*unwritten {
+        if let Some(jobs) = &*jobs {
             // If the thread has ended, the content stays in memory.
-            let _ = unwritten.send(Arc::downgrade(&kept));
+            let _ = jobs.send(Job::Write(Arc::downgrade(&content)));
         }
-        Kept(kept)
+        Kept { content, jobs: jobs.clone() }
     }
 
     /// Creates the file and the thread; `None` if that is not possible now.
-    fn start_writing(&self) -> Option<Sender<Weak<Mutex<Content>>>> {
+    fn start_writing(&self) -> Option<Sender<Job>> {
         let folder = self.folder.lock_unpoisoned().clone().unwrap_or_else(std::env::temp_dir);
         let slots = Arc::new(Slots { file: ScratchFile::on_disk(&folder).ok()?, free: Mutex::default() });
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("weft-undo".to_owned());
-        thread.spawn(move || write_all(&receiver, &slots)).ok()?;
+        thread.spawn(move || run_jobs(&receiver, &slots)).ok()?;
         Some(sender)
     }
 }
 
-/// Moves content from memory to the file, in the order in which it came.
-fn write_all(unwritten: &Receiver<Weak<Mutex<Content>>>, slots: &Arc<Slots>) {
+/// Moves content from memory to the file, in the order in which it came, and frees slots.
+fn run_jobs(jobs: &Receiver<Job>, slots: &Arc<Slots>) {
     let mut count = 0;
-    while let Ok(next) = unwritten.recv() {
-        let Some(kept) = next.upgrade() else { continue };
+    // The C library would keep the freed stripes: hundreds of mebibytes after a fast writer.
+    while let Ok(job) = jobs.recv_timeout(TRIM_AFTER).inspect_err(|_| trim_heap()).or_else(|_| jobs.recv()) {
+        let kept = match job {
+            Job::Write(kept) => kept.upgrade(),
+            Job::Free(kept) => {
+                drop(kept);
+                None
+            }
+        };
+        let Some(kept) = kept else { continue };
         let mut content = kept.lock_unpoisoned();
         let Content::Memory(bytes) = &*content else { continue };
-        if slots.file.free_bytes().saturating_sub(DISK_FREE_MIN) < bytes.len() as u64 {
+        if bytes.is_empty() || slots.file.free_bytes().saturating_sub(DISK_FREE_MIN) < bytes.len() as u64 {
             continue;
         }
         let number = slots.free.lock_unpoisoned().pop().unwrap_or_else(|| {
@@ -129,7 +148,7 @@ impl Kept {
     /// Waits until the content is in the file. Returns false if it is still in memory after `longest`.
     fn is_written_within(&self, longest: Duration) -> bool {
         let ends_at = Instant::now() + longest;
-        while matches!(&*self.0.lock_unpoisoned(), Content::Memory(_)) {
+        while matches!(&*self.content.lock_unpoisoned(), Content::Memory(_)) {
             if Instant::now() >= ends_at {
                 return false;
             }
@@ -143,13 +162,28 @@ impl Kept {
     /// # Errors
     /// The disk is broken.
     pub fn read_page(&self, index: usize, into: &mut [u8; PAGE_BYTES]) -> io::Result<()> {
-        match &*self.0.lock_unpoisoned() {
+        match &*self.content.lock_unpoisoned() {
             Content::Memory(bytes) => into.copy_from_slice(&bytes[index * PAGE_BYTES..][..PAGE_BYTES]),
             Content::File(slot) => {
                 slot.slots.file.read(slot.number * STRIPE_BYTES + (index * PAGE_BYTES) as u64, into)?;
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        let content = std::mem::replace(&mut self.content, Arc::new(Mutex::new(Content::Memory(Vec::new()))));
+        if let Ok(mut content) = content.try_lock()
+            && let Content::Memory(bytes) = &mut *content
+        {
+            // The thread skips it then.
+            *bytes = Vec::new();
+        }
+        if let Some(jobs) = &self.jobs {
+            let _ = jobs.send(Job::Free(content));
+        }
     }
 }
 

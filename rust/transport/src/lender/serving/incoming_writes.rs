@@ -142,6 +142,7 @@ impl Landing {
         let storing = extent.storing();
         self.target.extent.mark_written(landing);
         let span = self.target.extent.part(landing).expect("the ranges were checked before the write was accepted");
+        extent.back(landing);
         let got = socket::receive(stream, &[span], Wait::No)?;
         drop((storing, pass));
         if got < span.len() {
