@@ -1,14 +1,20 @@
-"""A control group that limits the memory of one process, so that the kernel swaps out what is beyond."""
+"""A control group that limits the memory of one process, so that the kernel swaps out what is beyond, and its disk."""
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from benches.far.swap import uninterrupted
 from benches.far.unavailable import Unavailable
+from benches.rounds import meanwhile
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.model.errors import NotSupported
+
+_LOOK_S = 0.02
+_STEP_BYTES = 256 << 10
+_BLKIO = Path("/sys/fs/cgroup/blkio")
 
 
 @contextmanager
@@ -31,7 +37,57 @@ def control_group() -> Iterator[Path]:
 
 def confine(folder: Path, limit_bytes: int) -> None:
     """Moves this process into the group. Only memory that it touches from now on counts."""
-    for name in ("memory.max", "memory.limit_in_bytes"):
-        if (folder / name).exists():
-            (folder / name).write_text(str(limit_bytes))
+    limit_file(folder).write_text(str(limit_bytes))
     (folder / "cgroup.procs").write_text(str(os.getpid()))
+
+
+def limit_file(folder: Path) -> Path:
+    """The file with the group's hard limit, in either version."""
+    return next(path for name in ("memory.max", "memory.limit_in_bytes") if (path := folder / name).exists())
+
+
+@contextmanager
+def charged_for(folder: Path, local_bytes: int, pool_bytes: Callable[[], int]) -> Iterator[None]:
+    """Keeps the group's limit at `local_bytes` less a compressed pool that the kernel does not charge to it."""
+
+    def follow(ended: threading.Event) -> None:
+        taken_bytes = 0
+        while not ended.wait(_LOOK_S):
+            if abs((now_bytes := pool_bytes()) - taken_bytes) >= _STEP_BYTES:
+                # Version 1 refuses a limit while more is in use.
+                with suppress(OSError):
+                    limit_file(folder).write_text(str(max(0, local_bytes - now_bytes)))
+                    taken_bytes = now_bytes
+
+    limit_file(folder).write_text(str(local_bytes))
+    with meanwhile(follow):
+        yield
+
+
+@contextmanager
+def throttled_disk(folder: Path, path: Path, bytes_per_s: int, iops: int | None = None) -> Iterator[Path]:
+    """Limits reads and writes on the disk of `path`. Yields the group to enter: `folder` itself in version 2."""
+    device = path.stat().st_dev
+    block = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
+    if not block.exists():
+        raise Unavailable(f"{path} is not on a single block device")
+    disk = ((block.parent if (block / "partition").exists() else block) / "dev").read_text().strip()
+    limits = {"bps": bytes_per_s} | ({} if iops is None else {"iops": iops})
+    if (folder / "io.max").exists():
+        (folder / "io.max").write_text(
+            " ".join([disk, *(f"{way}{unit}={limits[unit]}" for way in "rw" for unit in limits)])
+        )
+        yield folder
+        return
+    if not (_BLKIO / "blkio.throttle.read_bps_device").exists():
+        raise Unavailable("no cgroup here can throttle a disk")
+    group = _BLKIO / folder.name
+    group.mkdir()
+    try:
+        for unit, limit in limits.items():
+            for way in ("read", "write"):
+                (group / f"blkio.throttle.{way}_{unit}_device").write_text(f"{disk} {limit}")
+        yield group
+    finally:
+        with uninterrupted():
+            ControlGroup(group).end()

@@ -133,15 +133,15 @@ def _beside_a_file(job: str, rows: dict[tuple[float, str], Row]) -> list[Row]:
 
 
 @contextmanager
-def two_lenders() -> Iterator[Environment]:
-    """Two lenders, and the environment of programs that use them."""
+def two_lenders(mib: int = PEAK_MIB) -> Iterator[Environment]:
+    """Two lenders of this size each, and the environment of programs that use them."""
     secret = secrets.token_hex(32)
     # An extent that moves to the other lender would take part of the speed.
     settings = {"WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp", "WEFT_MIGRATE": "off"}
     with Crew(settings, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
         for name in LENDERS:
-            start_node(crew, name, url, PEAK_MIB << 20)
+            start_node(crew, name, url, mib << 20)
         yield {COORDINATOR: url, "WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp"}
 
 

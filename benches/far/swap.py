@@ -1,4 +1,4 @@
-"""Swap areas for the time of a benchmark: a file, and compressed memory (zram). Both need root."""
+"""Swap areas for the time of a benchmark: a file, and compressed memory (zram, zswap). All need root."""
 
 import os
 import signal
@@ -10,6 +10,7 @@ from pathlib import Path
 from benches.far.unavailable import Unavailable
 
 _ZRAM = Path("/sys/class/zram-control")
+_ZSWAP = Path("/sys/module/zswap/parameters")
 _COMMAND_S = 30
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 """Signals that end the benchmark: Ctrl-C, a supervisor, a closed terminal."""
@@ -60,6 +61,41 @@ def swapped_to(area: Path) -> Iterator[None]:
         if is_on:
             with uninterrupted():
                 _command("swapoff", area)
+
+
+@contextmanager
+def zswap(group: Path, pool_bytes: int) -> Iterator[None]:
+    """Gives a cgroup a zswap pool of about this size, or none. The machine's settings are restored at the end."""
+    if not _ZSWAP.exists():
+        if pool_bytes:
+            raise Unavailable("this kernel has no zswap")
+        yield
+        return
+    wanted = {"enabled": "Y" if pool_bytes else "N"}
+    if (group / "memory.zswap.max").exists():
+        (group / "memory.zswap.max").write_text(str(pool_bytes))
+    elif pool_bytes:
+        wanted["max_pool_percent"] = str(max(1, round(100 * pool_bytes / _meminfo_bytes("MemTotal"))))
+    before = {name: value for name in wanted if (value := (_ZSWAP / name).read_text().strip()) != wanted[name]}
+    if before and not os.access(_ZSWAP / "enabled", os.W_OK):
+        raise Unavailable("zswap's settings cannot be changed here")
+    try:
+        for name in before:
+            (_ZSWAP / name).write_text(wanted[name])
+        yield
+    finally:
+        with uninterrupted():
+            for name, value in before.items():
+                (_ZSWAP / name).write_text(value)
+
+
+def zswap_pool_bytes() -> int:
+    """The memory that zswap takes on this machine."""
+    return _meminfo_bytes("Zswap")
+
+
+def _meminfo_bytes(name: str) -> int:
+    return int(Path("/proc/meminfo").read_text().partition(f"{name}:")[2].split()[0]) << 10
 
 
 @contextmanager

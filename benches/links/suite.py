@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benches.far.memory_limit import control_group
+from benches.far.memory_limit import control_group, throttled_disk
 from benches.far.unavailable import if_available
 from benches.links import network
 from benches.links.content import CONTENTS
@@ -111,14 +111,6 @@ def _on_region(job: str, path: Path, borrower: dict[str, str]) -> Sample:
 
 
 def _on_disk(path: Path, megabits: int) -> Sample:
-    device = path.stat().st_dev
-    limit = f"{os.major(device)}:{os.minor(device)} {megabits * 125_000}"
-    with control_group() as group:
-        slow = Path("/sys/fs/cgroup/blkio") / group.name
-        slow.mkdir()
-        try:
-            (slow / "blkio.throttle.read_bps_device").write_text(limit)
-            program = [sys.executable, "-m", "benches.links.program", "walk", str(path), "disk", str(group)]
-            return measured(["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(slow), *program])
-        finally:
-            slow.rmdir()
+    with control_group() as group, throttled_disk(group, path, megabits * 125_000) as slow:
+        program = [sys.executable, "-m", "benches.links.program", "walk", str(path), "disk", str(group)]
+        return measured(["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', str(slow), *program])

@@ -80,6 +80,14 @@ def test_far_memory_benchmark_computes_the_same_in_a_region(pool: Pool) -> None:
     assert (remote["result"], remote["checksum"]) == (local["result"], local["checksum"])
 
 
+def test_jobs_benchmark_compares_a_job_with_its_ordinary_run(tmp_path: Path) -> None:
+    options = "--jobs fill-scan --modes loopback --local 50 --rounds 1 --scale 0.008"
+    run("-m", "benches.jobs", *options.split(), WEFT_BENCH_OUT=str(tmp_path))
+    ordinary, paged = json.loads((tmp_path / "jobs.json").read_text())["rows"]
+    assert (paged["mode"], paged["remarks"]) == ("loopback", [])
+    assert paged["runs"][0]["digest"] == ordinary["runs"][0]["digest"]
+
+
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
 def test_many_threads_benchmark_measures_faults_beside_a_stopped_lender(tmp_path: Path) -> None:
     floor = ["cc", "-O2", "-pthread", "-shared", "-fPIC", "benches/floor/threads.c", "-o", tmp_path / "threads.so"]

@@ -1,0 +1,1 @@
+"""Real programs of gigabytes under `weft run`, compared with the kernel's swap."""

@@ -1,0 +1,40 @@
+"""The jobs: their commands, and what each needs first."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from benches.far.unavailable import Unavailable
+
+THREADS = "8"
+THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), THREADS)
+ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
+"""The jobs whose geometric mean is reported."""
+JOBS = (*ANALYTICS, "faiss", "minimap2", "fill-scan")
+
+_SOURCES = Path(__file__).absolute().parent / "programs"
+_PREPARE_S = 300
+
+
+def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
+    """Create in `folder` what a job needs, and return its command. Raises Unavailable."""
+    if job == "fill-scan":
+        _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / "fill_scan.c"), "-o", "fill_scan")
+        return ["./fill_scan", str(scale)]
+    if job == "minimap2":
+        if shutil.which("minimap2") is None:
+            raise Unavailable("minimap2 is not installed")
+        _step(folder, "env", f"OMP_NUM_THREADS={THREADS}", python, str(_SOURCES / "sequences.py"), str(scale))
+        return ["minimap2", "-t", THREADS, "-x", "map-ont", "reference.fa", "reads.fa"]
+    # This also brings the package's files into the page cache before the first timed run.
+    _step(folder, python, "-c", f"import {job}")
+    return [python, str(_SOURCES / f"{job}_job.py"), str(scale)]
+
+
+def _step(folder: Path, *command: str) -> None:
+    try:
+        subprocess.run(command, cwd=folder, check=True, capture_output=True, text=True, timeout=_PREPARE_S)
+    except FileNotFoundError as error:
+        raise Unavailable(f"{command[0]} is not installed") from error
+    except subprocess.CalledProcessError as error:
+        raise Unavailable(error.stderr.strip().rpartition("\n")[2]) from error

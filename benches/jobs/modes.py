@@ -1,0 +1,101 @@
+"""The modes in which a job runs with part of its memory local. Each sets up what it needs, and removes it again."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+from benches.far.memory_limit import charged_for, control_group, limit_file, throttled_disk
+from benches.far.suite import two_lenders
+from benches.far.swap import file_area, swapped_to, zswap, zswap_pool_bytes
+from benches.jobs.sampled_run import Launch
+from benches.links import network
+from benches.links.lender import lenders
+from weft.model.constants import MIB
+
+_ROUND_TRIP_MS = 0.5
+# The baseline of a general-purpose cloud volume, such as AWS gp3.
+_CLOUD_IOPS, _CLOUD_BYTES_PER_S = 3_000, 125_000_000
+_ZSWAP_PERCENT = 20
+"""The kernel's default size of the pool, here as a share of the local memory."""
+
+
+@dataclass(frozen=True)
+class Setup:
+    """What a mode needs to know of a run."""
+
+    folder: Path
+    weft: Sequence[str]
+    local_bytes: int
+    peak_bytes: int
+
+    @property
+    def remote_mib(self) -> int:
+        """Enough for all of the job's memory, which an allocator other than its own may use less densely."""
+        return self.peak_bytes * 3 // 2 // MIB + 64
+
+
+def allowed_bytes(local_bytes: int) -> int:
+    """The most anonymous resident memory that `weft run` may use."""
+    return local_bytes * 11 // 10 + 64 * MIB
+
+
+@contextmanager
+def _weft(setup: Setup, *, has_delay: bool = False, has_tier: bool = True, is_capped: bool = False) -> Iterator[Launch]:
+    sizes = ("--local", str(setup.local_bytes), "--remote", f"{setup.remote_mib}MiB")
+    supervisor, groups = [*setup.weft, "run", "--library", *sizes, "--"], []
+    lent_mib = setup.remote_mib // 2 + 16
+    with ExitStack() as stack:
+        if has_delay:
+            stack.enter_context(network.link(_ROUND_TRIP_MS / 2))
+            environment = stack.enter_context(lenders(lent_mib, count=2)) | {"WEFT_TRANSPORT": "tcp"}
+            supervisor = network.on(network.BORROWER, *supervisor)
+        else:
+            environment = stack.enter_context(two_lenders(lent_mib))
+        if is_capped:
+            groups.append(stack.enter_context(control_group()))
+            limit_file(groups[0]).write_text(str(allowed_bytes(setup.local_bytes)))
+        yield Launch(supervisor, environment | ({} if has_tier else {"WEFT_COMPRESSED_TIER": "off"}), groups)
+
+
+@contextmanager
+def _swap_file(setup: Setup, pool_bytes: int = 0) -> Iterator[Launch]:
+    with (
+        control_group() as group,
+        zswap(group, pool_bytes),
+        file_area(setup.folder / "swap", setup.remote_mib * MIB) as area,
+        swapped_to(area),
+    ):
+        limit_file(group).write_text(str(setup.local_bytes))
+        yield Launch(groups=[group])
+
+
+@contextmanager
+def _zswap(setup: Setup) -> Iterator[Launch]:
+    with _swap_file(setup, setup.local_bytes * _ZSWAP_PERCENT // 100) as launch, ExitStack() as stack:
+        # Version 2 charges the pool by itself.
+        if not (launch.groups[0] / "memory.zswap.max").exists():
+            stack.enter_context(charged_for(launch.groups[0], setup.local_bytes, zswap_pool_bytes))
+        yield launch
+
+
+@contextmanager
+def _cloud_disk(setup: Setup) -> Iterator[Launch]:
+    with (
+        _swap_file(setup) as launch,
+        throttled_disk(launch.groups[0], setup.folder, _CLOUD_BYTES_PER_S, _CLOUD_IOPS) as group,
+    ):
+        yield replace(launch, groups=[*launch.groups, group])
+
+
+Mode = Callable[[Setup], AbstractContextManager[Launch]]
+WEFT_MODES: dict[str, Mode] = {
+    "loopback": _weft,
+    "loopback-no-tier": partial(_weft, has_tier=False),
+    "loopback-capped": partial(_weft, is_capped=True),
+    "link": partial(_weft, has_delay=True),
+    "link-no-tier": partial(_weft, has_delay=True, has_tier=False),
+}
+MODES: dict[str, Mode] = WEFT_MODES | {"swap-file": _swap_file, "zswap": _zswap, "cloud-disk": _cloud_disk}
+DEFAULT_MODES = ("loopback", "link", "swap-file", "zswap", "cloud-disk")

@@ -1,0 +1,103 @@
+"""Runs a command once: times it, digests its output, and samples its anonymous resident memory."""
+
+import hashlib
+import os
+import select
+import signal
+import subprocess
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from benches.jobs.catalogue import THREAD_SETTINGS
+
+SAMPLE_S = 0.05
+TIMED_OUT = "timed out"
+
+
+@dataclass(frozen=True)
+class Launch:
+    """How to start a job."""
+
+    supervisor: Sequence[str] = ()
+    """The command that starts it, such as `weft run`. Its own process is not sampled."""
+    environment: Mapping[str, str] = field(default_factory=dict)
+    groups: Sequence[Path] = ()
+    """The cgroups that it runs in."""
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """One run. `failure` is empty if it exited with status 0."""
+
+    seconds: float
+    peak_bytes: int
+    digest: str
+    failure: str
+    messages: str
+
+
+def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s: float) -> Outcome:
+    """Run the command in `folder`, and kill it with all of its processes after `timeout_s`."""
+
+    def enter_groups() -> None:
+        for group in launch.groups:
+            (group / "cgroup.procs").write_text(str(os.getpid()))
+
+    with (folder / "output").open("wb") as output, (folder / "messages").open("wb") as messages:
+        began_s, peak_bytes, has_exited = time.monotonic(), 0, False
+        process = subprocess.Popen(
+            [*launch.supervisor, *command],
+            cwd=folder,
+            env=os.environ | THREAD_SETTINGS | dict(launch.environment),
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=messages,
+            preexec_fn=enter_groups,
+        )
+        exited = os.pidfd_open(process.pid)
+        try:
+            while not has_exited and time.monotonic() - began_s < timeout_s:
+                sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]
+                peak_bytes = max(peak_bytes, sum(map(_anonymous_bytes, sampled)))
+                has_exited = bool(select.select([exited], [], [], SAMPLE_S)[0])
+            seconds = time.monotonic() - began_s
+        finally:
+            os.close(exited)
+            for member in reversed(_process_tree(process.pid)):
+                with suppress(ProcessLookupError):
+                    os.kill(member, signal.SIGKILL)
+            status = process.wait(timeout_s + 60)
+    return Outcome(
+        seconds=seconds,
+        peak_bytes=peak_bytes,
+        digest=hashlib.sha256((folder / "output").read_bytes()).hexdigest(),
+        failure=_described(status) if has_exited else TIMED_OUT,
+        messages=(folder / "messages").read_text(errors="replace")[-4000:],
+    )
+
+
+def _described(status: int) -> str:
+    if status in (-signal.SIGKILL, 128 + signal.SIGKILL):
+        return "killed"
+    return f"exit status {status}" if status else ""
+
+
+def _process_tree(root: int) -> list[int]:
+    """A process and its descendants, parents first."""
+    members = [root]
+    for member in members:
+        with suppress(OSError):
+            for thread in Path(f"/proc/{member}/task").iterdir():
+                with suppress(OSError):
+                    members.extend(int(child) for child in (thread / "children").read_text().split())
+    return members
+
+
+def _anonymous_bytes(process: int) -> int:
+    """0 for a process that has exited."""
+    with suppress(OSError, IndexError):
+        return int(Path(f"/proc/{process}/status").read_text().partition("RssAnon:")[2].split()[0]) << 10
+    return 0

@@ -1,0 +1,42 @@
+"""How `make bench-jobs` judges its runs."""
+
+import sys
+from pathlib import Path
+
+import pytest
+from benches.jobs.catalogue import ANALYTICS
+from benches.jobs.results import OVER_BUDGET, WRONG_OUTPUT, Result, mean_lines
+from benches.jobs.sampled_run import TIMED_OUT, Launch, Outcome, run_sampled
+
+MIB = 1 << 20
+
+
+def result(mode: str, peak_mib: int = 100, digest: str = "right", failure: str = "", job: str = "duckdb") -> Result:
+    ordinary = Outcome(1.0, 200 * MIB, "right", "", "")
+    return Result(job, mode, 50, 100 * MIB, [ordinary], [Outcome(2.0, peak_mib * MIB, digest, failure, "")])
+
+
+@pytest.mark.parametrize(
+    ("judged", "remarks", "is_missed"),
+    [
+        (result("loopback", peak_mib=174), [], False),
+        (result("loopback", peak_mib=175), [OVER_BUDGET], True),
+        (result("link", digest="", failure=TIMED_OUT), [TIMED_OUT], True),
+        (result("swap-file", digest="", failure="killed"), ["killed"], False),
+        (result("zswap", digest="other"), [WRONG_OUTPUT], True),
+    ],
+)
+def test_row_is_flagged(judged: Result, remarks: list[str], is_missed: bool) -> None:
+    assert (judged.remarks, judged.is_missed) == (remarks, is_missed)
+
+
+def test_mean_needs_every_job_to_finish() -> None:
+    finished = [result("loopback", job=job) for job in ANALYTICS]
+    assert [line.split()[-1] for line in mean_lines(finished)] == ["2.00"]
+    assert mean_lines([*finished[1:], result("loopback", job=ANALYTICS[0], failure="killed")]) == []
+
+
+@pytest.mark.process
+def test_job_is_killed_at_its_timeout(tmp_path: Path) -> None:
+    endless = [sys.executable, "-c", "import signal; signal.pause()"]
+    assert run_sampled(endless, tmp_path, Launch(), timeout_s=0.1).failure == TIMED_OUT
