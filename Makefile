@@ -14,7 +14,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
 # `dev` compiles sooner, and `release` is what wheels have.
 PROFILE := dev
-wheel bench bench-peers bench-caches: PROFILE := release
+wheel bench bench-peers bench-caches bench-jobs: PROFILE := release
 # Tests start hundreds of processes; each would compile Weft anew where the environment forbids to keep what it compiled.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.
@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-install test-programs test-files test-rdma test-gpu check sim chaos bench bench-peers bench-caches scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-install test-programs test-files test-rdma test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -274,6 +274,13 @@ test-rdma: build $(BUILD)/guests $(BUILD)/verbs  ## real verbs in guests whose k
 	@$(PYTHON) -m compileall -q python/weft $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
 	@$(PYTHON) -m tests.hardware.rdma_guests $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
 
+$(BUILD)/modules:
+	@$(call NEED,command -v depmod,kmod,zswap)
+
+test-zswap: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules  ## weft run --swap with and without zswap, in a guest with cgroup v2
+	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
+
 # Without a GPU, everything but the kernel's hardware tests runs on a double of CUDA's driver.
 test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU where there is one
 	@if $(PYTHON) -c 'import ctypes, sys; sys.exit(ctypes.CDLL("libcuda.so.1").cuInit(0))' 2>/dev/null; \
@@ -312,6 +319,18 @@ bench-peers: build $(BUILD)/tools floors  ## Weft beside NIXL, Mooncake, redis a
 
 bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
 	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(MODELS)/bin/lmcache
+
+$(BUILD)/jobs/made: benches/jobs/requirements.txt $(BUILD)/CURDIR | $(BUILD)/installed
+	@echo "weft: making an environment with the programs of the benchmark"
+	@rm -rf $(BUILD)/jobs && $(PYTHON) -m venv $(BUILD)/jobs
+	@$(BUILD)/jobs/bin/python -m pip install --quiet --disable-pip-version-check -r benches/jobs/requirements.txt
+	@touch $@
+
+$(BUILD)/minimap2:
+	@$(call NEED,command -v minimap2,minimap2,real jobs)
+
+bench-jobs: build $(BUILD)/tools $(BUILD)/minimap2 $(if $(JOBS_PYTHON),,$(BUILD)/jobs/made)  ## real programs of gigabytes under weft run and with swap, as root; OPTIONS="--jobs duckdb --modes loopback" selects
+	@$(PYTHON) -m benches.jobs --python $(or $(JOBS_PYTHON),$(BUILD)/jobs/bin/python) $(OPTIONS)
 
 scale: build $(BUILD)/tools  ## what ten times the nodes, objects, regions, events, adverts and peers cost; fails past twelve times
 	@$(PYTHON) -m benches.scale $(SUBJECTS)

@@ -41,6 +41,11 @@ done
 """
 
 
+def uses_kvm() -> bool:
+    """Whether guests get real CPUs. `WEFT_BENCH_KVM=off` is for nested hypervisors whose KVM cannot boot them."""
+    return os.environ.get("WEFT_BENCH_KVM") != "off" and os.access("/dev/kvm", os.R_OK | os.W_OK)
+
+
 def start_guest(
     script: str, folder: Path, *, modules: Sequence[str], cpus: int, memory_mib: int, qemu_flags: Sequence[str] = ()
 ) -> "subprocess.Popen[str]":
@@ -61,7 +66,7 @@ def start_guest(
     init = _INIT.format(folders=shlex.join(map(str, shared)), job=shlex.quote(job))
     root = _pack_root(folder, init, _load_order(tree, release, [*_MODULES, *modules]))
     # With a thread for each CPU, QEMU 7.2 can run code that the kernel has just patched away, and the guest panics.
-    accelerator = "kvm" if os.access("/dev/kvm", os.R_OK | os.W_OK) else "tcg,thread=single"
+    accelerator = "kvm" if uses_kvm() else "tcg,thread=single"
     command = [
         "qemu-system-x86_64", "-accel", accelerator, "-cpu", "max", "-smp", str(cpus),
         "-m", str(memory_mib), "-nographic", "-no-reboot", "-nodefaults", "-serial", "stdio", *qemu_flags,

@@ -49,6 +49,9 @@ def test_reasons_for_no_swapping_are_named(tmp_path: Path) -> None:
     (group / "cgroup.controllers").touch()
     assert find_swap_limit(group, "60") is None
     assert "vm.swappiness is 0" in str(find_swap_limit(group, "0"))
+    (group / "memory.zswap.writeback").write_text("0\n")
+    assert find_swap_limit(group, "60") is None
+    assert "memory.zswap.writeback is 0" in str(find_swap_limit(group, "60", has_zswap=True))
     (tmp_path / "user" / "memory.swap.max").write_text("0\n")
     assert "user/memory.swap.max is 0" in str(find_swap_limit(group, "60"))
 

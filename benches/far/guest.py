@@ -1,4 +1,4 @@
-"""Runs a command in a guest whose kernel has zram: `python -m benches.far.guest -- COMMAND`.
+"""Runs a command in a guest whose kernel has zram, zswap and cgroup v2: `python -m benches.far.guest -- COMMAND`.
 
 Without /dev/kvm the guest has one emulated CPU, whose clock counts instructions. Other load does not disturb that
 clock, but caches and switches to the kernel cost nothing on it.
@@ -12,10 +12,11 @@ import tempfile
 import threading
 from pathlib import Path
 
-from benches.emulated_machine import ENDED, start_guest
+from benches.emulated_machine import ENDED, start_guest, uses_kvm
 
 MEMORY_MIB = 2048
 GUEST_S_MAX = 3600
+_MODULES = ("zram", "loop", "fuse", "lzo")
 # Without ERMS, a copy counts by words and not by bytes.
 _COUNTING = ("-icount", "shift=0", "-cpu", "max,-erms,-fsrm")
 
@@ -30,11 +31,11 @@ def main() -> int:
         [sys.executable, "-c", "import weft.agent.__main__, weft.cli.run.command, weft.coordinator.__main__"],
         ["env", *settings, "WEFT_BENCH_OUT=/tmp", *parser.parse_args().command],
     ]
-    cpus, flags = (2, ()) if os.access("/dev/kvm", os.R_OK | os.W_OK) else (1, _COUNTING)
+    cpus, flags = (2, ()) if uses_kvm() else (1, _COUNTING)
     script, status = "\n".join(map(shlex.join, steps)), 1
     with (
         tempfile.TemporaryDirectory() as name,
-        start_guest(script, Path(name), modules=["zram"], cpus=cpus, memory_mib=MEMORY_MIB, qemu_flags=flags) as guest,
+        start_guest(script, Path(name), modules=_MODULES, cpus=cpus, memory_mib=MEMORY_MIB, qemu_flags=flags) as guest,
     ):
         deadline = threading.Timer(GUEST_S_MAX, guest.kill)
         deadline.start()

@@ -35,14 +35,14 @@ class ControlGroup:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
 
-    def make(self, limit_bytes: int) -> None:
-        """Create it. Raises OSError if this process may not."""
+    def make(self, limit_bytes: int, zswap_bytes: int = 0) -> None:
+        """Create it. In version 2, zswap may use `zswap_bytes` of the limit. Raises OSError if this process may not."""
         self.folder.mkdir()
         self.limit(limit_bytes)
         if self._is_version_2:
             if (self.folder / "memory.zswap.max").exists():
-                # Otherwise the pages that leave would stay on this machine, compressed.
-                self._write("memory.zswap.max", 0)
+                # An unlimited pool would grow until it fills the group, and nothing would reach the swap area.
+                self._write("memory.zswap.max", zswap_bytes)
         else:
             # A group that reaches its limit waits until pages have left.
             self._write("memory.oom_control", 1)
@@ -157,7 +157,7 @@ def parent_group(own: str, mounts: str) -> Path:
     raise NotSupported("this kernel has no control groups that limit memory")
 
 
-def find_swap_limit(group: Path, swappiness: str) -> str | None:
+def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) -> str | None:
     """What keeps the kernel from swapping the pages of a group of version 2, with the remedy; None if nothing does."""
     if not (group / "cgroup.controllers").exists():
         return None
@@ -167,6 +167,9 @@ def find_swap_limit(group: Path, swappiness: str) -> str | None:
         limit = folder / "memory.swap.max"
         if limit.exists() and limit.read_text().strip() == "0":
             return f"{limit} is 0, so nothing below it is swapped; `echo max >{limit}` allows it"
+        writeback = folder / "memory.zswap.writeback"
+        if has_zswap and _words(writeback) == ["0"]:
+            return f"{writeback} is 0, so no page below it reaches a swap area; `echo 1 >{writeback}` allows it"
     return None
 
 

@@ -11,12 +11,13 @@ _SET_IO_FLUSHER: Final = 57
 _NEVER_KILLED: Final = "-1000"
 
 
-def write_pages_out() -> None:
+def write_pages_out() -> bool:
     """Tell the kernel that this process writes pages out, so that its own allocations never wait for that.
 
-    Holds for this thread and for those that it starts from now on.
+    Holds for this thread and for those that it starts from now on, and for child processes. Returns False if the
+    kernel refuses, which it does without CAP_SYS_RESOURCE.
     """
-    ctypes.CDLL(None).prctl(_SET_IO_FLUSHER, 1, 0, 0, 0)
+    return bool(ctypes.CDLL(None).prctl(_SET_IO_FLUSHER, *map(ctypes.c_ulong, (1, 0, 0, 0))) == 0)
 
 
 def stay_in_memory() -> None:

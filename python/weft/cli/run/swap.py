@@ -20,6 +20,7 @@ from weft.cli.run.helper_processes import Setting
 from weft.cli.run.leftovers import FOLDER, remove_leftovers
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.swap_keeper import OUTGROWN, READY
+from weft.cli.run.zswap import is_zswap_enabled
 from weft.model.errors import NotSupported
 from weft.runtime.privileges import may_administer
 
@@ -46,7 +47,7 @@ def find_swap_obstacle() -> str | None:
         return str(error)
     if not os.access(parent, os.W_OK) or _is_read_only(parent):
         return f"no control group can be made in {parent}; containers need `--privileged`"
-    return find_swap_limit(parent, Path("/proc/sys/vm/swappiness").read_text())
+    return find_swap_limit(parent, Path("/proc/sys/vm/swappiness").read_text(), has_zswap=is_zswap_enabled())
 
 
 def run_by_swap(coordinator: str, region: str, command: Sequence[str], sizes: Sizes) -> int:

@@ -17,7 +17,7 @@ from weft.cli.run import swap_area
 from weft.cli.run.control_group import ControlGroup
 from weft.cli.run.helper_processes import SWAP_FILE, Setting
 from weft.cli.run.leftovers import remove_leftovers
-from weft.cli.run.locked_memory import stay_in_memory, write_pages_out
+from weft.cli.run.locked_memory import stay_in_memory
 from weft.client import connect
 from weft.client.mount.errors_and_attributes import Entry
 from weft.dataplane import FaultStats, Mount, RegionFile
@@ -78,7 +78,6 @@ def serve(setting: Setting) -> int:
     """Serve the file until standard input ends. Returns the exit status."""
     if not sys.stdin.readline():
         return 0
-    write_pages_out()
     ended = threading.Event()
     threading.Thread(target=_await_end, args=(ended,), daemon=True).start()
     with connect(setting.coordinator, holder=setting.holder) as cluster:

@@ -18,6 +18,7 @@ from weft.cli.run.control_group import ControlGroup
 from weft.cli.run.helper_processes import SWAP_FILE, Setting
 from weft.cli.run.leftovers import alone, delete_region, described, remove_leftovers
 from weft.cli.run.locked_memory import stay_in_memory, write_pages_out
+from weft.cli.run.zswap import zswap_limit_bytes
 from weft.model.sizes import format_size
 
 READY: Final = "ready"
@@ -27,6 +28,10 @@ _SERVER_ENDS_S: Final = 90.0
 # How often to look whether a program needs too much memory, where the kernel does not report it: control groups of
 # version 2 only slow the program down.
 _LOOKED_S: Final = 1.0
+_NO_FLUSHER: Final = (
+    "weft: swapping can deadlock if this whole machine runs out of memory, because the kernel refused "
+    "PR_SET_IO_FLUSHER; grant CAP_SYS_RESOURCE to prevent that"
+)
 
 
 def keep(setting: Setting) -> int:
@@ -44,6 +49,9 @@ def keep(setting: Setting) -> int:
 
 
 def _keep(setting: Setting) -> int:
+    # The file server inherits this.
+    if not (is_flusher := write_pages_out()):
+        print(_NO_FLUSHER, file=sys.stderr, flush=True)  # noqa: T201
     with _file_server(setting) as server, described(setting):
         assert server.stdin is not None, "it is a pipe"
         assert server.stdout is not None, "it is a pipe"
@@ -53,7 +61,7 @@ def _keep(setting: Setting) -> int:
             print(answer or "the process that serves the program's memory has ended", flush=True)  # noqa: T201
             return 1
         group = ControlGroup(Path(setting.group))
-        group.make(setting.local_bytes)
+        group.make(setting.local_bytes, zswap_limit_bytes(setting.local_bytes) if is_flusher else 0)
         swap_area.begin(setting.mount_folder / SWAP_FILE)
         shortage = group.watch()
         print(READY, flush=True)  # noqa: T201 - `weft run` waits for it
@@ -93,7 +101,6 @@ def _file_server(setting: Setting) -> Iterator[subprocess.Popen[str]]:
 
 def main() -> int:
     """Keep the memory that the setting on the command line describes."""
-    write_pages_out()
     stay_in_memory()
     # Ctrl-C in the terminal is for the program, and so is the end of the terminal.
     for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
