@@ -139,7 +139,7 @@ class PlanRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class ConfirmRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Mark a planned region as ready: every extent is backed by memory."""
+    """Mark a planned region as ready: every extent is reserved."""
 
     region_id: RegionId
 

@@ -147,7 +147,7 @@ class RegionPlanned(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fals
 
 
 class RegionReady(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
-    """Every extent is backed by memory."""
+    """Every extent is reserved on its lender."""
 
     region_id: RegionId
 
