@@ -19,7 +19,7 @@ use rustix::mm::{
 };
 use smallvec::SmallVec;
 
-use crate::promised_memory::unpromised_memory;
+use crate::memory_left_for_others;
 use crate::scratch_file::ScratchFile;
 use crate::write_errors::WriteErrors;
 
@@ -313,7 +313,7 @@ pub fn prefetch(spans: &[Span]) {
 
 /// Memory allocated in one call: little enough to finish between two signals of a profiler. Until a part is mapped,
 /// it looks like another program's memory, so it is also too little to make extents spill.
-pub(crate) const BACK_BYTES: usize = 4 << 20;
+const BACK_BYTES: usize = 4 << 20;
 /// What is available is read again after so much, because other programs may take memory meanwhile.
 pub(crate) const CHECK_BYTES: usize = 32 << 20;
 
@@ -533,10 +533,10 @@ impl Mapping {
     }
 }
 
-/// Refuses to allocate more than is available and not promised. The kernel would not refuse, but allocate page after
-/// page until it has to kill a process.
+/// Refuses to allocate more than is available. The kernel would not refuse, but allocate page after page until it has to
+/// kill a process.
 fn check_available(len: usize) -> io::Result<()> {
-    match unpromised_memory() {
+    match memory_left_for_others::memory(Path::new("/")) {
         Some(memory) if len as u64 > memory.available => Err(io::ErrorKind::OutOfMemory.into()),
         _ => Ok(()),
     }

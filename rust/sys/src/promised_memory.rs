@@ -17,9 +17,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::lock::MutexExt;
-use crate::memory::{BACK_BYTES, CHECK_BYTES, Span, kernel_page_bytes};
+use crate::memory::{CHECK_BYTES, Span, kernel_page_bytes};
 use crate::memory_left_for_others::{Memory, memory};
 
+/// What is backed in one call. Other threads that map or unmap memory wait for that long: about half a millisecond.
+const STEP_BYTES: usize = 512 << 10;
 /// How long the thread pauses while memory is short. No writer waits for it.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -131,7 +133,7 @@ impl Progress {
     fn step(&self) -> io::Result<()> {
         let _stepping = self.stepping.lock_unpoisoned();
         let start = self.backed.load(Ordering::Relaxed);
-        let len = self.end.load(Ordering::Relaxed).saturating_sub(start).min(BACK_BYTES);
+        let len = self.end.load(Ordering::Relaxed).saturating_sub(start).min(STEP_BYTES);
         if len > 0 {
             self.span.part(start, len).expect("inside the promise").allocate()?;
             self.backed.store(start + len, Ordering::Relaxed);
@@ -160,7 +162,7 @@ fn back_all() {
     let mut allowed_steps = 0;
     while let Some(progress) = next_turn() {
         if allowed_steps == 0 && unpromised_memory().is_none_or(|memory| memory.available > 0) {
-            allowed_steps = CHECK_BYTES / BACK_BYTES;
+            allowed_steps = CHECK_BYTES / STEP_BYTES;
         }
         if allowed_steps > 0 && progress.step().is_ok() {
             allowed_steps -= 1;

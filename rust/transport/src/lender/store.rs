@@ -188,6 +188,9 @@ impl Store {
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
     fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
+        if unpromised_memory().is_some_and(|memory| len as u64 > memory.available) {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         if self.spiller.read_unpoisoned().is_some() {
             return LentMemory::spillable("weft-extent", len, content, self.backing(len as u64, true));
         }
