@@ -15,7 +15,7 @@ def test_stalls_are_judged_over_a_whole_window() -> None:
 
 def test_advice_has_headroom_above_the_peak() -> None:
     assert describe_stalls("sort", 0.7, "the last 30 s", 400 * MIB, 1000 * MIB) == (
-        "sort was stalled on memory for 70% of the last 30 s. The job's peak was 400 MiB, and `--local 500MiB` would "
-        "keep all of it local"
+        "sort was stalled on memory for 70% of the last 30 s. The job's peak was 400.0 MiB, and `--local 500MiB` "
+        "would keep all of it local"
     )
-    assert describe_stalls("sort", 0.7, "its 2 s", 40 * MIB, 30 * MIB).endswith("but this machine has 30 MiB free")
+    assert describe_stalls("sort", 0.7, "its 2 s", 40 * MIB, 30 * MIB).endswith("but this machine has 30.0 MiB free")

@@ -42,7 +42,8 @@ def run(pool, *arguments):
     ["reuse", pytest.param("child-reads", marks=needs_root), pytest.param("child-writes", marks=needs_root)],
 )
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
-    [peak_mib] = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
+    *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
+    assert warnings == []
     # Without the limit it is 192. The rest is for the library, and for a busy machine that notices the first fill late.
     assert int(peak_mib) <= 48 + 40
 

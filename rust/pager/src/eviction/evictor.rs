@@ -18,7 +18,7 @@
 //!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]).
 //! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
 //! * Which pages are compressed instead of sent? See [`crate::compressed`].
-//! * What if a forked child shares the page? It leaves in a later round, once this process has a copy of its own.
+//! * What if a forked child shares the page? It leaves once this process has a copy of its own.
 
 use std::cell::{Cell, RefCell};
 use std::io;

@@ -137,10 +137,16 @@ impl Evictor {
             let mut victim = Victim { block, pages: here, known: 0, unwritten: 0, sums: [0; BLOCK_PAGES as usize] };
             self.compare(local, &mut victim, &tracked)?;
             let fits = self.tier_has_room(local, compressing);
-            let left = self.take_out(local, round.staging, victim, round.sends || round.compresses_changes && fits)?;
+            let takes_changes = round.sends || round.compresses_changes && fits;
+            let mut left = self.take_out(local, round.staging, &victim, takes_changes)?;
             let stayed = self.target.share().bits(block) & here;
             if stayed != 0 && self.target.children().began() {
                 self.unshare(block, stayed);
+                // After a fork no page moves at first, and the evictor would seem stuck until it has tried them all.
+                if left.pages == 0 {
+                    self.release_staged(round, &[(left, 0)], 0, false);
+                    left = self.take_out(local, round.staging, &victim, takes_changes)?;
+                }
             }
             if round.retries && self.target.share().bits(block) != 0 {
                 // Some pages are pinned for now, have just arrived, or wait for room.

@@ -45,7 +45,7 @@ impl Evictor {
         &self,
         local: &LocalMemory,
         staging: &Staging,
-        mut victim: Victim,
+        victim: &Victim,
         sends: bool,
     ) -> io::Result<Staged> {
         let (block, place) = (victim.block, staging.place()?);
@@ -77,12 +77,12 @@ impl Evictor {
             self.target.share().remove(block, moved);
             (moved, unwritten)
         };
-        let mut known = 0;
+        let (mut known, mut sums) = (0, victim.sums);
         local.home_checksums.take(first, moved, |index, sum| {
-            victim.sums[index as usize] = sum;
+            sums[index as usize] = sum;
             known |= 1 << index;
         });
-        let is_unchanged = |index: &u32| staging.checksum(staging.page(place, *index)) == victim.sums[*index as usize];
+        let is_unchanged = |index: &u32| staging.checksum(staging.page(place, *index)) == sums[*index as usize];
         let unchanged =
             bits_of(moved & (known | unwritten)).filter(is_unchanged).fold(0, |bits, index| bits | 1 << index);
         let changed = moved & !unchanged;

@@ -21,8 +21,8 @@ use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::storing::PrivateSink;
 
-/// Pages in one step: 4 MiB, so that the round trips hardly count.
-const STEP_PAGES: u64 = 1024;
+/// Pages in one step: 1 MiB. Its buffers are outside the budget.
+const STEP_PAGES: u64 = 256;
 
 impl PrivateSink {
     /// See [`PageSink::repack`](crate::page_source::PageSink::repack).
