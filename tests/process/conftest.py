@@ -143,8 +143,9 @@ def run_command(url: str, secret: str, *arguments: str) -> Result:
 
 
 def lines_of_program(child: Child) -> list[str]:
-    """What a program under `weft run` printed. The lenders of these tests are on its own machine, and that is said."""
-    return [line for line in child.lines if not line.startswith("weft: no other machine lends memory")]
+    """What a program under `weft run` printed, without the warnings about the machine that runs these tests."""
+    warnings = ("weft: no other machine lends memory", "weft: swapping can deadlock")
+    return [line for line in child.lines if not line.startswith(warnings)]
 
 
 @pytest.fixture(scope="package", autouse=True)
