@@ -55,7 +55,12 @@ def grow(pool: Pool, what: str, *before: str) -> Child:
     ],
 )
 def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
-    child = grow(pool, what, "--remote", "120MiB")
+    remote = "120MiB"
+    if what in ("fork", "fork_after_threads", "grow_in_child"):
+        # The children's memory is remote too.
+        pool.lend("large", 512)
+        remote = "600MiB"
+    child = grow(pool, what, "--remote", remote)
     assert child.wait(WHOLE_S) == 0, child.lines
     assert lines_of_program(child) == ["filled", "whole"]
     wait_until(lambda: not pool.cluster.regions())

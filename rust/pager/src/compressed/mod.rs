@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  window ──evictor──► staging ──entering──► tier ──write_back──► lenders
-//!     ▲                   └── pages that do not compress ───────────▲ │
+//!     ▲                   └── pages for which it does not pay ──────▲ │
 //!     └────────────────restoring─────────────┘                        │
 //!     └────────────────────────────────── fetched ────────────────────┘
 //! ```
