@@ -39,7 +39,7 @@ def run(pool, *arguments):
 
 @pytest.mark.parametrize(
     "habit",
-    ["reuse", pytest.param("child-reads", marks=needs_root), pytest.param("child-writes", marks=needs_root)],
+    ["reuse", *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "has-hole"))],
 )
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
     *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
@@ -60,6 +60,11 @@ def test_child_may_rely_on_having_one_thread(pool, spender, habit):
 def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
     lines = run(pool, "--local", "16MiB", "--remote", "64MiB", "--", spender, "child-writes", "64")
     assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
+
+
+def test_limit_above_the_memory_of_the_machine_is_lowered(pool):
+    [warning] = run(pool, "--local", "512TiB", "--", "true")
+    assert re.fullmatch(r"weft: --local is 512.0 TiB, but this machine or cgroup has .*; using .*", warning)
 
 
 def test_advised_limit_holds_the_program(pool, spender):

@@ -63,8 +63,14 @@ impl PageReply {
     }
 }
 
-/// Performs reads through a channel, and returns whether all succeeded. Zero pages are filled in.
-pub type ReadAll<'a> = &'a dyn Fn(Box<dyn PageChannel>, Vec<PageRead>) -> bool;
+/// What [`PageSink::repack`] needs of the window.
+pub trait Repacked {
+    /// Performs reads through a channel, and returns whether all succeeded. Zero pages are filled in.
+    fn read(&self, channel: Box<dyn PageChannel>, reads: Vec<PageRead>) -> bool;
+
+    /// Marks the reads of these pages that are in flight as stale.
+    fn invalidate(&self, pages: Vec<Range<u64>>);
+}
 
 /// The id of a read, and how it ended.
 pub type Completion = (u64, Result<PageReply, FetchError>);
@@ -193,13 +199,16 @@ pub trait PageSink: Send {
         None
     }
 
-    /// If room runs out, frees some by compressing pages that were written uncompressed, which it has to `read`.
-    /// Returns those pages: reads of them that are in flight must be marked as stale before the next write. `None` if there is
-    /// nothing to do, or it failed.
-    fn repack(&mut self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
-        let _ = (read, deadline);
-        None
+    /// If room runs out, frees some by compressing pages that were written uncompressed. Returns whether there was work to do;
+    /// `None` if it failed.
+    fn repack(&mut self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
+        let _ = (window, deadline);
+        Some(false)
     }
+
+    /// A [`write_unflushed`](Self::write_unflushed) follows. Pages that the program drops from now on must not be found with
+    /// its content.
+    fn expect_write(&self) {}
 
     /// Changed pages may need room soon: asks for it, if there is none, and does not wait.
     fn ask_for_room(&self) {}

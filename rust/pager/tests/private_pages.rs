@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use common::{Home, PAGE, STRETCH_PAGES, Sink, Source, available, await_that, options, page_of, soon, touch};
-use weft_pager::page_source::{Completion, PageChannel, PageRead, PageSource};
+use weft_pager::page_source::{Completion, PageChannel, PageRead, PageSink, PageSource};
 use weft_pager::{BlockingReader, Reactor};
 use weft_pager::{
     LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, PrivateSink, PrivateSource, Readahead, RegionMode,
 };
-use weft_sys::memory::Mapping;
+use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
 
 const PAGES: u64 = 32768;
@@ -179,6 +179,20 @@ fn pages_that_bypassed_the_tier_are_compressed_when_room_runs_out() {
         page_of(&private.pager, page).copy_to(&mut found);
         assert!(found == content(page), "page {page}");
     }
+}
+
+#[test]
+fn page_that_is_dropped_during_its_write_gets_no_slot() {
+    let pages = PrivatePages::new(Arc::new(Source(Home::written(PAGES))), PAGES);
+    let place = Home::fresh(STRETCH_PAGES);
+    pages.add_place(Arc::new(Source(Arc::clone(&place))), Box::new(Sink(place)), STRETCH_PAGES);
+    let (source, mut sink) = (PrivateSource(Arc::clone(&pages)), PrivateSink(pages));
+    let mut bytes = vec![99; 2 * PAGE];
+    sink.expect_write();
+    source.dropped(5, 6);
+    sink.write_unflushed(&[(5 * PAGE as u64, Span::of_const(&bytes))], soon()).expect("written");
+    BlockingReader::new(source.channel()).expect("a reader").read(5, Span::of(&mut bytes), soon()).expect("read");
+    assert_eq!([bytes[0], bytes[PAGE]], [5, 99]);
 }
 
 #[test]

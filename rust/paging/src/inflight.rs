@@ -118,6 +118,11 @@ impl InFlight {
         })
     }
 
+    /// The pages that began to leave with page `first` as bit 0, and still do.
+    pub fn leaving_from(&self, first: u64) -> u64 {
+        self.leaving.iter().filter(|leaving| leaving.first == first).fold(0, |bits, leaving| bits | leaving.pages)
+    }
+
     /// Calls `each` for every leaving page, with its place and its index there.
     pub fn each_leaving(&self, mut each: impl FnMut(u64, usize, u32)) {
         for leaving in &self.leaving {

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 /// Most runs of pages reported by one call; the list takes sixteen kilobytes of stack.
 const REGIONS_MAX: usize = 512;
 
+const PAGE_IS_WPALLOWED: u64 = 1 << 0;
 const PAGE_IS_WRITTEN: u64 = 1 << 1;
 const PAGE_IS_PRESENT: u64 = 1 << 3;
 const PAGE_IS_SWAPPED: u64 = 1 << 4;
@@ -61,6 +62,20 @@ impl Pagemap {
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
         Ok(Self { file: crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))? })
+    }
+
+    /// Which of the 64 pages from `start` on are present, in memory that a userfaultfd watches for writes, as bits.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn watched(&self, start: u64) -> io::Result<u64> {
+        let (page, mut bits) = (crate::memory::PAGE_BYTES as u64, 0);
+        let mask = PAGE_IS_WPALLOWED | PAGE_IS_PRESENT;
+        let argument = ScanArgument { category_mask: mask, return_mask: mask, ..ScanArgument::default() };
+        self.scan(argument, start, start + 64 * page, |from, to| {
+            bits |= u64::MAX >> (64 - (to - from) / page) << ((from - start) / page);
+        })?;
+        Ok(bits)
     }
 
     /// Which of the 64 pages from `start` on are present and mapped by no other process, as bits.

@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -59,6 +60,18 @@ static void in_child(void (*body)(void)) {
 static void read_first(void) { check(0), check(0); }
 static void read_second(void) { check(1); }
 static void rewrite(void) { fill(1), check(1), in_child(read_second), check(1); }
+/* The child has a hole where the parent has the last pages of the data, and maps other memory there. */
+enum { HOLE = 4 * MIB };
+static char *hole(void) { return (char *)((uintptr_t)(data + mibs * WORDS) & -4096) - HOLE; }
+static void use_hole(void) {
+    int flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED_NOREPLACE;
+    if (syscall(SYS_mmap, hole(), HOLE, PROT_READ | PROT_WRITE, flags, -1, 0) < 0) fail("mmap");
+    memset(hole(), 7, HOLE);
+    mibs -= 5;
+    check(0), check(0);
+    mibs += 5;
+    if (memchr(hole(), 0, HOLE)) fail("a lost page");
+}
 static void enter_namespace(void) {
     if (unshare(CLONE_NEWUSER)) fail("unshare");
 }
@@ -85,6 +98,7 @@ int main(int count, char **arguments) {
     fill(0);
     if (!strcmp(habit, "child-reads")) in_child(read_first);
     if (!strcmp(habit, "child-writes")) in_child(rewrite);
+    if (!strcmp(habit, "child-has-hole")) madvise(hole(), HOLE, MADV_DONTFORK), in_child(use_hole);
     if (!strcmp(habit, "child-unshares")) in_child(enter_namespace);
     if (!strcmp(habit, "thread-forks")) pthread_create(&thread, NULL, fork_and_return, NULL), pthread_join(thread, NULL);
     check(0);

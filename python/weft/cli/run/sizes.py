@@ -2,6 +2,7 @@
 
 from typing import Final
 
+import click
 from msgspec import Struct
 
 from weft.cli.failure import CommandFailed
@@ -50,7 +51,16 @@ def plan_sizes_alone(local: str | None) -> Sizes:
 
 
 def _plan_local(local: str | None) -> int:
-    local_bytes = measure_memory().available_bytes // 2 if local is None else parse_size(local)
+    memory = measure_memory()
+    local_bytes = memory.available_bytes // 2 if local is None else parse_size(local)
+    if local_bytes > memory.total_bytes:
+        # The program would be OOM-killed before its first page is evicted.
+        wanted_bytes, local_bytes = local_bytes, memory.available_bytes * 3 // 4
+        click.echo(
+            f"weft: --local is {format_size(wanted_bytes)}, but this machine or cgroup has "
+            f"{format_size(memory.total_bytes)}; using {format_size(local_bytes)}",
+            err=True,
+        )
     if local_bytes < _LOCAL_BYTES_MIN:
         raise CommandFailed(f"--local is {format_size(local_bytes)}; a program needs {format_size(_LOCAL_BYTES_MIN)}")
     return local_bytes // _PAGE_BYTES * _PAGE_BYTES

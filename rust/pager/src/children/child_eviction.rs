@@ -82,7 +82,7 @@ impl ChildEviction {
             let failure = match faults.link.exists() {
                 true => self.evict(faults, allowed - allowed / 8).err(),
                 false => {
-                    Some("it cannot evict pages, because it was not made by `fork` or has dropped privileges".into())
+                    Some("it cannot evict pages, because it was not made by `fork`, has dropped privileges or has entered a namespace".into())
                 }
             };
             tries -= u64::from(faults.pages.count() >= before);
@@ -105,9 +105,9 @@ impl ChildEviction {
     /// Why modified pages could not be stored. They are back in the child.
     fn evict(&mut self, faults: &mut ChildFaults, wanted: u64) -> Result<(), String> {
         self.content.resize(EVICTED_BLOCKS * BLOCK_BYTES, 0);
-        settle(faults);
         let (mut modified, mut stayed) = (Vec::new(), Vec::new());
         for content in self.content.chunks_exact_mut(BLOCK_BYTES) {
+            settle(faults);
             let is_wanted = faults.pages.count() > wanted;
             let Some((block, each)) = is_wanted.then(|| faults.pages.take_oldest()).flatten() else { break };
             let (mapped, moved) = order(faults, Action::Evict, block, each.pages, content);

@@ -19,13 +19,12 @@ use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::FetchError;
 use crate::children::child_link::ChildLink;
-use crate::children::child_pages::ChildPages;
+use crate::children::child_pages::{ChildBudget, ChildPages};
 use crate::engine::fault_loop::Served;
 use crate::lost_pages::announce;
 use crate::page_bits::first_of;
 use crate::page_hash::checksum_of;
 use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
-use crate::residency::free_room::Budget;
 
 /// Fewest pages that one fault brings. A child that saves a snapshot or collects garbage reads most of its neighbours too.
 const NEIGHBOURS: u32 = 16;
@@ -67,7 +66,7 @@ pub(super) struct ChildFaults {
 impl ChildFaults {
     pub fn new(
         mut child: Child,
-        budget: Arc<Budget>,
+        budget: Arc<ChildBudget>,
         greeting_page: u64,
         waker: Arc<Waker>,
         serve: Box<dyn Fn(Child) + Send>,

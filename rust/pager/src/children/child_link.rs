@@ -3,7 +3,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use weft_sys::clock;
 
 use crate::children::orders::{Action, Greeting, Order};
 use crate::page_bits::runs_of;
@@ -11,17 +13,19 @@ use crate::page_source::PAGE;
 
 /// How long a child may take to show that it runs. Its faults wait meanwhile.
 const PING_PATIENCE: Duration = Duration::from_millis(50);
+/// How long it may take to connect. From another network namespace it never does.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) enum ChildLink {
     /// The child has no such thread, or not yet, or not any more.
     #[default]
     None,
-    Greeted(UnixListener, Greeting),
+    Greeted(UnixListener, Greeting, Instant),
     Connected {
         child: UnixStream,
-        /// Whether a ping is unanswered.
-        is_pinged: bool,
+        /// Whether an answer is outstanding.
+        is_late: bool,
     },
 }
 
@@ -36,7 +40,7 @@ impl ChildLink {
         let Ok(listener) = listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)) else {
             return Vec::new();
         };
-        *self = Self::Greeted(listener, greeting);
+        *self = Self::Greeted(listener, greeting, clock::now());
         words.concat()
     }
 
@@ -45,39 +49,35 @@ impl ChildLink {
         !matches!(self, Self::None)
     }
 
-    /// Whether that thread runs now. Later orders wait for their answers as long as the child lives: one that was abandoned
-    /// could still take pages away. So none is given to a child that is stopped.
+    /// Whether that thread runs now. An order to evict waits for its answer as long as the child lives, because it takes pages
+    /// away even if it is abandoned. So none is given to a child that is stopped.
     pub fn is_ready(&mut self) -> bool {
         self.accept();
-        let Self::Connected { child, is_pinged } = self else { return false };
-        let mut ping = || {
-            if !std::mem::replace(is_pinged, true) {
-                Order { action: Action::Ping, address: 0, pages: 0 }.write(child)?;
-            }
-            child.set_read_timeout(Some(PING_PATIENCE))?;
-            child.read_exact(&mut [0; 8])?;
-            *is_pinged = false;
-            child.set_read_timeout(None)
-        };
-        match ping() {
-            Ok(()) => true,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => false,
-            Err(_) => {
-                *self = Self::None;
-                false
-            }
-        }
+        self.exchange(Order { action: Action::Ping, address: 0, pages: 0 }, &mut []).is_some()
     }
 
-    /// Gives an order, and returns the pages of its answer; none if the thread has ended. The content of evicted pages is
-    /// written to their places in `content`.
+    /// Gives an order, and returns the pages of its answer; none if the thread has ended or is late. The content of evicted
+    /// pages is written to their places in `content`.
     pub fn order(&mut self, order: Order, content: &mut [u8]) -> u64 {
-        let Self::Connected { child, .. } = self else { return 0 };
+        self.exchange(order, content).unwrap_or(0)
+    }
+
+    fn exchange(&mut self, order: Order, content: &mut [u8]) -> Option<u64> {
+        let Self::Connected { child, is_late } = self else { return None };
+        if *is_late && order.action != Action::Ping {
+            return None;
+        }
         let mut exchange = || -> io::Result<u64> {
-            order.write(child)?;
+            // A ping takes the answer that is late for its own.
+            if !*is_late {
+                order.write(child)?;
+            }
             let mut answer = [0; 8];
             if order.action != Action::Unshare {
+                *is_late = true;
+                child.set_read_timeout((order.action != Action::Evict).then_some(PING_PATIENCE))?;
                 child.read_exact(&mut answer)?;
+                *is_late = false;
             }
             let pages = u64::from_ne_bytes(answer) & order.pages;
             for (index, count) in runs_of(pages).filter(|_| order.action == Action::Evict) {
@@ -85,20 +85,26 @@ impl ChildLink {
             }
             Ok(pages)
         };
+        let answer = exchange();
         // The thread ends only between two orders, unless the whole child does.
-        exchange().unwrap_or_else(|_| {
+        if answer.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
             *self = Self::None;
-            0
-        })
+        }
+        answer.ok()
     }
 
     fn accept(&mut self) {
-        let Self::Greeted(listener, greeting) = self else { return };
-        let Ok((mut child, _)) = listener.accept() else { return };
+        let Self::Greeted(listener, greeting, at) = self else { return };
+        let Ok((mut child, _)) = listener.accept() else {
+            if clock::since(*at) > CONNECT_PATIENCE {
+                *self = Self::None;
+            }
+            return;
+        };
         let mut secret = [0; 16];
-        let heard = child.set_read_timeout(Some(20 * PING_PATIENCE)).and_then(|()| child.read_exact(&mut secret));
-        if heard.is_ok() && secret == greeting.secret {
-            *self = Self::Connected { child, is_pinged: false };
+        let heard = child.set_read_timeout(Some(CONNECT_PATIENCE)).and_then(|()| child.read_exact(&mut secret));
+        if heard.and_then(|()| child.set_write_timeout(Some(PING_PATIENCE))).is_ok() && secret == greeting.secret {
+            *self = Self::Connected { child, is_late: false };
         }
     }
 }

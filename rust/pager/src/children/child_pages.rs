@@ -4,12 +4,50 @@
 //! because one of them wrote to it or the parent evicted it. Pages that the child fetches are charged at once.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
+use weft_sys::lock::MutexExt;
 
 use crate::page_bits::bits_of;
 use crate::residency::free_room::Budget;
+
+/// All children together take at most this part of the budget. If they cannot keep to it, the parent still needs the rest.
+const BUDGET_PART: u64 = 2;
+
+/// The children's part of their parent's budget.
+pub(super) struct ChildBudget {
+    budget: Arc<Budget>,
+    /// How many pages they have, and how many of them the budget counts.
+    pages: Mutex<(u64, u64)>,
+}
+
+impl ChildBudget {
+    pub fn new(budget: Arc<Budget>) -> Self {
+        Self { budget, pages: Mutex::default() }
+    }
+
+    /// How many pages they may have together.
+    pub fn limit(&self) -> u64 {
+        self.budget.limit() / BUDGET_PART
+    }
+
+    /// How many they have.
+    pub fn used(&self) -> u64 {
+        self.pages.lock_unpoisoned().0
+    }
+
+    fn change(&self, more: u64, fewer: u64) {
+        let (pages, counted) = &mut *self.pages.lock_unpoisoned();
+        *pages = *pages + more - fewer;
+        let before = std::mem::replace(counted, self.limit().min(*pages));
+        if *counted > before {
+            self.budget.take_always(*counted - before)
+        } else {
+            self.budget.give_back(before - *counted)
+        }
+    }
+}
 
 /// The charged pages of a block.
 pub(super) struct Charged {
@@ -20,7 +58,7 @@ pub(super) struct Charged {
 
 /// The resident pages of one child.
 pub(super) struct ChildPages {
-    budget: Arc<Budget>,
+    budget: Arc<ChildBudget>,
     shared: BTreeMap<u32, u64>,
     charged: BTreeMap<u32, Charged>,
     /// The blocks of `charged`, oldest first.
@@ -32,7 +70,7 @@ pub(super) struct ChildPages {
 
 impl ChildPages {
     /// The pages of a child that shares these with its parent.
-    pub fn new(budget: Arc<Budget>, shared: BTreeMap<u32, u64>) -> Self {
+    pub fn new(budget: Arc<ChildBudget>, shared: BTreeMap<u32, u64>) -> Self {
         Self { budget, shared, charged: BTreeMap::new(), queue: VecDeque::new(), count: 0, next_shared: 0 }
     }
 
@@ -62,7 +100,7 @@ impl ChildPages {
         each.pages |= pages;
         bits_of(pages).for_each(|index| each.sums[index as usize] = sum_of(index));
         self.count += new;
-        self.budget.take_always(new);
+        self.budget.change(new, 0);
     }
 
     /// The child has dropped pages `first..end`.
@@ -76,18 +114,16 @@ impl ChildPages {
         }
     }
 
-    /// The parent exits, and gains nothing by making room for the child any more.
-    pub fn stop_charging(&mut self) {
-        std::mem::replace(&mut self.budget, Arc::new(Budget::new(u64::MAX))).give_back(self.count);
-        self.budget.take_always(self.count);
-    }
-
     /// Removes the block that was charged first. Pages that stay in the child must be charged again.
     pub fn take_oldest(&mut self) -> Option<(u32, Charged)> {
-        let block = self.queue.pop_front()?;
-        let each = self.charged.remove(&block).expect("the queue has each block once");
-        self.uncharge(each.pages);
-        Some((block, each))
+        loop {
+            let block = self.queue.pop_front()?;
+            let each = self.charged.remove(&block).expect("the queue has each block once");
+            if each.pages != 0 {
+                self.uncharge(each.pages);
+                return Some((block, each));
+            }
+        }
     }
 
     /// The next `count` blocks with shared pages. After the last, it begins anew.
@@ -105,13 +141,13 @@ impl ChildPages {
 
     fn uncharge(&mut self, pages: u64) {
         self.count -= u64::from(pages.count_ones());
-        self.budget.give_back(pages.count_ones().into());
+        self.budget.change(0, pages.count_ones().into());
     }
 }
 
 impl Drop for ChildPages {
     fn drop(&mut self) {
-        self.budget.give_back(self.count);
+        self.budget.change(0, self.count);
     }
 }
 
@@ -122,7 +158,7 @@ mod tests {
     #[test]
     fn budget_follows_the_pages_of_a_child() {
         let budget = Arc::new(Budget::new(1000));
-        let mut pages = ChildPages::new(Arc::clone(&budget), [(1, 0b1111), (2, 1)].into());
+        let mut pages = ChildPages::new(Arc::new(ChildBudget::new(Arc::clone(&budget))), [(1, 0b1111), (2, 1)].into());
         pages.charge(5, 0b11, |index| 7 + u64::from(index));
         pages.charge(1, 0b0110, |_| 0);
         assert_eq!((budget.used(), pages.next_shared(1), pages.next_shared(2)), (4, vec![(1, 0b1001)], vec![(2, 1)]));
@@ -130,6 +166,9 @@ mod tests {
         assert_eq!((budget.used(), pages.all()), (3, [(1, 0b1100), (2, 1), (5, 0b11)].into()));
         let (block, oldest) = pages.take_oldest().expect("two blocks are charged");
         assert_eq!((block, oldest.pages, oldest.sums[1], budget.used()), (5, 0b11, 8, 1));
+        pages.dropped(0, 128);
+        (10..30).for_each(|block| pages.charge(block, u64::MAX, |_| 0));
+        assert_eq!((budget.used(), pages.take_oldest().map(|(block, _)| block)), (500, Some(10)));
         drop(pages);
         assert_eq!(budget.used(), 0);
     }

@@ -57,6 +57,8 @@ impl ChildEvictor {
 
     fn obey(&self, Order { action, address, pages }: Order, parent: &mut UnixStream) -> io::Result<()> {
         let address_of = |index: u32| address.wrapping_add(u64::from(index) * PAGE_BYTES);
+        // The parent does not know of memory that was kept from this child (`MADV_DONTFORK`). Anything may be mapped there now.
+        let pages = if pages == 0 { 0 } else { pages & self.pagemap.watched(address)? };
         match action {
             Action::Ping => parent.write_all(&0_u64.to_ne_bytes()),
             Action::FindExclusive => parent.write_all(&(self.pagemap.exclusive(address)? & pages).to_ne_bytes()),

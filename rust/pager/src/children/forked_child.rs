@@ -15,7 +15,7 @@
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use crate::FetchError;
 use crate::blocking_reader::BlockingReader;
 use crate::children::child_eviction::ChildEviction;
 use crate::children::child_faults::{Child, ChildFaults};
+use crate::children::child_pages::ChildBudget;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
 use crate::lost_pages::warn;
@@ -43,8 +44,7 @@ use crate::threads::spawn;
 const CHECKED: Duration = Duration::from_millis(20);
 /// How often the process that waits for its children looks at them.
 const LOOKED: Duration = Duration::from_millis(2);
-/// All children together may take this part of the budget, and each at least so many pages: twice its readahead.
-const BUDGET_PART: u64 = 2;
+/// Each child may have at least so many pages: twice its readahead.
 const ALLOWED_PAGES_MIN: u64 = 2048;
 /// How long marking the missing pages of a child may take.
 const END_DEADLINE: Duration = Duration::from_secs(30);
@@ -68,17 +68,19 @@ pub(crate) struct Children {
     watch: OnceLock<Arc<dyn ChildWatch>>,
     /// The address of the greeting page, or 0.
     greeting_page: AtomicU64,
-    budget: Arc<Budget>,
+    budget: Arc<ChildBudget>,
+    /// Whether it was said that there are too many for their part.
+    are_reported: AtomicBool,
     limits: Limits,
     dialers: Arc<Dialers>,
 }
 
 impl Children {
     pub fn new(options: &Options, dialers: &Arc<Dialers>, budget: Option<Arc<Budget>>) -> Self {
-        let (served, completes, next, watched_bytes, watch, greeting_page) = Default::default();
-        let budget = budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)));
+        let (served, completes, next, watched_bytes, watch, greeting_page, are_reported) = Default::default();
+        let budget = Arc::new(ChildBudget::new(budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)))));
         let (limits, dialers) = (options.limits(), Arc::clone(dialers));
-        Self { served, completes, next, watched_bytes, watch, greeting_page, budget, limits, dialers }
+        Self { served, completes, next, watched_bytes, watch, greeting_page, budget, are_reported, limits, dialers }
     }
 
     /// Greets children that touch the page at this address; see [`super::orders`].
@@ -88,7 +90,14 @@ impl Children {
 
     /// How many pages each child may have that it does not share.
     fn allowed_pages(&self) -> u64 {
-        (self.budget.limit() / BUDGET_PART / self.served.load(Ordering::Relaxed).max(1) as u64).max(ALLOWED_PAGES_MIN)
+        let (limit, children) = (self.budget.limit(), self.served.load(Ordering::Relaxed).max(1) as u64);
+        let is_exceeded =
+            children > 1 && limit / children < ALLOWED_PAGES_MIN && self.budget.used() > limit + 4 * ALLOWED_PAGES_MIN;
+        if is_exceeded && !self.are_reported.swap(true, Ordering::Relaxed) {
+            let cause = format!("each of {children} children needs 8 MiB; raise the limit, or start fewer");
+            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
+        }
+        (limit / children).max(ALLOWED_PAGES_MIN)
     }
 
     /// Tells `watch` of every child from now on.
@@ -194,7 +203,6 @@ impl Children {
                 "its parent exits, and has to hand over all inherited memory; let the parent wait for its children";
             warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
         }
-        faults.pages.stop_charging();
         let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
         // After a run has failed, its pages are read one by one: it may span several lenders.
         let (mut next, mut singles_until) = (0, 0);

@@ -44,7 +44,7 @@ use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
 use crate::page_operations::span_at;
 use crate::page_source::PageSink;
-use crate::refusing_lenders::Refusals;
+use crate::refusing_lenders::{REFUSAL_GRACE, Refusals};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::threads::spawn;
 use crate::window::local_memory::{Exempt, LocalMemory};
@@ -144,6 +144,7 @@ impl Evictor {
                 has_released = true;
             }
             let wanted = local.budget.excess();
+            let refused = target.counters().evictions_refused.get();
             let (tried, had_room) = (self.pages_tried(local), self.has_room());
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
@@ -159,15 +160,22 @@ impl Evictor {
             {
                 local.budget.enforce();
                 fruitless_since = None;
-            } else if clock::since(*fruitless_since.get_or_insert(began)) > STUCK_AFTER {
-                let refusal = || self.sink.lock_unpoisoned().as_ref().and_then(|sink| sink.refusal());
-                overflow.report(&target, local, refusal);
-                // Better than faults that fail.
-                local.budget.exceed(overflow.allowed_pages(&target));
-                local.budget.pause(RETRY, || target.stopped());
-            } else {
-                std::thread::yield_now();
+                continue;
             }
+            // Under `weft run` another process handles a lender's failure, so the program can wait for that.
+            let awaits_lender = local.outgrows_machine && target.counters().evictions_refused.get() > refused;
+            let fruitless = clock::since(*fruitless_since.get_or_insert(began));
+            if fruitless <= STUCK_AFTER {
+                std::thread::yield_now();
+                continue;
+            }
+            if !awaits_lender || fruitless > REFUSAL_GRACE {
+                let refusal = || self.sink.lock_unpoisoned().as_ref().and_then(|sink| sink.refusal());
+                // Better than faults that fail.
+                let unreported = overflow.report(&target, local, refusal);
+                local.budget.exceed(overflow.allowed_pages(&target).min(unreported));
+            }
+            local.budget.pause(RETRY, || target.stopped());
         }
     }
 

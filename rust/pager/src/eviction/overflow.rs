@@ -7,6 +7,7 @@ use weft_paging::PAGE_BYTES;
 use weft_sys::{clock, memory_left_for_others};
 
 use crate::lost_pages::warn;
+use crate::page_source::RUN_PAGES_MAX;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
 
@@ -27,11 +28,21 @@ pub(super) struct Overflow {
 
 impl Overflow {
     /// Says once that the budget is exceeded, as soon as that is more than pages in transit explain. `refusal` returns why no
-    /// more remote memory is to be had, if that is the cause.
-    pub fn report(&mut self, target: &WindowState, local: &LocalMemory, refusal: impl FnOnce() -> Option<String>) {
-        let limit = local.budget.limit();
-        if self.has_reported || local.budget.used() <= limit + (limit / UNREPORTED_PART).max(UNREPORTED_PAGES) {
-            return;
+    /// more remote memory is to be had, if that is the cause. Returns how many more pages the window may have before it is said.
+    pub fn report(
+        &mut self,
+        target: &WindowState,
+        local: &LocalMemory,
+        refusal: impl FnOnce() -> Option<String>,
+    ) -> u64 {
+        let (limit, used) = (local.budget.limit(), local.budget.used());
+        let reported_from = limit + (limit / UNREPORTED_PART).max(UNREPORTED_PAGES);
+        if self.has_reported {
+            return u64::MAX;
+        }
+        if used < reported_from {
+            // A fault may need the room of a whole batch.
+            return reported_from - used + u64::from(RUN_PAGES_MAX);
         }
         self.has_reported = true;
         let cause = refusal().unwrap_or_else(|| {
@@ -42,6 +53,7 @@ impl Overflow {
             cause.to_owned()
         });
         warn(target.lost().region(), &format!("the local memory limit is exceeded: {cause}"));
+        u64::MAX
     }
 
     /// How many more pages the window may have: half of what the machine can spare, so that the kernel need not kill the

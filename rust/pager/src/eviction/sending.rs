@@ -10,8 +10,7 @@ use weft_sys::memory::Span;
 use crate::FetchError;
 use crate::eviction::entering::Staged;
 use crate::options::RegionMode;
-use crate::page_bits::runs_of;
-use crate::page_source::PAGE;
+use crate::page_bits::{first_of, runs_of};
 use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
@@ -48,8 +47,10 @@ impl Evictor {
         in_background: bool,
     ) {
         let mut writes = Vec::new();
+        // While this is held, the program drops no page. Those that it has dropped already are not written.
+        let window = self.target.addresses();
         for each in leaving {
-            for (index, count) in runs_of(each.changed) {
+            for (index, count) in runs_of(each.changed & self.target.in_flight().leaving_from(first_of(each.block))) {
                 let page = u64::from(each.block) * BLOCK_PAGES + u64::from(index);
                 writes.push((page * PAGE_BYTES, staging.pages(each.place, index, count)));
             }
@@ -57,6 +58,8 @@ impl Evictor {
         // Neighbours then get neighbouring slots, in whichever order they were evicted, and return by one request.
         writes.sort_unstable_by_key(|(offset, _)| *offset);
         if let Some(sink) = sink.take_if(|_| !writes.is_empty()) {
+            sink.expect_write();
+            drop(window);
             let patience = self.target.fault_deadline();
             self.writer.post(Write { sink, writes, patience, errors: Vec::new(), took: Duration::ZERO });
             if in_background {
@@ -93,7 +96,6 @@ impl Evictor {
             }
         }
         drop((unsent, pinned_writes));
-        self.forget_dropped(&arrived);
         (refused, !errors.is_empty())
     }
 
@@ -129,25 +131,6 @@ impl Evictor {
             tier.note_written(packed_bytes.unwrap_or(arrived_bytes), packed_bytes.is_some(), took);
         }
         self.note_refusal(errors);
-    }
-
-    /// In a private window, a page that the program dropped shows the region's content again, also if it was dropped
-    /// while it left.
-    fn forget_dropped(&self, arrived: &[(u64, Span)]) {
-        let Some(source) = self.target.origin().source().filter(|_| self.target.mode() == RegionMode::Private) else {
-            return;
-        };
-        let mut in_flight = self.target.in_flight();
-        for (offset, span) in arrived {
-            let first = offset / PAGE_BYTES;
-            for page in first..first + (span.len() / PAGE) as u64 {
-                if in_flight.leaving(page).is_none() {
-                    source.dropped(page, page + 1);
-                    // It may have been requested from its new place since.
-                    in_flight.drop_range(page, page + 1);
-                }
-            }
-        }
     }
 
     fn note_refusal(&self, errors: &[FetchError]) {

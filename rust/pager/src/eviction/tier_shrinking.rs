@@ -13,7 +13,7 @@ use weft_sys::lock::MutexExt;
 use crate::blocking_reader::BlockingReader;
 use crate::compressed::tier::Tier;
 use crate::eviction::evictor::Evictor;
-use crate::page_source::PageSink;
+use crate::page_source::{PageChannel, PageRead, PageSink, Repacked};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::window::local_memory::LocalMemory;
 use crate::window::write_back::{Outgoing, WRITTEN_PAGES_MAX};
@@ -46,14 +46,11 @@ impl Evictor {
             return false;
         }
         let mut sink = local.before_flush(|| self.sink.lock_unpoisoned());
-        let read = |channel, reads| {
-            let reader = BlockingReader::with_dialers(channel, Some(Arc::clone(self.target.dialers())));
-            let has_read = reader.is_ok_and(|reader| reader.read_all(reads));
-            self.refused_at.set((!has_read).then(clock::now));
-            has_read
-        };
-        let repacked = sink.as_mut().and_then(|sink| sink.repack(&read, clock::now() + self.target.fault_deadline()));
-        repacked.map(|runs| self.target.forget_homes(runs)).is_some()
+        let deadline = clock::now() + self.target.fault_deadline();
+        sink.as_mut().map_or(Some(false), |sink| sink.repack(self, deadline)).unwrap_or_else(|| {
+            self.refused_at.set(Some(clock::now()));
+            false
+        })
     }
 
     /// Sends the compressed pages of `first..end` home, and returns how many left.
@@ -97,5 +94,16 @@ impl Evictor {
         });
         self.refused_at.set((!errors.is_empty()).then(clock::now));
         arrived
+    }
+}
+
+impl Repacked for Evictor {
+    fn read(&self, channel: Box<dyn PageChannel>, reads: Vec<PageRead>) -> bool {
+        let reader = BlockingReader::with_dialers(channel, Some(Arc::clone(self.target.dialers())));
+        reader.is_ok_and(|reader| reader.read_all(reads))
+    }
+
+    fn invalidate(&self, pages: Vec<Range<u64>>) {
+        self.target.forget_homes(pages);
     }
 }

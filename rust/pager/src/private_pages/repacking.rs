@@ -5,10 +5,9 @@
 //!
 //! * What if a page is modified meanwhile? It is stored only under the sink's lock, which the caller holds.
 //! * What if it is dropped? It has lost its slot then, and gets no new one.
-//! * What if a read of the old slot is in flight? The caller marks it as stale before any slot is used again.
+//! * What if a read of the old slot is in flight? It is marked as stale before that slot is used again.
 //! * What if a forked child may read the old slot? Repacking would free nothing, so the page is left alone.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,7 +15,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::memory::Mapping;
 
 use crate::compressed::codec::Compressor;
-use crate::page_source::{PAGE, PageRead, RUN_PAGES_MAX, ReadAll};
+use crate::page_source::{PAGE, PageRead, RUN_PAGES_MAX, Repacked};
 use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::storing::PrivateSink;
@@ -26,11 +25,18 @@ const STEP_PAGES: u64 = 256;
 
 impl PrivateSink {
     /// See [`PageSink::repack`](crate::page_source::PageSink::repack).
-    pub(super) fn repack_some(&self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
+    pub(super) fn repack_some(&self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
         let plain = self.0.slots.lock_unpoisoned().next_plain(STEP_PAGES);
-        if plain.is_empty() {
-            return None;
+        let Some(&(first, _)) = plain.first() else { return Some(false) };
+        let repacked = self.repack_pages(&plain, window, deadline);
+        if repacked.is_none() {
+            self.0.slots.lock_unpoisoned().repack_from(first);
         }
+        repacked.map(|()| true)
+    }
+
+    /// Repacks pages, each given with its slot.
+    fn repack_pages(&self, plain: &[(u64, u64)], window: &dyn Repacked, deadline: Instant) -> Option<()> {
         let pages: Vec<u64> = plain.iter().map(|(page, _)| *page).collect();
         let runs: Vec<&[u64]> =
             pages.chunk_by(|one, next| one + 1 == *next).flat_map(|run| run.chunks(RUN_PAGES_MAX as usize)).collect();
@@ -42,7 +48,7 @@ impl PrivateSink {
             reads.push(PageRead { id, page: run[0], count, into, deadline, is_optional: true });
             index += run.len();
         }
-        if !read(Box::new(PrivateChannel::new(Arc::clone(&self.0), None)), reads) {
+        if !window.read(Box::new(PrivateChannel::new(Arc::clone(&self.0), None)), reads) {
             return None;
         }
         let (mut compressor, mut content, mut packed) = (Compressor::default(), [0; PAGE], Packed::default());
@@ -55,7 +61,7 @@ impl PrivateSink {
             }
         }
         let members: Vec<_> = packed.members().collect();
-        self.0.replace(&members, &plain, |stored| self.write_packed(&packed, stored, deadline)).ok()?;
-        Some(runs.iter().map(|run| run[0]..run[0] + run.len() as u64).collect())
+        let invalidate = || window.invalidate(runs.iter().map(|run| run[0]..run[0] + run.len() as u64).collect());
+        self.0.replace(&members, plain, invalidate, |stored| self.write_packed(&packed, stored, deadline)).ok()
     }
 }

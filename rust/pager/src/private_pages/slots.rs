@@ -4,6 +4,7 @@
 //! written once, and is free when all its pages have gone elsewhere. So it holds one page at worst, like any other.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use crate::page_source::{PageSink, PageSource};
@@ -51,6 +52,16 @@ pub(crate) struct Slots {
     retired: Vec<u32>,
     /// The pages before this one were offered for repacking.
     repacked_until: usize,
+    writing: Option<Writing>,
+}
+
+/// What has happened during the parent's current write.
+#[derive(Default)]
+struct Writing {
+    /// Pages that the program has dropped, which must not get the slots that are being written.
+    dropped: Vec<Range<u64>>,
+    /// Slots that have lost their pages. A child must not take one while it may still be written or read.
+    emptied: Vec<u32>,
 }
 
 impl Slots {
@@ -94,24 +105,24 @@ impl Slots {
             self.contents.push(Content::default());
             self.contents.len() - 1
         } else {
-            self.free.pop_first().expect("there was room for a round") as usize
+            // Only a window with exactly one slot for each page needs those that were emptied just now, and it has no children.
+            let emptied = || self.writing.as_mut()?.emptied.pop();
+            self.free.pop_first().or_else(emptied).expect("the room was checked") as usize
         };
         self.contents[slot].is_packed = is_packed;
         slot as u64
     }
 
-    /// The new slot that was taken for these pages is written.
-    pub fn assign(&mut self, pages: &[u64], slot: u64) {
-        for &page in pages {
-            self.of_pages[page as usize] = u32::try_from(slot + 1).expect("slots are counted in 32 bits");
-            self.contents[slot as usize].pages += 1;
-            self.stored += 1;
-            self.end = self.end.max(page as usize + 1);
-        }
+    /// The new slot that was taken for this page is written.
+    pub fn assign(&mut self, page: u64, slot: u64) {
+        self.of_pages[page as usize] = u32::try_from(slot + 1).expect("slots are counted in 32 bits");
+        self.contents[slot as usize].pages += 1;
+        self.stored += 1;
+        self.end = self.end.max(page as usize + 1);
     }
 
     /// Up to `most` pages that are stored uncompressed for this process alone, each with its slot, and no more than there are
-    /// free slots. Each is returned once, until [`repack_anew`](Self::repack_anew).
+    /// free slots. Each is returned once, until [`repack_from`](Self::repack_from).
     pub fn next_plain(&mut self, most: u64) -> Vec<(u64, u64)> {
         let (most, mut found) = (most.min(self.count_free()) as usize, Vec::new());
         while self.repacked_until < self.end && found.len() < most {
@@ -122,9 +133,9 @@ impl Slots {
         found
     }
 
-    /// Pages may have been stored uncompressed since they were offered for repacking.
-    pub fn repack_anew(&mut self) {
-        self.repacked_until = 0;
+    /// Offers the pages from `page` on again.
+    pub fn repack_from(&mut self, page: u64) {
+        self.repacked_until = self.repacked_until.min(page as usize);
     }
 
     /// Whether a slot holds one uncompressed page, which no child reads.
@@ -132,9 +143,33 @@ impl Slots {
         !self.contents[slot as usize].is_packed && !self.contents[slot as usize].is_shared
     }
 
-    /// A slot that was taken could not be written, or got no page.
+    /// Frees a slot that was taken, unless it got a page.
     pub fn give_back(&mut self, slot: u64) {
         self.free_if_empty(slot as u32);
+    }
+
+    /// Records drops, and uses no slot again, until [`end_write`](Self::end_write).
+    pub fn begin_write(&mut self) {
+        self.writing.get_or_insert_default();
+    }
+
+    pub fn end_write(&mut self) {
+        self.writing.take().into_iter().flat_map(|writing| writing.emptied).for_each(|slot| self.free_if_empty(slot));
+    }
+
+    /// The program has dropped pages `first..end`.
+    pub fn dropped(&mut self, first: u64, end: u64) {
+        if let Some(writing) = &mut self.writing {
+            writing.dropped.push(first..end);
+        }
+        if self.stored > 0 {
+            (first..end).for_each(|page| self.release(page));
+        }
+    }
+
+    /// Whether it has dropped this page since the write began.
+    pub fn was_dropped(&self, page: u64) -> bool {
+        self.writing.iter().flat_map(|writing| &writing.dropped).any(|pages| pages.contains(&page))
     }
 
     /// Takes the slot of a page away, if it has one.
@@ -153,7 +188,10 @@ impl Slots {
             (0, false) => {
                 self.frees += 1;
                 content.freed_at = self.frees;
-                self.free.insert(slot);
+                match &mut self.writing {
+                    Some(writing) => writing.emptied.push(slot),
+                    None => drop(self.free.insert(slot)),
+                }
             }
             _ => {}
         }
@@ -176,6 +214,7 @@ impl Slots {
     pub fn unshare(&mut self) {
         self.snapshots -= 1;
         if self.snapshots == 0 {
+            self.repack_from(0);
             self.contents.iter_mut().for_each(|content| content.is_shared = false);
             std::mem::take(&mut self.retired).into_iter().for_each(|slot| self.free_if_empty(slot));
         }

@@ -9,7 +9,7 @@
 //!   [`weft_paging::inflight`]). So that no other fetch brings old content, a request looks slots up when it is posted,
 //!   and not before.
 //! * What if the program drops a changed page (`MADV_DONTNEED`)? It loses its slot, and its next touch shows the region's
-//!   content, as in a private mapping of a file.
+//!   content, as in a private mapping of a file. One that is dropped while it is being written gets no slot.
 //! * What if the places are full? The evictor asks for the next one long before, and the program waits if it is late. If
 //!   there is none to be had, pages are compressed from then on, also those that are stored already ([`super::repacking`]).
 //!   After that, changed pages stay in local memory, which may exceed its budget.
@@ -127,7 +127,7 @@ impl PrivatePages {
         let first = slots.count();
         let pages = pages.min(u64::from(u32::MAX) - first);
         slots.add_place(Place { first, pages, source, sink: Arc::new(Mutex::new(sink)) });
-        slots.repack_anew();
+        slots.repack_from(0);
         drop(slots);
         self.answer(None);
     }
@@ -258,11 +258,7 @@ impl PrivatePages {
 
     /// Frees the slots of pages `first..end`.
     pub(crate) fn forget(&self, first: u64, end: u64) {
-        let mut slots = self.slots.lock_unpoisoned();
-        if slots.count_stored() == 0 {
-            return;
-        }
-        (first..end).for_each(|page| slots.release(page));
+        self.slots.lock_unpoisoned().dropped(first, end);
     }
 
     /// Stores changed pages through `write`. Each of the `members` is the pages of one slot, and `write` gets the place of
@@ -277,21 +273,28 @@ impl PrivatePages {
         write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
     ) -> Result<(), Vec<FetchError>> {
         let mut slots = self.slots.lock_unpoisoned();
-        check_room(&slots, members.len())?;
+        check_room(&slots, members.len()).inspect_err(|_| slots.end_write())?;
         let taken: Vec<u64> = members.iter().map(|pages| slots.take(pages, are_packed)).collect();
+        slots.begin_write();
         let stored: Vec<_> = taken.iter().map(|slot| slots.find(*slot)).collect();
         let are_new: Vec<bool> = members.iter().map(|pages| slots.of(pages[0]).is_none()).collect();
         drop(slots);
         let result = write(&stored);
         let mut slots = self.slots.lock_unpoisoned();
         for ((pages, slot), _) in members.iter().zip(taken).zip(are_new).filter(|(_, is_new)| *is_new) {
-            if result.is_ok() { slots.assign(pages, slot) } else { slots.give_back(slot) }
+            for &page in pages.iter().filter(|_| result.is_ok()) {
+                if !slots.was_dropped(page) {
+                    slots.assign(page, slot);
+                }
+            }
+            slots.give_back(slot);
         }
+        slots.end_write();
         result
     }
 
     /// As [`store`](Self::store), for the packed content of pages that keep their `old` slots until it is written. `old` is
-    /// ascending by page.
+    /// ascending by page. No old slot is used again before `invalidate` has marked the reads in flight as stale.
     ///
     /// # Errors
     /// Those of `write`. Nothing has changed then.
@@ -299,6 +302,7 @@ impl PrivatePages {
         &self,
         members: &[&[u64]],
         old: &[(u64, u64)],
+        invalidate: impl FnOnce(),
         write: impl FnOnce(&[(usize, u64)]) -> Result<(), Vec<FetchError>>,
     ) -> Result<(), Vec<FetchError>> {
         let mut slots = self.slots.lock_unpoisoned();
@@ -308,15 +312,19 @@ impl PrivatePages {
         drop(slots);
         let result = write(&stored);
         let mut slots = self.slots.lock_unpoisoned();
+        slots.begin_write();
         for (pages, slot) in members.iter().zip(taken) {
             for &page in pages.iter().filter(|_| result.is_ok()) {
                 if slots.of(page).is_some_and(|now| old.binary_search(&(page, now)).is_ok()) {
                     slots.release(page);
-                    slots.assign(&[page], slot);
+                    slots.assign(page, slot);
                 }
             }
             slots.give_back(slot);
         }
+        drop(slots);
+        invalidate();
+        self.slots.lock_unpoisoned().end_write();
         result
     }
 

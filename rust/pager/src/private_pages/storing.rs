@@ -1,6 +1,5 @@
 //! Stores the changed pages of a private window that leave local memory.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,7 +9,7 @@ use weft_sys::memory::Span;
 
 use crate::FetchError;
 use crate::page_source::PAGE;
-use crate::page_source::{PageSink, ReadAll};
+use crate::page_source::{PageSink, Repacked};
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::space_on_lenders::PrivatePages;
 
@@ -67,8 +66,16 @@ impl PageSink for PrivateSink {
         self.0.refusal()
     }
 
-    fn repack(&mut self, read: ReadAll<'_>, deadline: Instant) -> Option<Vec<Range<u64>>> {
-        if self.is_short_of_room() && self.0.is_nearly_full() { self.repack_some(read, deadline) } else { None }
+    fn repack(&mut self, window: &dyn Repacked, deadline: Instant) -> Option<bool> {
+        if self.is_short_of_room() && self.0.is_nearly_full() {
+            self.repack_some(window, deadline)
+        } else {
+            Some(false)
+        }
+    }
+
+    fn expect_write(&self) {
+        self.0.slots.lock_unpoisoned().begin_write();
     }
 
     fn ask_for_room(&self) {

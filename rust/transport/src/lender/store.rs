@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap, btree_map};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use weft_sys::clock;
 use weft_sys::lent_memory::{Backing, LentMemory};
-use weft_sys::lock::RwLockExt;
+use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::{Mapping, PAGE_BYTES, trim_heap};
 use weft_sys::promised_memory::{can_promise, promised_bytes, unpromised_memory};
 use weft_wire::{Code, Refusal};
@@ -52,6 +52,8 @@ pub struct Store {
     /// The disk to which extents go; without one, they stay in memory. Without a spiller, they are files from the start.
     disk: RwLock<Option<Arc<DiskWatch>>>,
     spiller: RwLock<Option<Spiller>>,
+    /// Held from checking the available memory until it is promised or allocated.
+    allocating: Mutex<()>,
 }
 
 impl Store {
@@ -188,6 +190,7 @@ impl Store {
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
     fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
+        let _alone = self.allocating.lock_unpoisoned();
         if unpromised_memory().is_some_and(|memory| len as u64 > memory.available) {
             return Err(io::ErrorKind::OutOfMemory.into());
         }
