@@ -46,7 +46,7 @@ from weft.model.events import (
 )
 from weft.model.ids import NodeId, Position
 from weft.model.node import NodeStatus
-from weft.model.region import RegionState
+from weft.model.region import RegionState, Replica
 from weft.testing.coordinator_machine import REMARKS
 from weft.testing.lender_machine import SimulatedMachine
 from weft.testing.loop import StuckError
@@ -284,10 +284,14 @@ class Simulation:
         return self._object_unrest(state)
 
     def _extent_unrest(self, state: State) -> str | None:
-        """Check that no extent is copied or has a replica too many, and that nothing more can be done for any."""
+        """Check that no extent is copied or has a replica too many, and that nothing more can be done for any.
+
+        An extent keeps all of its replicas while every holder is offline, because any of them may be the one to return.
+        """
         for region in state.regions.values():
             kept = [extent for extent in region.layout.extents() if extent.index not in region.lost_extents]
-            if region.copies or any(len(extent.replicas) > region.replicas_wanted for extent in kept):
+            surplus = [extent for extent in kept if len(extent.replicas) > region.replicas_wanted]
+            if region.copies or not all(_is_away(state, replica) for extent in surplus for replica in extent.replicas):
                 return f"extents of region {region.name} are being moved"
         coordinator = self.cluster.host.coordinator
         return "extents have too few replicas" if coordinator and not coordinator._extents.is_idle else None
@@ -366,6 +370,12 @@ class Simulation:
         counts["Read"] = self.actions.contents.reads
         counts["Beats"] = self.cluster.observer.heartbeat_count
         return counts
+
+
+def _is_away(state: State, replica: Replica) -> bool:
+    """Whether a replica's node is offline and may return with it."""
+    node = state.nodes.get(replica.node_id)
+    return node is not None and node.status is NodeStatus.OFFLINE and node.incarnation == replica.incarnation
 
 
 def main(arguments: list[str] | None = None) -> int:

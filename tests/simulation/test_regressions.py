@@ -7,6 +7,7 @@ import pytest
 from tests.api_client import FakeLender, running_coordinator
 from tests.simulation.invariants import Judge
 from tests.simulation.observer import ObservedCluster
+from tests.simulation.sim import Simulation
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
@@ -14,6 +15,7 @@ from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.ids import NodeId, Position
 from weft.model.node import NodeStatus
+from weft.model.region import RegionState
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing import Cluster
 from weft.testing.cluster import question, questions
@@ -231,4 +233,40 @@ def test_copy_waits_for_a_writer_that_attached_before_it_had_memory() -> None:
         ask(questions.tell_faults("r", opened.attachment_id, FaultsBody(layout_generation=generation)))
         cluster.loop.run_for(5)
     assert not region().copies
+    cluster.close()
+
+
+@pytest.mark.parametrize("returning", ["source", "target"])
+def test_surplus_replica_stays_only_while_every_holder_is_offline(returning: str) -> None:
+    simulation = Simulation(1, agents=2)
+    cluster = simulation.cluster
+    cluster.start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 2, 30)
+    program, state = cluster.program("p"), cluster.host.state
+    assert state is not None
+
+    def holders() -> list[str]:
+        return [replica.node_id for region in state.regions.values() for replica in region.layout.extents()[0].replicas]
+
+    cluster.do(program, cluster.ask(program, questions.plan_region("r", STRIPE_BYTES, 1)))
+    assert cluster.loop.run_until(lambda: all(one.state is RegionState.READY for one in state.regions.values()), 30)
+    cluster.do(program, cluster.ask(program, questions.seal("r")))
+    # The source stays, because this reader never reports that it uses the new layout.
+    cluster.do(program, cluster.ask(program, questions.attach("r", "read", "p")))
+    cluster.do(program, cluster.ask(program, question("drain_node", node_id=holders()[0])))
+    assert cluster.loop.run_until(lambda: len(holders()) == 2, 10)
+    source, target = holders()
+    assert simulation._extent_unrest(state) == "extents of region r are being moved"
+
+    for name in (source, target):
+        cluster.network.cut(name, PLACE)
+    cluster.loop.run_for(120)
+    assert _offline(cluster) == {source, target}
+    assert holders() == [source, target]
+    assert simulation._extent_unrest(state) is None
+
+    returned = source if returning == "source" else target
+    cluster.network.heal(returned, PLACE)
+    assert cluster.loop.run_until(lambda: holders() == [returned], 60)
+    assert [region.lost_extents for region in state.regions.values()] == [()]
     cluster.close()
