@@ -16,7 +16,8 @@ from tests.process.releases import python_of
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
 
-pytestmark = [pytest.mark.process, pytest.mark.long]
+# The first test of a release builds it, which takes minutes and has a deadline of its own.
+pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(120, func_only=True)]
 
 RELEASES = ("222fa45c", "c2a9732")
 """The last one before links were compressed, and the latest."""
