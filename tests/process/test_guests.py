@@ -118,6 +118,7 @@ def test_guest_survives_lender_hand_over_and_copying(
     copies = [start_guest(name, "--copy-of", "web") for name in ("one", "two")]
     for copy in copies:
         await_checks(copy, files // 4)
+        assert copied_kib(copy) > 0
     listed = ask(pool, "list")
     assert all(re.search(rf"{name} .*a copy of web", listed) for name in ("one", "two")), listed
     for copy in copies:
@@ -352,7 +353,7 @@ def test_ten_copies_use_little_more_than_one(pool: Pool, linux: SmallLinux) -> N
 def copied_kib(guest: Child) -> int:
     """A copy's part of the memory that all have in common, and what it has changed."""
     (qemu,) = children_of(guest.pid)
-    _, *mappings = re.split(r"^\S+-\S+ .* (?=\S*\n)", Path(f"/proc/{qemu}/smaps").read_text(), flags=re.MULTILINE)
+    mappings = re.split(r"^(?=[0-9a-f]+-[0-9a-f]+ )", Path(f"/proc/{qemu}/smaps").read_text(), flags=re.MULTILINE)
     (memory,) = [mapping for mapping in mappings if "weft-copies-" in mapping.partition("\n")[0]]
     found = re.search(r"^Pss: +(\d+) kB", memory, re.MULTILINE)
     assert found is not None
