@@ -189,9 +189,11 @@ impl RegionPages {
 
     /// Tries until it succeeds or the time is over.
     fn insist(&self, done: &str, attempt: &mut dyn FnMut(Instant) -> Result<(), Vec<FetchError>>) -> io::Result<()> {
-        let deadline = self.deadline(WRITE_DEADLINE);
+        let mut deadline = self.deadline(WRITE_DEADLINE);
         loop {
             let Err(errors) = attempt(deadline.min(clock::now() + ATTEMPT_DEADLINE)) else { return Ok(()) };
+            // The file may have been ended meanwhile.
+            deadline = deadline.min(self.deadline(WRITE_DEADLINE));
             if clock::now() + ATTEMPT_PAUSE >= deadline {
                 let error = errors.first().map(|error| self.failed(done, error));
                 return Err(error.unwrap_or_else(|| io::Error::from_raw_os_error(libc::EIO)));
