@@ -7,9 +7,11 @@ import pytest
 
 import weft
 from tests.waiting import wait_until
+from weft.api.endpoints import EndpointList
 from weft.api.nodes import NodeBody
 from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Crew
+from weft.coordinator_client.endpoint_list import Directory
 from weft.model.errors import ClusterNotFound, EndpointNotFound, IncarnationRetired, InvalidField
 
 pytestmark = pytest.mark.process
@@ -46,6 +48,25 @@ def test_member_registers_and_leaves(founded: weft.Cluster) -> None:
         assert (record.tcp_addr, record.tcp_port) == member.endpoint.address
     assert founded.describe().members == []
     member.close()
+
+
+def test_member_asks_again_for_endpoints_that_a_follower_lacked(
+    founded: weft.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    take_in, answers_with_newcomer = Directory._take_in, list[EndpointList]()
+
+    def lag_once(directory: Directory, answer: EndpointList) -> EndpointList:
+        if "late" in answer.endpoints:
+            answers_with_newcomer.append(answer)
+        return directory._listed if len(answers_with_newcomer) == 1 else take_in(directory, answer)
+
+    monkeypatch.setattr(Directory, "_take_in", lag_once)
+    late = NodeBody(node_id="late", hostname="late", ip_address="127.0.0.1", cpu_count=1, memory_mb=0)
+    with founded.join("a") as member:
+        wait_until(lambda: member._endpoints_version)
+        founded.ask(founded.coordinator.join(late))
+        founded.ask(founded.coordinator.register_endpoint("late", *member.endpoint.address))
+        wait_until(lambda: len(answers_with_newcomer) == 2)
 
 
 def test_member_beside_the_coordinator_announces_what_others_reach(

@@ -1,6 +1,7 @@
 """Regression tests for defects that the simulator found."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
@@ -8,9 +9,11 @@ from tests.api_client import FakeLender, running_coordinator
 from tests.simulation.invariants import Judge
 from tests.simulation.observer import ObservedCluster
 from tests.simulation.sim import Simulation
+from weft.api.endpoints import EndpointList
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
+from weft.coordinator_client.endpoint_list import Directory
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
 from weft.model.ids import NodeId, Position
@@ -270,3 +273,24 @@ def test_surplus_replica_stays_only_while_every_holder_is_offline(returning: str
     assert cluster.loop.run_until(lambda: holders() == [returned], 60)
     assert [region.lost_extents for region in state.regions.values()] == [()]
     cluster.close()
+
+
+def test_node_asks_again_for_endpoints_that_a_follower_lacked(monkeypatch: pytest.MonkeyPatch) -> None:
+    take_in, answers_with_newcomer = Directory._take_in, Counter[Directory]()
+
+    def lag_once(directory: Directory, answer: EndpointList) -> EndpointList:
+        answers_with_newcomer[directory] += "n1" in answer.endpoints
+        return directory._listed if answers_with_newcomer[directory] == 1 else take_in(directory, answer)
+
+    monkeypatch.setattr(Directory, "_take_in", lag_once)
+    cluster = Cluster(1, agents=2)
+    cluster.start_hosts()
+    cluster.machines["n0"].start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 1, 30)
+    cluster.loop.run_for(5)
+    (of_first,) = answers_with_newcomer
+    cluster.machines["n1"].start()
+    cluster.loop.run_for(30)
+    cluster.close()
+    assert "n1" in of_first._listed.endpoints
+    assert answers_with_newcomer[of_first] == 2, "it stops asking once it has the list"

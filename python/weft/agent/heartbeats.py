@@ -243,7 +243,8 @@ class HeartbeatSender:
             listed = await self._runner.ask(self._directory.refresh(self._coordinator))
             self._rtt_probe.learn(addresses(listed, without=self._node_id))
             self._memory.learn(endpoint_records(listed.endpoints))
-            self._endpoints_version = reply.endpoints_version
+            # A follower may have answered with an older list. Then the next heartbeat asks again.
+            self._endpoints_version = listed.version or reply.endpoints_version
 
     def _extents(self) -> list[ExtentReport]:
         torn = {} if "torn" in self._unknown_fields else self._memory.torn_extents()

@@ -91,7 +91,12 @@ class Session(Closeable):
 
     def endpoint_records(self) -> dict[str, RegisteredEndpoint]:
         """The current endpoint records of all nodes with a TCP address."""
-        return prefer_loopback(endpoint_records(self.ask(self._directory.refresh(self.coordinator)).endpoints))
+        return self.versioned_endpoint_records()[1]
+
+    def versioned_endpoint_records(self) -> tuple[int, dict[str, RegisteredEndpoint]]:
+        """The version of those records, which is 0 if the coordinator names none, and the records."""
+        listed = self.ask(self._directory.refresh(self.coordinator))
+        return listed.version, prefer_loopback(endpoint_records(listed.endpoints))
 
     def _client_endpoint(self) -> tuple[Endpoint, Connector]:
         with self._endpoint_lock:

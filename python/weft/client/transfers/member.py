@@ -211,10 +211,12 @@ class Member(Closeable):
         if (self._host, self._rdma) != self._published:
             self._register_endpoint()
 
-    def _refresh_records(self) -> None:
-        """Fetch the current endpoint records."""
-        self._transports.learn(self._session.endpoint_records())
+    def _refresh_records(self) -> int:
+        """Fetch the current endpoint records, and return their version."""
+        version, records = self._session.versioned_endpoint_records()
+        self._transports.learn(records)
         self._news.set()
+        return version
 
     def _heartbeat_loop(self) -> None:
         wait_ms, pause_s = 0, _PAUSE_FIRST_S
@@ -249,8 +251,8 @@ class Member(Closeable):
         self._generation = reply.generation
         self._next_wait_ms = max(BEAT_WAIT_MS, reply.next_wait_ms)
         if reply.endpoints_version != self._endpoints_version:
-            self._refresh_records()
-            self._endpoints_version = reply.endpoints_version
+            # A follower may answer with an older list. Then the next heartbeat asks again.
+            self._endpoints_version = self._refresh_records() or reply.endpoints_version
 
     def _body(self, wait_ms: int) -> BeatBody:
         return BeatBody(
