@@ -141,6 +141,18 @@ async def test_unavailable_storage_nodes_are_named_with_reason(client: ApiClient
     assert answer["passed_over"] == {"b": "it is offline", "d": "it has not listed its objects yet"}
 
 
+async def test_restarted_node_counts_although_its_first_heartbeat_names_no_store(client: ApiClient) -> None:
+    stays, restarted = await cluster(client, "a", "b")
+    restarted.restart()
+    first = restarted.heartbeat_body()
+    del first["observations"]["store"]
+    await client.ok("POST", "/nodes/b/beat", first)
+    await restarted.send_heartbeat()
+    await register(client, rf=2)
+    await lose_other_nodes(client, stays)
+    assert (await client.ok("GET", f"/objects/{ONE}/targets"))["passed_over"] == {"b": "it is offline"}
+
+
 async def test_objects_are_listed_in_pages_by_hash(client: ApiClient) -> None:
     names = sorted(f"{number:064x}" for number in range(7))
     for name in reversed(names):

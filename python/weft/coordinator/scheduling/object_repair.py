@@ -196,6 +196,8 @@ class ObjectRepair:
 
     async def receive(self, node_id: NodeId, incarnation: Incarnation, said: StoreReport) -> None:
         """Take in a node's report about its objects, and submit the changes that follow from it."""
+        # A node that restarts sends its first heartbeat without a report.
+        self._storeless.discard(node_id)
         record = self._records.get(node_id)
         if record is None or record.incarnation != incarnation:
             seen = max(said.plan, said.inventory)
