@@ -13,10 +13,11 @@ from weft.api.endpoints import EndpointList
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
+from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator_client.endpoint_list import Directory
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
-from weft.model.ids import NodeId, Position
+from weft.model.ids import NodeId, Position, RegionName
 from weft.model.node import NodeStatus
 from weft.model.region import RegionState
 from weft.model.stripes import STRIPE_BYTES
@@ -294,3 +295,29 @@ def test_node_asks_again_for_endpoints_that_a_follower_lacked(monkeypatch: pytes
     cluster.close()
     assert "n1" in of_first._listed.endpoints
     assert answers_with_newcomer[of_first] == 2, "it stops asking once it has the list"
+
+
+def test_grant_waits_for_lender_that_is_heard_again_while_replicas_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = ObservedCluster(1, agents=3)
+    cluster.start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 3, 30)
+    program, coordinator = cluster.program("p"), cluster.host.coordinator
+    assert coordinator is not None
+    cluster.do(program, cluster.ask(program, questions.plan_region("r", 3 * STRIPE_BYTES, 3)))
+    cluster.loop.run_for(5)
+    cluster.do(program, cluster.ask(program, questions.attach("r", "exclusive", "p")))
+    floors_before = dict(cluster.observer.floors_promised)
+    cluster.network.cut("n0", PLACE)
+    assert cluster.loop.run_until(lambda: "n0" in coordinator._beats.silent(), 30)
+    drop_unequal = AttachmentHandlers._drop_unequal
+
+    async def drop_and_hear(handlers: AttachmentHandlers, name: RegionName) -> None:
+        await drop_unequal(handlers, name)
+        cluster.network.heal("n0", PLACE)
+        coordinator._beats.notice(NodeId("n0"))
+
+    monkeypatch.setattr(AttachmentHandlers, "_drop_unequal", drop_and_hear)
+    cluster.do(program, cluster.ask(program, questions.attach("r", "exclusive", "p", takeover=True)))
+    cluster.close()
+    assert cluster.observer.breaches == []
+    assert [floor > floors_before[lender] for lender, floor in cluster.observer.floors_promised.items()] == 3 * [True]

@@ -64,8 +64,12 @@ class AttachmentHandlers:
         answer = await self._writer.submit(command, call.cause)
         opened = answer.events[-1]
         assert isinstance(opened, AttachmentOpened), "opening an attachment ends with its event"
-        await self._await_lenders(name, opened.attachment_id)
-        await self._drop_unequal(name)
+        while True:
+            await self._await_lenders(name, opened.attachment_id)
+            await self._drop_unequal(name)
+            # A silent lender may have been heard again while replicas were given up.
+            if not self._missing(name, opened.attachment_id):
+                break
         state = self._writer.state
         region, attachment = existing_attachment(state, name, opened.attachment_id)
         grant, expires_at_ms = self._grant(region, attachment)
