@@ -193,6 +193,7 @@ def test_week_with_restored_backup_loses_nothing(tmp_path: Path, seed: int) -> N
 
 
 @pytest.mark.long
+@pytest.mark.timeout(600)  # A week without rests takes about a minute of CPU time.
 @pytest.mark.parametrize("seed", range(100))
 def test_many_weeks_lose_nothing(tmp_path: Path, seed: int) -> None:
     run_week(tmp_path, seed, rests=seed % 10 > 0)
