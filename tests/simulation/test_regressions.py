@@ -1,19 +1,25 @@
 """Regression tests for defects that the simulator found."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 from tests.api_client import FakeLender, running_coordinator
 from tests.simulation.invariants import Judge
 from tests.simulation.observer import ObservedCluster
+from tests.simulation.sim import Simulation
+from weft.api.endpoints import EndpointList
 from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
+from weft.coordinator.handlers.attachments import AttachmentHandlers
+from weft.coordinator_client.endpoint_list import Directory
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
-from weft.model.ids import NodeId, Position
+from weft.model.ids import NodeId, Position, RegionName
 from weft.model.node import NodeStatus
+from weft.model.region import RegionState
 from weft.model.stripes import STRIPE_BYTES
 from weft.testing import Cluster
 from weft.testing.cluster import question, questions
@@ -232,3 +238,86 @@ def test_copy_waits_for_a_writer_that_attached_before_it_had_memory() -> None:
         cluster.loop.run_for(5)
     assert not region().copies
     cluster.close()
+
+
+@pytest.mark.parametrize("returning", ["source", "target"])
+def test_surplus_replica_stays_only_while_every_holder_is_offline(returning: str) -> None:
+    simulation = Simulation(1, agents=2)
+    cluster = simulation.cluster
+    cluster.start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 2, 30)
+    program, state = cluster.program("p"), cluster.host.state
+    assert state is not None
+
+    def holders() -> list[str]:
+        return [replica.node_id for region in state.regions.values() for replica in region.layout.extents()[0].replicas]
+
+    cluster.do(program, cluster.ask(program, questions.plan_region("r", STRIPE_BYTES, 1)))
+    assert cluster.loop.run_until(lambda: all(one.state is RegionState.READY for one in state.regions.values()), 30)
+    cluster.do(program, cluster.ask(program, questions.seal("r")))
+    # The source stays, because this reader never reports that it uses the new layout.
+    cluster.do(program, cluster.ask(program, questions.attach("r", "read", "p")))
+    cluster.do(program, cluster.ask(program, question("drain_node", node_id=holders()[0])))
+    assert cluster.loop.run_until(lambda: len(holders()) == 2, 10)
+    source, target = holders()
+    assert simulation._extent_unrest(state) == "extents of region r are being moved"
+
+    for name in (source, target):
+        cluster.network.cut(name, PLACE)
+    cluster.loop.run_for(120)
+    assert _offline(cluster) == {source, target}
+    assert holders() == [source, target]
+    assert simulation._extent_unrest(state) is None
+
+    returned = source if returning == "source" else target
+    cluster.network.heal(returned, PLACE)
+    assert cluster.loop.run_until(lambda: holders() == [returned], 60)
+    assert [region.lost_extents for region in state.regions.values()] == [()]
+    cluster.close()
+
+
+def test_node_asks_again_for_endpoints_that_a_follower_lacked(monkeypatch: pytest.MonkeyPatch) -> None:
+    take_in, answers_with_newcomer = Directory._take_in, Counter[Directory]()
+
+    def lag_once(directory: Directory, answer: EndpointList) -> EndpointList:
+        answers_with_newcomer[directory] += "n1" in answer.endpoints
+        return directory._listed if answers_with_newcomer[directory] == 1 else take_in(directory, answer)
+
+    monkeypatch.setattr(Directory, "_take_in", lag_once)
+    cluster = Cluster(1, agents=2)
+    cluster.start_hosts()
+    cluster.machines["n0"].start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 1, 30)
+    cluster.loop.run_for(5)
+    (of_first,) = answers_with_newcomer
+    cluster.machines["n1"].start()
+    cluster.loop.run_for(30)
+    cluster.close()
+    assert "n1" in of_first._listed.endpoints
+    assert answers_with_newcomer[of_first] == 2, "it stops asking once it has the list"
+
+
+def test_grant_waits_for_lender_that_is_heard_again_while_replicas_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = ObservedCluster(1, agents=3)
+    cluster.start()
+    assert cluster.loop.run_until(lambda: len(cluster.online()) == 3, 30)
+    program, coordinator = cluster.program("p"), cluster.host.coordinator
+    assert coordinator is not None
+    cluster.do(program, cluster.ask(program, questions.plan_region("r", 3 * STRIPE_BYTES, 3)))
+    cluster.loop.run_for(5)
+    cluster.do(program, cluster.ask(program, questions.attach("r", "exclusive", "p")))
+    floors_before = dict(cluster.observer.floors_promised)
+    cluster.network.cut("n0", PLACE)
+    assert cluster.loop.run_until(lambda: "n0" in coordinator._beats.silent(), 30)
+    drop_unequal = AttachmentHandlers._drop_unequal
+
+    async def drop_and_hear(handlers: AttachmentHandlers, name: RegionName) -> None:
+        await drop_unequal(handlers, name)
+        cluster.network.heal("n0", PLACE)
+        coordinator._beats.notice(NodeId("n0"))
+
+    monkeypatch.setattr(AttachmentHandlers, "_drop_unequal", drop_and_hear)
+    cluster.do(program, cluster.ask(program, questions.attach("r", "exclusive", "p", takeover=True)))
+    cluster.close()
+    assert cluster.observer.breaches == []
+    assert [floor > floors_before[lender] for lender, floor in cluster.observer.floors_promised.items()] == 3 * [True]
