@@ -357,7 +357,8 @@ impl Heap {
             })?;
             self.handed_over.store(until, Ordering::Release);
         }
-        let budget_bytes = self.budget_bytes(allowed - self.handed_over.load(Ordering::Relaxed));
+        let ordinary_bytes = allowed - self.handed_over.load(Ordering::Relaxed);
+        let budget_bytes = self.budget_bytes(ordinary_bytes);
         // Setting it again would undo what the pager has given up for a machine that is short of memory.
         if served.budget_bytes.swap(budget_bytes, Ordering::Relaxed) != budget_bytes {
             served.pager.set_local(LocalBudget::Bytes(budget_bytes)).map_err(io::Error::other)?;
@@ -365,6 +366,8 @@ impl Heap {
         let began = clock::now();
         while !served.pager.await_budget(clock::now() + SETTLED) && clock::since(began) < ROOM_WAIT_MAX {
             throttle::keep_waiting();
+            // `weft run` replaces a failing lender only when it hears of it.
+            self.report(ordinary_bytes, ordinary_bytes)?;
         }
         Ok(())
     }
