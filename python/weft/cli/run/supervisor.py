@@ -193,6 +193,7 @@ class _Process:
         self._supervisor = supervisor
         self._connection = connection
         self._places: list[RemotePlace] = []
+        self._maker: threading.Thread | None = None
         self._children: dict[int, tuple[int, int, int]] = {}
         self._use: Mapping[str, int] = {}
         self._peak_use: Mapping[str, int] = {}
@@ -272,8 +273,15 @@ class _Process:
             case "unserved":
                 self.has_given_up = True
             case "place":
-                self._make_place(message["size_bytes"])
+                # That may wait for a dead lender, which is replaced only if the process's reports are heard.
+                self._await_place()
+                self._maker = threading.Thread(
+                    target=self._make_place, args=(message["size_bytes"],), name="weft run place", daemon=True
+                )
+                self._maker.start()
             case "place_state":
+                if message["number"] == len(self._places):
+                    self._await_place()
                 self._places[message.pop("number")].note_state(**message)
             case "child":
                 self._children[message["number"]] = (descriptors[0], message["address"], message["size_bytes"])
@@ -299,6 +307,11 @@ class _Process:
         free_bytes = measure_memory().available_bytes + (self.here_bytes if self.is_connected else 0)
         sentence = describe_stalls(self._name, part, when, self._supervisor.peak_bytes, free_bytes)
         click.echo(f"weft: {sentence}", err=True)
+
+    def _await_place(self) -> None:
+        """Wait for the thread that made the last place. It has answered already, or its requests have deadlines."""
+        if self._maker is not None:
+            self._maker.join()
 
     def _make_place(self, size_bytes: int) -> None:
         try:
@@ -326,6 +339,7 @@ class _Process:
             click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self._use)}", err=True)
         if is_verbose or (part >= STALLED_PART_MIN and wall_s >= WINDOW_S):
             self._advise(part, f"its {wall_s:.1f} s")
+        self._await_place()
         for place in self._places:
             with contextlib.suppress(WeftError):
                 place.end()

@@ -41,6 +41,8 @@ pub(super) struct ChildEviction {
     next_check: Instant,
     check_pause: Duration,
     next_eviction: Instant,
+    /// Why the last eviction failed, if it did.
+    failure: Option<String>,
     has_reported: bool,
     content: Vec<u8>,
 }
@@ -50,7 +52,15 @@ impl ChildEviction {
         // A child that runs another program at once is left alone.
         let (check_pause, now) = (2 * CHECK_PAUSE_MIN, clock::now());
         let next_check = now + check_pause;
-        Self { write_patience, next_check, check_pause, next_eviction: now, has_reported: false, content: Vec::new() }
+        Self {
+            write_patience,
+            next_check,
+            check_pause,
+            next_eviction: now,
+            failure: None,
+            has_reported: false,
+            content: Vec::new(),
+        }
     }
 
     /// Whether [`step`](Self::step) has work to do.
@@ -86,16 +96,24 @@ impl ChildEviction {
                 }
             };
             tries -= u64::from(faults.pages.count() >= before);
-            if let Some(cause) = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into())) {
+            self.failure = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into()));
+            if self.failure.is_some() {
                 self.next_eviction = clock::now() + FAILURE_PAUSE;
-                if faults.pages.count() > allowed + UNREPORTED_PAGES
-                    && !faults.is_gone()
-                    && !std::mem::replace(&mut self.has_reported, true)
-                {
-                    warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
-                }
                 return;
             }
+        }
+        self.failure = None;
+    }
+
+    /// Says once that the child has more than `allowed` pages because eviction fails.
+    pub fn report(&mut self, faults: &ChildFaults, allowed: u64) {
+        if let Some(cause) = &self.failure
+            && !self.has_reported
+            && faults.pages.count() > allowed + UNREPORTED_PAGES
+            && !faults.is_gone()
+        {
+            self.has_reported = true;
+            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
         }
     }
 

@@ -178,6 +178,7 @@ impl Children {
             if is_due && !has_faults {
                 eviction.step(engine.memory(), allowed);
             }
+            eviction.report(engine.memory(), allowed);
             engine.memory().hold_faults(is_due && has_faults);
             if clock::since(checked) < CHECKED {
                 continue;
