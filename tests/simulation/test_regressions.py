@@ -14,6 +14,7 @@ from weft.api.regions import FaultsBody
 from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
 from weft.coordinator.handlers.attachments import AttachmentHandlers
+from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator_client.endpoint_list import Directory
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
@@ -321,3 +322,15 @@ def test_grant_waits_for_lender_that_is_heard_again_while_replicas_are_dropped(m
     cluster.close()
     assert cluster.observer.breaches == []
     assert [floor > floors_before[lender] for lender, floor in cluster.observer.floors_promised.items()] == 3 * [True]
+
+
+async def test_repeated_plan_is_recognized_after_observations_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_coordinator(MemoryJournal()) as client:
+        await client.create_cluster(FakeLender(client, "n0"), FakeLender(client, "n1"))
+        body, headers = {"name": "r", "size_bytes": 4096}, {"Weft-Request-Id": "once"}
+        first = await client("POST", "/regions", body, **headers)
+        monkeypatch.setattr(Reachability, "cut_off", lambda _: frozenset({NodeId("n1")}))
+        again = await client("POST", "/regions", body, **headers)
+        assert first.is_success
+        assert again.is_success, again.text
+        assert again.json()["region_id"] == first.json()["region_id"]

@@ -12,9 +12,11 @@ example because the node it registered exists already).
 from collections import OrderedDict
 from typing import NamedTuple
 
+from msgspec import structs
+
 from weft.journal.repeated_requests import MARK, find_answers
 from weft.model.batch import Batch
-from weft.model.commands import Command
+from weft.model.commands import Command, PlanRegion
 from weft.model.digest_encoding import canonical_bytes, log_digest
 from weft.model.events import Event
 from weft.model.ids import Cause, Position
@@ -33,7 +35,14 @@ def spell_cause(cause: Cause, command: Command) -> str:
     """Format the cause for the log."""
     if not cause.named:
         return cause.request_id
-    return f"{cause.request_id}{MARK}{log_digest(canonical_bytes(command)).hex()[:_DIGITS]}"
+    return f"{cause.request_id}{MARK}{log_digest(canonical_bytes(_as_requested(command))).hex()[:_DIGITS]}"
+
+
+def _as_requested(command: Command) -> Command:
+    """The command without the coordinator's own observations, which may have changed when a request is repeated."""
+    if isinstance(command, PlanRegion):
+        return structs.replace(command, cut_off=frozenset(), avoided=frozenset())
+    return command
 
 
 class RepeatWindow:
