@@ -15,10 +15,12 @@ from weft.client.regions.region_layout import first_settled_generation
 from weft.coordinator.app import Limits
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.liveness.reachability import Reachability
+from weft.coordinator.writer.idempotency import spell_cause
 from weft.coordinator_client.endpoint_list import Directory
 from weft.journal import MemoryJournal
 from weft.model.batch import SealedBatch
-from weft.model.ids import NodeId, Position, RegionName
+from weft.model.commands import RequestReceipt
+from weft.model.ids import Cause, NodeId, Position, RegionName
 from weft.model.node import NodeStatus
 from weft.model.region import RegionState
 from weft.model.stripes import STRIPE_BYTES
@@ -334,3 +336,11 @@ async def test_repeated_plan_is_recognized_after_observations_changed(monkeypatc
         assert first.is_success
         assert again.is_success, again.text
         assert again.json()["region_id"] == first.json()["region_id"]
+
+
+def test_repeated_request_for_receipt_is_recognized_after_placement_changed() -> None:
+    def spelled(workload: bytes, node: str) -> str:
+        command = RequestReceipt(workload_id=workload, blob_hash=workload, nodes=(node,))
+        return spell_cause(Cause(request_id="once", named=True), command)
+
+    assert spelled(b"one", "a") == spelled(b"one", "b") != spelled(b"two", "a")

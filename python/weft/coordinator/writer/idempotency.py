@@ -16,7 +16,7 @@ from msgspec import structs
 
 from weft.journal.repeated_requests import MARK, find_answers
 from weft.model.batch import Batch
-from weft.model.commands import Command, PlanRegion
+from weft.model.commands import Command, PlanRegion, RequestReceipt
 from weft.model.digest_encoding import canonical_bytes, log_digest
 from weft.model.events import Event
 from weft.model.ids import Cause, Position
@@ -42,6 +42,8 @@ def _as_requested(command: Command) -> Command:
     """The command without the coordinator's own observations, which may have changed when a request is repeated."""
     if isinstance(command, PlanRegion):
         return structs.replace(command, cut_off=frozenset(), avoided=frozenset())
+    if isinstance(command, RequestReceipt):
+        return structs.replace(command, nodes=())
     return command
 
 
