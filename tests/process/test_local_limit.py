@@ -44,8 +44,8 @@ def run(pool, *arguments):
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
     *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
     assert warnings == []
-    # Without the limit it is 192. The rest is for the library, and for a busy machine that notices the first fill late.
-    assert int(peak_mib) <= 48 + 40
+    # Without the limit it is 192.
+    assert int(peak_mib) <= 1.1 * 48 + 64
 
 
 @needs_root
@@ -58,7 +58,7 @@ def test_child_may_rely_on_having_one_thread(pool, spender, habit):
 
 @needs_root
 def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
-    lines = run(pool, "--local", "16MiB", "--remote", "64MiB", "--", spender, "child-writes", "64")
+    lines = run(pool, "--local", "16MiB", "--remote", "104MiB", "--", spender, "child-writes", "96")
     assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
 
 

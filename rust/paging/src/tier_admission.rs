@@ -20,6 +20,10 @@ const HIT_RATE_SAMPLE_BLOCKS: u32 = 8;
 const COST_SAMPLE_BLOCKS: u32 = 64;
 /// A transfer or a compression of fewer pages says little about the cost of each.
 const MEASURED_PAGES_MIN: u64 = 16;
+/// The faults by which it is judged how many threads take turns, and over which their cost is averaged.
+const FAULTS_COMPARED: usize = 32;
+/// Longer waits count as this long: they tell of a busy machine.
+const WAITED_US_MAX: u64 = 1000;
 /// The hit rate starts from this many hits.
 const ASSUMED_HITS: u64 = 64;
 /// Earlier pages count half when this many have left the tier.
@@ -59,6 +63,11 @@ pub struct Candidate {
 #[derive(Debug, Default)]
 pub struct Admission {
     round_trip: Estimate,
+    /// The wall time that a remote fault costs the program, on average.
+    fault_us: f64,
+    /// The threads of the last remote faults, in a ring.
+    threads: [u32; FAULTS_COMPARED],
+    faults: usize,
     /// Per page, in batches.
     transfer: Estimate,
     compression: Estimate,
@@ -99,9 +108,19 @@ impl Admission {
         self.unused = self.unused / older + unused;
     }
 
-    /// The round trip of a single page, without the time that it waited for a CPU.
-    pub fn round_trip_us(&self) -> u64 {
-        self.round_trip.us() as u64
+    /// A `thread` has waited for a single remote page. Returns what such a fault costs the program: the waits of several
+    /// threads overlap, and mostly measure how long the others had the CPUs.
+    pub fn faulted(&mut self, thread: u32, waited_us: u64) -> u64 {
+        self.faults += 1;
+        self.threads[self.faults % FAULTS_COMPARED] = thread;
+        let own_part = self.threads.iter().filter(|each| **each == thread).count() as f64 / FAULTS_COMPARED as f64;
+        let cost_us = waited_us.min(WAITED_US_MAX) as f64 * own_part;
+        self.fault_us += (cost_us - self.fault_us) / FAULTS_COMPARED as f64;
+        self.remote_fault_us() as u64
+    }
+
+    fn remote_fault_us(&self) -> f64 {
+        self.fault_us.max(self.round_trip.us())
     }
 
     /// What a page costs that enters the tier and returns by readahead.
@@ -118,7 +137,7 @@ impl Admission {
     /// written back save `sent_saving` of their transfers, which is 0 unless lenders store them compressed.
     pub fn admits(&mut self, block: Candidate, is_full: bool, sent_saving: f64) -> bool {
         let transfers_us = f64::from(block.pages + block.modified) * self.transfer.us();
-        let hit_us = transfers_us + f64::from(block.faulted) * (self.round_trip.us() + REMOTE_FAULT_EXTRA_US);
+        let hit_us = transfers_us + f64::from(block.faulted) * (self.remote_fault_us() + REMOTE_FAULT_EXTRA_US);
         let hits = (self.restored + ASSUMED_HITS) as f64;
         let hit_rate = if is_full { hits / (hits + self.unused as f64) } else { 1.0 };
         let cost_us = f64::from(block.pages) * self.tier_us();
@@ -175,6 +194,15 @@ mod tests {
         let mut admission = measured(35);
         (0..200).for_each(|_| admission.left(0, 64));
         assert_eq!([0.0, 0.5].map(|saving| admitted(&mut admission, SCANNED, saving)), [80, 640]);
+    }
+
+    #[test]
+    fn waits_of_several_threads_overlap() {
+        let cost_us = |threads: u32| {
+            let mut admission = measured(2);
+            (0..400).map(|fault| admission.faulted(1 + fault % threads, 401)).last()
+        };
+        assert_eq!([1, 4, 32].map(cost_us), [400, 100, 40].map(Some));
     }
 
     #[test]

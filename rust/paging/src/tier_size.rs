@@ -7,7 +7,7 @@
 //!   Nor would one on a page that went straight to a lender just now, because it does not compress.
 //! * A fault on a page that went to a lender lately would have been short with a larger tier.
 //!
-//! Each such fault moves the size by what it cost, and so does each page that returns by readahead.
+//! Each such fault moves the size by what it cost, and so does readahead from a lender that is slower than the tier.
 //! The size rests where both costs are equal.
 
 /// The part of local memory that the tier may take at first, and the range of that part. The smallest tier still tells
@@ -59,20 +59,13 @@ impl TierSize {
         }
     }
 
-    /// Readahead brought `pages` back at `cost_us` each, and `age` pages had followed them out of plain memory.
-    pub fn near_readahead(&mut self, pages: u64, age: u64, cost_us: f64, limit: u64) {
-        if (age as f64) < STEP_PART * limit as f64 {
-            self.grow(-PAGES_PER_FAULT * pages as f64 * cost_us / NEAR_US, limit);
-        }
-    }
-
     /// A fault waited for a page that had left the tier, and that `age` pages had followed since. The tier holds `ratio`
     /// pages in the memory of one.
     pub fn far_fault(&mut self, age: u64, waited_us: u64, ratio: f64, limit: u64) {
         self.far_return(age, far_us(waited_us) - NEAR_US, ratio, limit);
     }
 
-    /// The same for pages that returned in any way, and would have cost `saved_us` less in the tier, which may be negative.
+    /// The same for pages that returned in any way, and would have cost `saved_us` less in the tier.
     pub fn far_return(&mut self, age: u64, saved_us: f64, ratio: f64, limit: u64) {
         let needed = age as f64 / (ratio - 1.0).max(f64::MIN_POSITIVE) / limit as f64;
         if self.part + needed > PART_MAX + STEP_PART {

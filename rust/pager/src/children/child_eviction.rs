@@ -88,6 +88,7 @@ impl ChildEviction {
                 self.next_eviction = clock::now() + CHECK_PAUSE_MIN;
                 return;
             }
+            faults.is_full = true;
             let before = faults.pages.count();
             let failure = match faults.link.exists() {
                 true => self.evict(faults, allowed - allowed / 8).err(),

@@ -26,7 +26,8 @@ use crate::page_bits::first_of;
 use crate::page_hash::checksum_of;
 use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
 
-/// Fewest pages that one fault brings. A child that saves a snapshot or collects garbage reads most of its neighbours too.
+/// Fewest pages that one fault brings while the child fits: one that saves a snapshot or collects garbage reads most of them.
+/// Once it evicts, they would only displace each other.
 const NEIGHBOURS: u32 = 16;
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
@@ -53,6 +54,8 @@ pub(super) struct ChildFaults {
     pub link: ChildLink,
     /// The address of the greeting page; see [`super::orders`].
     greeting_page: u64,
+    /// Whether it has ever had more pages than it may.
+    pub is_full: bool,
     /// How many events of the kernel were read.
     events: u64,
     prefetcher: DenseReadahead,
@@ -82,6 +85,7 @@ impl ChildFaults {
             pages,
             link,
             greeting_page,
+            is_full: false,
             events: 0,
             prefetcher,
             faults: Vec::new(),
@@ -296,11 +300,12 @@ impl Memory for ChildFaults {
     fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice {
         let pages = self.child.span.len() as u64 / PAGE_BYTES;
         let limit = &|page: u64| pages.saturating_sub(page).min(RUN_PAGES_MAX.into()) as u32;
+        let neighbours = if self.is_full { 1 } else { NEIGHBOURS };
         // A scan crosses the neighbours that its last fault brought.
-        let is_resident = &|pages: std::ops::Range<u64>| pages.end - pages.start < NEIGHBOURS.into();
+        let is_resident = &|pages: std::ops::Range<u64>| pages.end - pages.start < neighbours.into();
         let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident };
         let advice = self.prefetcher.advise_touch(&touch);
-        Advice { now: advice.now.max(NEIGHBOURS.min(limit(fault.page))), ..advice }
+        Advice { now: advice.now.max(neighbours.min(limit(fault.page))), ..advice }
     }
 
     fn run_at(&mut self, page: u64) -> u32 {

@@ -14,6 +14,9 @@ use crate::residency::free_room::Budget;
 
 /// All children together take at most this part of the budget. If they cannot keep to it, the parent still needs the rest.
 const BUDGET_PART: u64 = 2;
+/// They have 48 MiB more, which are not charged, within the 64 MiB that the limit allows on top. The short-lived child of a
+/// small program then need not evict, nor its parent.
+const UNCHARGED_PAGES: u64 = 12_288;
 
 /// The children's part of their parent's budget.
 pub(super) struct ChildBudget {
@@ -29,7 +32,7 @@ impl ChildBudget {
 
     /// How many pages they may have together.
     pub fn limit(&self) -> u64 {
-        self.budget.limit() / BUDGET_PART
+        self.budget.limit() / BUDGET_PART + UNCHARGED_PAGES
     }
 
     /// How many they have.
@@ -40,7 +43,7 @@ impl ChildBudget {
     fn change(&self, more: u64, fewer: u64) {
         let (pages, counted) = &mut *self.pages.lock_unpoisoned();
         *pages = *pages + more - fewer;
-        let before = std::mem::replace(counted, self.limit().min(*pages));
+        let before = std::mem::replace(counted, self.limit().min(*pages).saturating_sub(UNCHARGED_PAGES));
         if *counted > before {
             self.budget.take_always(*counted - before)
         } else {
@@ -158,7 +161,9 @@ mod tests {
     #[test]
     fn budget_follows_the_pages_of_a_child() {
         let budget = Arc::new(Budget::new(1000));
-        let mut pages = ChildPages::new(Arc::new(ChildBudget::new(Arc::clone(&budget))), [(1, 0b1111), (2, 1)].into());
+        let children = Arc::new(ChildBudget::new(Arc::clone(&budget)));
+        children.change(UNCHARGED_PAGES, 0);
+        let mut pages = ChildPages::new(children, [(1, 0b1111), (2, 1)].into());
         pages.charge(5, 0b11, |index| 7 + u64::from(index));
         pages.charge(1, 0b0110, |_| 0);
         assert_eq!((budget.used(), pages.next_shared(1), pages.next_shared(2)), (4, vec![(1, 0b1001)], vec![(2, 1)]));

@@ -72,6 +72,7 @@ pub(crate) struct Children {
     /// Whether it was said that there are too many for their part.
     are_reported: AtomicBool,
     limits: Limits,
+    spin: Duration,
     dialers: Arc<Dialers>,
 }
 
@@ -80,7 +81,19 @@ impl Children {
         let (served, completes, next, watched_bytes, watch, greeting_page, are_reported) = Default::default();
         let budget = Arc::new(ChildBudget::new(budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)))));
         let (limits, dialers) = (options.limits(), Arc::clone(dialers));
-        Self { served, completes, next, watched_bytes, watch, greeting_page, budget, are_reported, limits, dialers }
+        Self {
+            served,
+            completes,
+            next,
+            watched_bytes,
+            watch,
+            greeting_page,
+            budget,
+            are_reported,
+            limits,
+            spin: options.spin,
+            dialers,
+        }
     }
 
     /// Greets children that touch the page at this address; see [`super::orders`].
@@ -167,7 +180,7 @@ impl Children {
             Box::new(move |child| children.serve(child)),
         )?;
         let dialers = Some(Arc::clone(&self.dialers));
-        let options = LoopOptions { limits: self.limits, spin: Duration::ZERO, follows: false, waker, dialers };
+        let options = LoopOptions { limits: self.limits, spin: self.spin, follows: false, waker, dialers };
         let mut engine = FaultLoop::new(memory, channel, options)?;
         let (mut checked, mut eviction) = (clock::now(), ChildEviction::new(self.limits.deadline));
         loop {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
+use weft_paging::faults::Fault;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_paging::tier_admission::{Admission, Candidate};
 use weft_paging::tier_size::TierSize;
@@ -237,17 +238,12 @@ impl Tier {
         self.admission.left(before - self.pages, 0);
     }
 
-    /// Adjusts the size for `pages` that return together. The first stands for all: neighbours mostly left together.
+    /// Grows for `pages` that return together from a lender that is slower than the tier. If it is faster, such pages bypass the
+    /// tier, and say nothing about its size. The first stands for all: neighbours mostly left together.
     fn note_readahead(&mut self, first: u64, pages: u64, limit: u64) {
-        let Record { entry, stamp: stamp @ 1.., has_passed, .. } = self.records.get(first) else { return };
-        let (tier_us, lender_us) = (self.admission.tier_us(), self.admission.lender_us());
-        if entry.is_some() || has_passed {
-            let cost_us = if has_passed { lender_us } else { tier_us };
-            self.size.near_readahead(pages, self.entered.wrapping_sub(stamp).into(), cost_us, limit);
-        } else {
-            let age = self.left.wrapping_sub(stamp).into();
-            self.size.far_return(age, pages as f64 * (lender_us - tier_us), self.ratio(), limit);
-        }
+        let Record { entry: None, stamp: stamp @ 1.., has_passed: false, .. } = self.records.get(first) else { return };
+        let saved_us = (self.admission.lender_us() - self.admission.tier_us()).max(0.0);
+        self.size.far_return(self.left.wrapping_sub(stamp).into(), pages as f64 * saved_us, self.ratio(), limit);
     }
 
     /// The program dropped pages `first..end`.
@@ -286,16 +282,16 @@ impl Tier {
     }
 
     /// A fault has waited for a page from a lender. If the page was not read `alone`, the size was adjusted when it arrived.
-    pub fn note_far_fault(&mut self, page: u64, alone: bool, limit: u64) {
+    pub fn note_far_fault(&mut self, fault: &Fault, waited_us: u64, alone: bool, limit: u64) {
+        let (page, waited_us) = (fault.page, if alone { self.admission.faulted(fault.thread, waited_us) } else { 0 });
         let Record { entry: None, stamp: stamp @ 1.., has_passed, has_faulted } = self.records.get(page) else {
             return;
         };
         self.records.set(page, Record { has_faulted, ..Record::default() });
-        // The fault's own wait includes the time in which other threads of the program had the CPUs.
-        let waited_us = self.admission.round_trip_us();
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
-            if alone {
+            // A tier that is far below its size has not displaced the page.
+            if alone && 2 * self.used_pages() > self.wanted_pages(limit) {
                 self.size.passed_fault(distance, waited_us, limit);
             }
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
