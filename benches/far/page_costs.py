@@ -38,7 +38,7 @@ def main() -> None:
             regions["read"].seal()
             for way, (mode, inline, at_random) in WAYS.items():
                 line = f"{way:<30}"
-                for setting in ("off", "on"):
+                for setting in ("off", "always"):
                     os.environ["WEFT_COMPRESSED_TIER"] = setting
                     memory = regions[mode].attach(mode, local=SIZE_BYTES // 2, inline_faults=inline)
                     line += f"{_measure(memory, changes=mode != 'read', at_random=at_random):>18}"

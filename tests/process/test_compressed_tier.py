@@ -169,6 +169,13 @@ def test_lenders_hold_twice_what_a_program_may_take_of_them(pool: Pool) -> None:
     assert int(child.last_line) <= 44, child.lines
 
 
+@pytest.fixture
+def always_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise it depends on the machine's speed whether a sequential fill enters the tier."""
+    monkeypatch.setenv("WEFT_COMPRESSED_TIER", "always")
+
+
+@pytest.mark.usefixtures("always_compressed")
 def test_region_says_what_is_plain_compressed_and_away(pool: Pool) -> None:
     region = pool.cluster.region("numbers", size="64MiB", temporary=True)
     with (
@@ -192,6 +199,7 @@ def test_region_says_what_is_plain_compressed_and_away(pool: Pool) -> None:
         del words
 
 
+@pytest.mark.usefixtures("always_compressed")
 def test_exception_discards_compressed_pages(pool: Pool, caplog: pytest.LogCaptureFixture) -> None:
     region = pool.cluster.region("far", size=24 * MIB)
     with contextlib.suppress(ZeroDivisionError), region.attach("exclusive", local="8MiB") as memory:

@@ -52,7 +52,7 @@ def test_array_larger_than_local_memory_is_sorted(pool: Pool) -> None:
         assert int(memory.numpy("i8").sum()) == total
 
 
-@pytest.mark.parametrize("tier", ["on", "off"])
+@pytest.mark.parametrize("tier", ["always", "off"])
 def test_killed_writer_leaves_last_flush(pool: Pool, tier: str) -> None:
     region = pool.cluster.region("far", size=REGION_MIB * MIB)
     with region.attach("exclusive") as memory:

@@ -30,6 +30,7 @@ use crate::obstacles::{self, warn};
 use crate::resident_size::ResidentSize;
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
+use crate::use_report::{self, LastReport};
 use crate::{child_threads, own_stacks, pending_forks, program_heap, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
@@ -52,8 +53,6 @@ const SETTLED: Duration = Duration::from_millis(200);
 /// How long the program is held back while pages do not leave. Then it gets the next part anyway. This is a last resort: an
 /// evictor that is stuck says so and lifts the limit.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long an exit waits for the last report.
-const LAST_REPORT_WAIT: Duration = Duration::from_millis(100);
 /// How often `weft run` learns what the process uses.
 const REPORTED: Duration = Duration::from_millis(500);
 
@@ -165,7 +164,7 @@ pub fn end() {
         served.pager.complete_children();
         threads::set_ours(false);
     }
-    heap().filter(|heap| heap.has_handed_over()).inspect(|heap| heap.await_last_report());
+    heap().filter(|heap| heap.has_handed_over()).inspect(|heap| heap.last_report.request(wake_follower));
 }
 
 /// Whether this process has a pager, or is about to get one.
@@ -192,8 +191,7 @@ struct Heap {
     handed_over: AtomicU64,
     /// What memory outside the heap takes of the share.
     outside_bytes: AtomicU64,
-    /// 1 while a thread waits for a report.
-    is_report_wanted: AtomicU32,
+    last_report: LastReport,
     served: OnceLock<Served>,
 }
 
@@ -203,12 +201,6 @@ struct Served {
     places: Places,
     /// The budget that the pager was last given; 0 before it serves anything.
     budget_bytes: AtomicU64,
-}
-
-impl Served {
-    fn resident_bytes(&self) -> u64 {
-        self.pager.resident_bytes().unwrap_or(0)
-    }
 }
 
 /// The thread that follows the growth.
@@ -231,7 +223,7 @@ fn connect() -> io::Result<&'static Heap> {
         own_from,
         handed_over: AtomicU64::new(own_from),
         outside_bytes: AtomicU64::new(0),
-        is_report_wanted: AtomicU32::new(0),
+        last_report: LastReport::default(),
         served: OnceLock::new(),
     }));
     throttle::starting_threads(|| spawn("weft-listen", || heap.listen())).map_err(io::Error::other)?;
@@ -279,7 +271,7 @@ impl Heap {
             let may_outgrow = until - self.own_from > share - fresh / 2;
             let served = if may_outgrow { Some(self.served()?) } else { self.served.get() };
             let began = clock::now();
-            let is_report_wanted = self.is_report_wanted.load(Ordering::Acquire) == 1;
+            let is_report_wanted = self.last_report.is_requested();
             let is_report_due = is_report_wanted || clock::since(reported) > REPORTED;
             // A scan of gigabytes takes so long that it cannot be repeated in time. While the whole process fits, none is needed.
             let bound = resident
@@ -287,7 +279,7 @@ impl Heap {
                 .filter(|bytes| *bytes <= share - fresh / 2 && !self.has_handed_over() && !is_report_due);
             let mut here = bound.map_or_else(|| self.look(&pagemap, &mut runs), Ok)?;
             if bound.is_none() {
-                resident.note_heap(here + served.map_or(0, Served::resident_bytes));
+                resident.note_heap(here + served.map_or(0, |served| served.pager.resident_bytes().unwrap_or(0)));
                 self.outside_bytes.store(resident.charged_bytes(), Ordering::Relaxed);
             }
             let (allowed, pause) = match served {
@@ -318,8 +310,7 @@ impl Heap {
                 self.report(here, std::mem::take(&mut most_here))?;
             }
             if is_report_wanted {
-                self.is_report_wanted.store(0, Ordering::Release);
-                let _ = futex::wake(&self.is_report_wanted, futex::Flags::PRIVATE, 1);
+                self.last_report.confirm();
             }
             // Before the program has to wait.
             WAKES_AT.store(until.max(allowed - fresh / 2), Ordering::Release);
@@ -412,34 +403,13 @@ impl Heap {
         }
     }
 
-    /// Has the follower report once more: only it has the connection to `weft run`.
-    fn await_last_report(&self) {
-        self.is_report_wanted.store(1, Ordering::Release);
-        wake_follower();
-        let limit = rustix::time::Timespec::try_from(LAST_REPORT_WAIT).expect("less than a second");
-        let _ = futex::wait(&self.is_report_wanted, futex::Flags::PRIVATE, 1, Some(&limit));
-    }
-
     /// Reports the use, given how much ordinary memory there is, and was at most since the last report.
     fn report(&self, ordinary_bytes: u64, ordinary_peak_bytes: u64) -> io::Result<()> {
         let outside_bytes = self.outside_bytes.load(Ordering::Relaxed);
         let (whole_bytes, peak_bytes) = (outside_bytes + ordinary_bytes, outside_bytes + ordinary_peak_bytes);
         let mut used = Use { here_bytes: ordinary_bytes, whole_bytes, peak_bytes, ..Use::default() };
         if let Some(served) = self.served.get() {
-            let (faults, compressed) = (served.pager.statistics(), served.pager.compressed());
-            let (resident_bytes, (content_bytes, most_bytes)) = (served.resident_bytes(), served.pager.content_bytes());
-            used.here_bytes += resident_bytes;
-            used.whole_bytes += content_bytes;
-            used.peak_bytes += most_bytes;
-            used.stalled_us = served.pager.stalls().total(clock::now()).as_micros() as u64;
-            (used.compressed_bytes, used.compressed_memory_bytes) = (compressed.bytes, compressed.memory_bytes);
-            used.compressed_faults = served.pager.counters().faults_compressed.get();
-            // Pages that came back keep their slots.
-            let content_here = resident_bytes.saturating_sub(compressed.memory_bytes) + compressed.bytes;
-            used.away_bytes = served.pages.stored_bytes().min(content_bytes.saturating_sub(content_here));
-            used.remote_faults = faults.remote_faults;
-            used.remote_fault_us = faults.remote.counted().iter().map(|(us, count)| us * count).sum();
-            used.evicted_pages = served.pager.counters().pages_evicted.get();
+            use_report::add_paged(&mut used, &served.pager, &served.pages);
             for state in served.places.states() {
                 self.supervisor.say(&state)?;
             }

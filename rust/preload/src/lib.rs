@@ -40,6 +40,7 @@ mod supervisor;
 mod temporary_regions;
 mod threads;
 mod throttle;
+mod use_report;
 
 use std::env;
 use std::ffi::{CStr, c_int, c_void};
