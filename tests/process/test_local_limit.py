@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
-
 from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = [

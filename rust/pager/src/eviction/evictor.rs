@@ -27,6 +27,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
+use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 use weft_sys::{clock, cpu};
@@ -35,10 +36,8 @@ use crate::error_messages::PagerError;
 use crate::eviction::entering::{Compression, Entering};
 use crate::eviction::overflow::Overflow;
 use crate::eviction::pace::{AIM, Pace};
-use crate::eviction::rounds::BATCHES_MAX;
-use crate::eviction::sending::Write;
-use crate::eviction::taking_out::mapped;
 use crate::eviction::workers::Workers;
+use crate::eviction::write_job::Write;
 use crate::lost_pages::warn;
 use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
@@ -62,6 +61,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
 /// leave.
 const STUCK_AFTER: Duration = Duration::from_millis(20);
+/// Most batches in a round, after which a flush gets its turn.
+pub(super) const BATCHES_MAX: u64 = 8;
 /// Most threads that compress beside the evictor. With more, taking pages out of the window is the limit.
 const COMPRESSORS_MAX: usize = 3;
 
@@ -285,4 +286,23 @@ impl Evictor {
         let tier = local.tier().filter(|_| self.uses_tier);
         tier.map_or(0, |mut tier| tier.in_use(block, local.budget.limit()))
     }
+}
+
+/// Where `count` pages from `page` on are mapped: address, first page and number of pages of each contiguous part.
+pub(super) fn mapped(window: &Window, page: u64, count: u32) -> impl Iterator<Item = (u64, u64, u32)> + '_ {
+    let mut next = page;
+    let end = page + u64::from(count);
+    std::iter::from_fn(move || {
+        while next < end {
+            let page = next;
+            let Some((address, contiguous)) = window.address_of(page * PAGE_BYTES) else {
+                next += 1;
+                continue;
+            };
+            let count = (contiguous / PAGE_BYTES).min(end - page);
+            next += count;
+            return Some((address, page, count as u32));
+        }
+        None
+    })
 }

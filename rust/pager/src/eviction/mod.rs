@@ -9,3 +9,4 @@ mod sending;
 mod taking_out;
 mod tier_shrinking;
 mod workers;
+mod write_job;

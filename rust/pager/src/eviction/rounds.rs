@@ -19,7 +19,7 @@ use weft_sys::lock::MutexExt;
 use weft_sys::pins;
 
 use crate::eviction::entering::{Compression, Staged};
-use crate::eviction::evictor::{Evictor, Victims};
+use crate::eviction::evictor::{BATCHES_MAX, Evictor, Victims};
 use crate::eviction::pace::AIM;
 use crate::eviction::taking_out::Victim;
 use crate::page_bits::first_of;
@@ -29,8 +29,6 @@ use crate::window::local_memory::LocalMemory;
 
 /// Blocks looked at for one batch, so that blocks that cannot leave do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;
-/// Most batches in a round, after which a flush gets its turn.
-pub(super) const BATCHES_MAX: u64 = 8;
 const BATCH_PAGES: u64 = STAGED_BLOCKS as u64 * BLOCK_PAGES;
 
 /// What all batches of a round share.

@@ -17,24 +17,7 @@ use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::pages_of;
 
 use crate::eviction::evictor::Evictor;
-use crate::eviction::workers::Job;
-
-/// The write of one batch, which has the sink until it is collected.
-pub(super) struct Write {
-    sink: Box<dyn PageSink>,
-    writes: Vec<(u64, Span)>,
-    patience: Duration,
-    errors: Vec<FetchError>,
-    took: Duration,
-}
-
-impl Job for Write {
-    fn run(&mut self) {
-        let began = clock::now();
-        self.errors = self.sink.write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
-        self.took = clock::since(began);
-    }
-}
+use crate::eviction::write_job::Write;
 
 impl Evictor {
     /// Begins to write the modified pages of these blocks, `in_background` if the caller has other work. The sink is taken

@@ -14,7 +14,7 @@ use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
 
-use crate::eviction::evictor::Evictor;
+use crate::eviction::evictor::{Evictor, mapped};
 
 /// Pages of a block that may leave.
 pub(super) struct Victim {
@@ -216,23 +216,4 @@ impl Evictor {
             }
         }
     }
-}
-
-/// Where `count` pages from `page` on are mapped: address, first page and number of pages of each contiguous part.
-pub(super) fn mapped(window: &Window, page: u64, count: u32) -> impl Iterator<Item = (u64, u64, u32)> + '_ {
-    let mut next = page;
-    let end = page + u64::from(count);
-    std::iter::from_fn(move || {
-        while next < end {
-            let page = next;
-            let Some((address, contiguous)) = window.address_of(page * PAGE_BYTES) else {
-                next += 1;
-                continue;
-            };
-            let count = (contiguous / PAGE_BYTES).min(end - page);
-            next += count;
-            return Some((address, page, count as u32));
-        }
-        None
-    })
 }

@@ -1,0 +1,27 @@
+//! The write-back of one batch, as a job for the writer thread.
+
+use std::time::Duration;
+
+use weft_sys::clock;
+use weft_sys::memory::Span;
+
+use crate::FetchError;
+use crate::eviction::workers::Job;
+use crate::page_source::PageSink;
+
+/// The write of one batch, which has the sink until it is collected.
+pub(super) struct Write {
+    pub sink: Box<dyn PageSink>,
+    pub writes: Vec<(u64, Span)>,
+    pub patience: Duration,
+    pub errors: Vec<FetchError>,
+    pub took: Duration,
+}
+
+impl Job for Write {
+    fn run(&mut self) {
+        let began = clock::now();
+        self.errors = self.sink.write_unflushed(&self.writes, began + self.patience).err().unwrap_or_default();
+        self.took = clock::since(began);
+    }
+}
