@@ -3,12 +3,14 @@
 //! The tier replaces transfers by compression, so the answer depends on the link, the CPU and the content. All three are
 //! measured. It also depends on how the pages will return, and a block is assumed to return as it did last time:
 //! * A page that returns by its own fault saves a round trip, which nearly always outweighs compressing it.
-//! * A page that returns by readahead saves only its transfer. On a fast link, that is cheaper than compression.
+//! * A page that returns by readahead saves only a part of its transfer. On a fast link, that is cheaper than compression.
 //!
 //! If a program uses far more than fits, few pages are found in the tier. Most blocks then bypass it, so that those that
 //! enter stay longer (bimodal insertion; Qureshi and others, 2007).
 
 use std::time::Duration;
+
+use crate::PAGE_BYTES;
 
 /// The whole cost of a page in the tier, as a multiple of compressing it: it is also decompressed and copied, and it
 /// displaces uncompressed pages.
@@ -71,6 +73,8 @@ pub struct Admission {
     /// Per page, in batches.
     transfer: Estimate,
     compression: Estimate,
+    /// The part of a page that compression saves, on average.
+    saving: Option<f64>,
     restored: u64,
     unused: u64,
     rejected: u32,
@@ -94,9 +98,11 @@ impl Admission {
         }
     }
 
-    /// `pages` were compressed and stored.
-    pub fn compressed(&mut self, pages: u64, took: Duration) {
+    /// `pages` were compressed to `bytes`, and stored.
+    pub fn compressed(&mut self, pages: u64, bytes: u64, took: Duration) {
         if pages >= MEASURED_PAGES_MIN {
+            let saving = 1.0 - bytes as f64 / (pages * PAGE_BYTES) as f64;
+            self.saving = Some(self.saving.map_or(saving, |old| old + (saving - old) / 8.0));
             self.compression.add(micros(took) / pages as f64);
         }
     }
@@ -133,15 +139,16 @@ impl Admission {
         2.0 * self.transfer.us()
     }
 
-    /// Whether a block should enter the tier. If that `is_full`, the block displaces older pages. Pages that are then
-    /// written back save `sent_saving` of their transfers, which is 0 unless lenders store them compressed.
-    pub fn admits(&mut self, block: Candidate, is_full: bool, sent_saving: f64) -> bool {
-        let transfers_us = f64::from(block.pages + block.modified) * self.transfer.us();
+    /// Whether a block should enter the tier. If that `is_full`, the block displaces older pages. With `packs`,
+    /// lenders store those compressed, which shortens their transfers too.
+    pub fn admits(&mut self, block: Candidate, is_full: bool, packs: bool) -> bool {
+        // The block takes the room of uncompressed pages, which are then transferred instead.
+        let transfers_us = f64::from(block.pages + block.modified) * self.transfer.us() * self.saving.unwrap_or(1.0);
         let hit_us = transfers_us + f64::from(block.faulted) * (self.remote_fault_us() + REMOTE_FAULT_EXTRA_US);
         let hits = (self.restored + ASSUMED_HITS) as f64;
         let hit_rate = if is_full { hits / (hits + self.unused as f64) } else { 1.0 };
         let cost_us = f64::from(block.pages) * self.tier_us();
-        if hit_rate * hit_us + (1.0 - hit_rate) * sent_saving * transfers_us >= cost_us {
+        if hit_rate * hit_us + (1.0 - hit_rate) * f64::from(u8::from(packs)) * transfers_us >= cost_us {
             return true;
         }
         self.rejected = self.rejected.wrapping_add(1);
@@ -160,23 +167,23 @@ mod tests {
     const SCANNED: Candidate = Candidate { pages: 64, modified: 64, faulted: 1 };
     const RANDOM: Candidate = Candidate { pages: 8, modified: 0, faulted: 8 };
 
-    /// After a round trip of 40 µs, compression at 5 µs a page, and transfers of this many.
+    /// After a round trip of 40 µs, compression to a half at 5 µs a page, and transfers of this many.
     fn measured(transfer_us: u64) -> Admission {
         let mut admission = Admission::default();
         admission.read(1, Duration::from_micros(40));
         admission.wrote(1000, Duration::from_millis(transfer_us));
-        admission.compressed(1000, Duration::from_millis(5));
+        admission.compressed(1000, 500 * PAGE_BYTES, Duration::from_millis(5));
         admission
     }
 
-    fn admitted(admission: &mut Admission, block: Candidate, sent_saving: f64) -> usize {
-        (0..640).filter(|_| admission.admits(block, true, sent_saving)).count()
+    fn admitted(admission: &mut Admission, block: Candidate, packs: bool) -> usize {
+        (0..640).filter(|_| admission.admits(block, true, packs)).count()
     }
 
     #[test]
     fn scans_bypass_the_tier_only_on_a_fast_link() {
-        assert_eq!([2, 35].map(|transfer_us| admitted(&mut measured(transfer_us), SCANNED, 0.0)), [10, 640]);
-        assert_eq!(admitted(&mut measured(2), RANDOM, 0.0), 640);
+        assert_eq!([2, 8, 35].map(|transfer_us| admitted(&mut measured(transfer_us), SCANNED, false)), [10, 10, 640]);
+        assert_eq!(admitted(&mut measured(2), RANDOM, false), 640);
     }
 
     #[test]
@@ -184,7 +191,7 @@ mod tests {
         let mut admission = measured(2);
         let mut admitted_after = |restored, unused| {
             (0..200).for_each(|_| admission.left(restored, unused));
-            admitted(&mut admission, RANDOM, 0.0)
+            admitted(&mut admission, RANDOM, false)
         };
         assert_eq!([admitted_after(4, 60), admitted_after(32, 32)], [80, 640]);
     }
@@ -193,7 +200,7 @@ mod tests {
     fn compression_pays_without_hits_if_it_shortens_slow_transfers() {
         let mut admission = measured(35);
         (0..200).for_each(|_| admission.left(0, 64));
-        assert_eq!([0.0, 0.5].map(|saving| admitted(&mut admission, SCANNED, saving)), [80, 640]);
+        assert_eq!([false, true].map(|packs| admitted(&mut admission, SCANNED, packs)), [80, 640]);
     }
 
     #[test]
@@ -211,8 +218,8 @@ mod tests {
         for step in 0..100 {
             admission.wrote(1000, Duration::from_millis(if step % 4 == 0 { 2 } else { 50 }));
         }
-        assert_eq!(admitted(&mut admission, SCANNED, 0.0), 10);
-        (0..20).for_each(|_| admission.wrote(1000, Duration::from_millis(35)));
-        assert_eq!(admitted(&mut admission, SCANNED, 0.0), 640);
+        assert_eq!(admitted(&mut admission, SCANNED, false), 10);
+        (0..40).for_each(|_| admission.wrote(1000, Duration::from_millis(35)));
+        assert_eq!(admitted(&mut admission, SCANNED, false), 640);
     }
 }

@@ -154,14 +154,13 @@ impl Tier {
         let faulted = bits_of(pages).filter(|index| self.records.get(first_of(block) + u64::from(*index)).has_faulted);
         let (faulted, modified) = (faulted.count() as u32, (pages & changed).count_ones());
         let is_full = self.used_pages() >= self.wanted_pages(limit) / 8 * 7;
-        let sent_saving = if packs { 1.0 - self.ratio().max(1.0).recip() } else { 0.0 };
         let candidate = Candidate { pages: pages.count_ones(), modified, faulted };
-        self.admits_all || self.admission.admits(candidate, is_full, sent_saving)
+        self.admits_all || self.admission.admits(candidate, is_full, packs)
     }
 
-    /// `pages` were compressed and inserted in this time.
-    pub fn note_compressed(&mut self, pages: u32, took: Duration) {
-        self.admission.compressed(pages.into(), took);
+    /// `pages` were compressed to `bytes` and inserted in this time.
+    pub fn note_compressed(&mut self, pages: u64, bytes: u64, took: Duration) {
+        self.admission.compressed(pages, bytes, took);
     }
 
     /// A lender has returned `pages` in this time.

@@ -59,7 +59,7 @@ impl Entering {
         let chosen = self.pages.iter().filter(|(index, ..)| wanted >> index & 1 == 1);
         let began = clock::now();
         let entered = tier.insert(block, chosen.map(|&(index, start, end)| (index, &self.bytes[start..end])), changed);
-        tier.note_compressed(self.pages.len() as u32, self.took + clock::since(began));
+        tier.note_compressed(self.pages.len() as u64, self.bytes.len() as u64, self.took + clock::since(began));
         target.counters().pages_compressed.add(entered.count_ones().into());
         (wanted, entered)
     }
