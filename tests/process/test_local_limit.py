@@ -61,6 +61,14 @@ def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
     assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
 
 
+@needs_root
+def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spender):
+    job = f"{spender} parent-exits 88 | cat"
+    warning, peak_mib = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
+    assert "the local memory limit is exceeded: its parent exits" in warning
+    assert int(peak_mib) >= 88
+
+
 def test_limit_above_the_memory_of_the_machine_is_lowered(pool):
     [warning] = run(pool, "--local", "512TiB", "--", "true")
     assert re.fullmatch(r"weft: --local is 512.0 TiB, but this machine or cgroup has .*; using .*", warning)

@@ -33,6 +33,7 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     "habits",
     [
         "locale fork-thread advise dlopen fixed",
+        pytest.param("grow shrink fork-exec check", marks=as_root),
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),
@@ -43,11 +44,8 @@ def test_habit_works_as_without_weft(pool: Pool, tmp_path: Path, habits: str) ->
 
 
 @as_root
-@pytest.mark.parametrize("habit", ["daemon", "fork-exec"])
-def test_child_keeps_the_memory_of_a_parent_that_exits(pool: Pool, tmp_path: Path, habit: str) -> None:
-    warning, last = output_of(pool, "sh", "-c", f"{build(tmp_path)} grow shrink {habit} check | cat")
-    assert "the local memory limit is exceeded: its parent exits" in warning
-    assert last == "right"
+def test_daemon_keeps_the_memory_of_its_parent(pool: Pool, tmp_path: Path) -> None:
+    assert output_of(pool, "sh", "-c", f"{build(tmp_path)} grow shrink daemon check | cat") == ["right"]
 
 
 def test_program_with_much_thread_local_data_is_paged(pool: Pool, tmp_path: Path) -> None:

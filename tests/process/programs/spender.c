@@ -88,6 +88,7 @@ int main(int count, char **arguments) {
     if (count != 3) return 2;
     const char *habit = arguments[1];
     pthread_t thread;
+    pid_t parent = getpid();
     mibs = atol(arguments[2]);
     peak_kib = mmap(NULL, sizeof *peak_kib, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     data = malloc(mibs * MIB);
@@ -99,6 +100,8 @@ int main(int count, char **arguments) {
     if (!strcmp(habit, "child-reads")) in_child(read_first);
     if (!strcmp(habit, "child-writes")) in_child(rewrite);
     if (!strcmp(habit, "child-has-hole")) madvise(hole(), HOLE, MADV_DONTFORK), in_child(use_hole);
+    if (!strcmp(habit, "parent-exits") && fork() != 0) return 0;
+    if (!strcmp(habit, "parent-exits")) while (getppid() == parent) usleep(1000);
     if (!strcmp(habit, "child-unshares")) in_child(enter_namespace);
     if (!strcmp(habit, "thread-forks")) pthread_create(&thread, NULL, fork_and_return, NULL), pthread_join(thread, NULL);
     check(0);
