@@ -1,4 +1,4 @@
-"""A control group that limits the memory of one process, so that the kernel swaps out what is beyond, and its disk."""
+"""A cgroup that limits one process's memory, so that the kernel swaps out the excess, and throttles its disk."""
 
 import os
 import threading

@@ -37,7 +37,7 @@ class Stalls:
 
 
 def describe_stalls(name: str, part: float, time: str, peak_bytes: int, free_bytes: int) -> str:
-    """A sentence with the remedy. A process is stalled while at least one of its threads waits for memory."""
+    """The advice for `--local`. A process is stalled while at least one of its threads waits for memory."""
     local_mib = -(-(peak_bytes + max(peak_bytes // _HEADROOM_PART, _HEADROOM_BYTES_MIN)) // _MIB)
     sentence = (
         f"{name} was stalled on memory for {min(part, 1.0):.0%} of {time}. The job's peak was "

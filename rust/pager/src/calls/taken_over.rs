@@ -95,7 +95,7 @@ impl Pager {
         Ok(here)
     }
 
-    /// Waits until no more pages are here than the budget allows, or no more can leave. Returns `false` at the deadline.
+    /// Waits until the resident pages fit the budget, or none can be evicted. Returns `false` at the deadline.
     pub fn await_budget(&self, deadline: Instant) -> bool {
         self.target.local().is_none_or(|local| local.budget.take(0, deadline))
     }

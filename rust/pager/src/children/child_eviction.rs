@@ -1,7 +1,7 @@
 //! Keeps a forked child within its part of the budget. This runs between two turns of the child's fault loop, so a child that
 //! fetches faster than its pages are evicted waits, and no fault is served while a page is on its way out.
 //!
-//! * What if the child writes to a page meanwhile? The page leaves in one step, as the parent's do. A later write faults.
+//! * What if the child writes to a page meanwhile? It is moved out atomically, as the parent's are. A later write faults.
 //! * How is a page known to be unmodified? By the checksum of what was installed. It is then dropped, and fetched again.
 //! * Where does a modified page go? To a slot that belongs to this child and its later children.
 //! * What if there is none? The page goes back, the child exceeds its part, and says so.

@@ -72,7 +72,7 @@ impl ChildEvictor {
             Action::Evict => {
                 let place = self.staging.place()?;
                 runs_of(pages).for_each(|(index, count)| self.staging.take(address_of(index), place, index, count));
-                // Without this record their content would be lost, and the child would go on with older one.
+                // Without this record their content would be lost, and the child would read stale data.
                 let moved = self.staging.here(&self.pagemap, place).unwrap_or_else(|_| std::process::abort());
                 parent.write_all(&moved.to_ne_bytes())?;
                 for (index, count) in runs_of(moved) {

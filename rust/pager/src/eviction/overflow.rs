@@ -1,4 +1,4 @@
-//! Decides how far a window may exceed its budget while none of its pages can leave, and reports that it does.
+//! Decides how far a window may exceed its budget while none of its pages can be evicted, and reports that it does.
 
 use std::path::Path;
 use std::time::Instant;
