@@ -290,7 +290,7 @@ test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processe
 
 sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
-	@$(PYTHON) -m pytest -q -m long
+	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions
 

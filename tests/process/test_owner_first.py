@@ -19,7 +19,7 @@ from tests.waiting import wait_until
 from weft.cli.demo.cluster import DemoNode
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.client import MemberBody
-from weft.model.errors import NotSupported
+from weft.model.errors import NotSupported, WeftError
 
 pytestmark = pytest.mark.process
 
@@ -261,30 +261,58 @@ def test_node_is_killed_before_owners_program(pool: Pool, machine: ControlGroup)
         assert node.child.process.wait(DEADLINE_S) == -9
 
 
-@pytest.mark.long
-@pytest.mark.skipif(shutil.which("stress-ng") is None, reason="needs stress-ng")
-@pytest.mark.parametrize(
-    "stressor",
-    [
-        "--vm 1 --vm-bytes 280M --vm-keep --vm-method all",
-        "--vm 2 --vm-bytes 280M --vm-populate",
-        "--vm 4 --vm-bytes 280M --vm-locked --vm-keep",
-        "--mmap 1 --mmap-bytes 280M",
-        "--mremap 1 --mremap-bytes 140M",
-        "--memfd 1 --memfd-bytes 140M",
-        "--shm 1 --shm-bytes 16M --shm-objs 8",
-        "--memrate 1 --memrate-bytes 280M",
-    ],
+STRESSORS = (
+    "--vm 1 --vm-bytes 280M --vm-keep --vm-method all",
+    "--vm 2 --vm-bytes 280M --vm-populate",
+    "--vm 4 --vm-bytes 280M --vm-locked --vm-keep",
+    "--mmap 1 --mmap-bytes 280M",
+    "--mremap 1 --mremap-bytes 140M",
+    "--memfd 1 --memfd-bytes 140M",
+    "--shm 1 --shm-bytes 16M --shm-objs 8",
+    "--memrate 1 --memrate-bytes 280M",
 )
-def test_stress_ng_as_owner(pool: Pool, machine: ControlGroup, stressor: str, tmp_path: Path) -> None:
+needs_stress_ng = pytest.mark.skipif(shutil.which("stress-ng") is None, reason="needs stress-ng")
+
+
+def oom_kills_after(stressor: str, machine: ControlGroup, folder: Path) -> int:
+    """Run a stressor on the machine, and return how many processes have been OOM-killed there so far."""
+    command = ["stress-ng", *stressor.split(), "--verify", "--oomable", "--no-oom-adjust", "--timeout", "4"]
+    subprocess.run(command, cwd=folder, preexec_fn=machine.add_this_process, timeout=60, check=True)
+    events = next(path for name in ("memory.events", "memory.oom_control") if (path := machine.folder / name).exists())
+    return int(dict(line.split() for line in events.read_text().splitlines())["oom_kill"])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+@needs_stress_ng
+def test_quiet_region_survives_stress_ng(pool: Pool, machine: ControlGroup, tmp_path: Path) -> None:
+    lend(pool, machine)
+    content = content_of(HELD)
+    region = pool.filled("kept", content)
+    wait_until(lambda: owners(pool).spilled_bytes > HELD // 2, deadline_s=90)
+    for stressor in STRESSORS:
+        assert oom_kills_after(stressor, machine, tmp_path) == 0, stressor
+    with region.attach("read") as memory:
+        assert memory.read(0, HELD) == content
+
+
+@pytest.mark.long
+@needs_stress_ng
+@pytest.mark.parametrize("stressor", STRESSORS)
+def test_stress_ng_is_never_killed_for_a_region_that_was_just_written(
+    pool: Pool, machine: ControlGroup, stressor: str, tmp_path: Path
+) -> None:
+    """Spilling races with the stressor here. If it loses, the node is killed, as docs/lending.md says."""
     node, content = lend(pool, machine), content_of(HELD)
     region = pool.cluster.region("kept", size=HELD, lenders=1)
     with region.attach("exclusive") as memory:
         memory.write(0, content)
-    command = ["stress-ng", *stressor.split(), "--verify", "--oomable", "--no-oom-adjust", "--timeout", "4"]
-    subprocess.run(command, cwd=tmp_path, preexec_fn=machine.add_this_process, timeout=60, check=True)
-    events = next(path for name in ("memory.events", "memory.oom_control") if (path := machine.folder / name).exists())
-    assert "oom_kill 0" in events.read_text().splitlines()
-    assert written_bytes(node) > 0, "the stressor did not need lent memory"
-    with region.attach("exclusive") as memory:
-        assert memory.read(0, HELD) == content
+    kills = oom_kills_after(stressor, machine, tmp_path)
+    if kills == 0:
+        assert written_bytes(node) > 0, "the stressor did not need lent memory"
+        with region.attach("exclusive") as memory:
+            assert memory.read(0, HELD) == content
+    else:
+        assert (kills, node.child.process.wait(DEADLINE_S)) == (1, -9)
+        with pytest.raises(WeftError), region.attach("exclusive") as memory:
+            memory.read(0, HELD)
