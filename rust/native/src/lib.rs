@@ -4,6 +4,7 @@
 //! types of this module to `_native.pyi`, for mypy and editors.
 
 mod allocation;
+mod array;
 mod buffer;
 mod cache;
 mod connection;
@@ -49,6 +50,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         allocation::Allocation,
+        array::{ArrayAccess, ArrayChannel},
         buffer::find_memory_by,
         cache::CacheClient,
         endpoint::Endpoint,

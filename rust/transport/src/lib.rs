@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+mod array;
 mod cache;
 mod connections;
 mod identity;
@@ -16,6 +17,8 @@ mod lender;
 mod region;
 mod transport_error;
 
+pub use array::channel::{ArrayAccess, ArrayChannel, ArrayError};
+pub use array::selection::{Axis, Ranges, Selection};
 pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
 pub use cache::index::{CacheCounts, Caches};
 pub use cache::placement::EarlierWeights;
@@ -33,6 +36,7 @@ pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOpt
 pub use connections::tls::{Authority, CertificateFault, Issued, Tls, TlsConfigError, TlsFault, TlsPart};
 pub use identity::{Identity, PeerIdentity};
 pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
+pub use lender::partial_pages::FILL_BYTES_MAX;
 pub use lender::revocation::Bypass;
 pub use lender::serving::{
     Counters, Granted, Inbox, Message, MessageSink, RESERVED_TOPICS, Server, ServerConfig, Ticket,

@@ -52,6 +52,8 @@ pub enum Mode {
     Exclusive = 2,
     /// Reads come from the region; writes stay in the mapping.
     Private = 3,
+    /// Elements of an array are read and written without a mapping, by any number of holders of one generation.
+    Shared = 4,
 }
 
 /// What a grant permits.
@@ -159,6 +161,7 @@ impl Grant {
             1 => Mode::Read,
             2 => Mode::Exclusive,
             3 => Mode::Private,
+            4 => Mode::Shared,
             _ => return Err(GrantError::Malformed("there is no such mode")),
         };
         let rights = match body[5] {

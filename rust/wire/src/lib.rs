@@ -37,7 +37,7 @@ pub use notification_size::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, NOTICE_PART
 pub use opening::{OPENING_BYTES, decode_opening, encode_opening, open_request};
 pub use range::{RANGE_BYTES, Range, decode_ranges, total_bytes};
 pub use reader::Reader;
-pub use stripes_to_keep::{STRIPE_BYTES, Unflushed, UnflushedExtents};
+pub use stripes_to_keep::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC, Unflushed, UnflushedExtents};
 pub use wire_error::WireError;
 
 /// Largest payload of one frame, in bytes. Larger transfers are split, so that no peer can make another hold more.

@@ -12,6 +12,10 @@ use crate::{Reader, WireError};
 /// The unit of a region's layout, and in which a lender keeps earlier content. `python/weft/model/stripes.py` has it too.
 pub const STRIPE_BYTES: u64 = 2 << 20;
 
+/// The topic of a message in the same format that names at most one stripe of one extent. The answer is the stripe's
+/// 64-bit digest. Without a stripe it is empty, and only confirms that the grant is current.
+pub const STRIPE_DIGEST_TOPIC: u64 = 0x5752_44f4;
+
 /// What a writer asks of its lender. The value is the message's topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]

@@ -75,7 +75,8 @@ pub(crate) fn ask_all(
     payloads.iter().map(|_| answer(lane, answer_bytes_max, deadline)).collect()
 }
 
-fn answer(lane: &mut dyn Lane, bytes_max: usize, deadline: Instant) -> Result<Vec<u8>, TransportError> {
+/// Receives the answer to the oldest message.
+pub(crate) fn answer(lane: &mut dyn Lane, bytes_max: usize, deadline: Instant) -> Result<Vec<u8>, TransportError> {
     let mut answer = vec![0u8; bytes_max];
     let into = [Span::of(&mut answer)];
     let reply = lane.begin(&into, deadline)?;

@@ -9,19 +9,18 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLockReadGuard};
 
+use twox_hash::XxHash3_64;
 use weft_sys::clock;
 use weft_sys::lent_memory::{Haste, LentMemory};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
-use weft_wire::{Code, Range, Refusal, Unflushed};
+use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
+use crate::lender::partial_pages::{FILL_BYTES_MAX, PartialPages};
 use crate::lender::undo_log::{Content, UndoLog};
 use crate::lender::undo_log_file::UndoLogFile;
-
-/// Writers remembered for one extent. An exclusive attachment has one at a time, which keeps its id over all its
-/// connections.
-const WRITERS_MAX: usize = 64;
+use crate::lender::writers::Writers;
 
 /// The state of a page, as the owner of the memory reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,20 +85,10 @@ impl WriterAnswer {
     }
 }
 
-/// A writer that has opened the extent.
-#[derive(Clone, Copy)]
-struct Writer {
-    id: u64,
-    /// The number of its newest connection.
-    epoch: u64,
-    /// Whether no bytes of an older connection can land any more.
-    is_alone: bool,
-}
-
 /// The right to store bytes in an extent, until this is dropped.
 pub struct Storing<'a> {
     _in_place: Option<RwLockReadGuard<'a, ()>>,
-    _turn: Option<MutexGuard<'a, ()>>,
+    turn: Option<MutexGuard<'a, PartialPages>>,
 }
 
 /// An extent as it is served.
@@ -112,7 +101,7 @@ pub struct Extent {
     pub gate: Arc<Gate>,
     memory: Memory,
     pub(crate) released: AtomicBool,
-    writers: Mutex<Vec<Writer>>,
+    writers: Mutex<Writers>,
     /// Undoes what the writer has written since its last flush; `None` if there is nothing to undo.
     undo_log: Mutex<Option<UndoLog>>,
     undo_log_file: Arc<UndoLogFile>,
@@ -125,13 +114,13 @@ pub struct Extent {
 }
 
 /// The state of an extent that is being copied from another lender while a writer continues. The writer writes to both
-/// extents. Content of the other one is stored only in pages that the writer has not written here.
+/// extents. Content of the other one is stored only in bytes that no writer has written here.
 #[derive(Debug, Default)]
 pub(crate) struct Copying {
     /// Whether the content is still incomplete. Until it is complete, reads are refused and the undo log is not used.
     pub is_under_way: AtomicBool,
     /// Held while a page of an incomplete extent is stored, so that older content never lands behind newer.
-    storing: Mutex<()>,
+    storing: Mutex<PartialPages>,
     /// The generation of a writer that has written since its last flush without an undo log; 0 if there is none.
     unlogged_writer: AtomicU64,
     /// Whether such writes would have to be undone. The content is then useless, and reads are refused.
@@ -161,7 +150,7 @@ impl Extent {
             gate,
             memory,
             released: AtomicBool::new(false),
-            writers: Mutex::new(Vec::new()),
+            writers: Mutex::new(Writers::new()),
             undo_log: Mutex::new(None),
             undo_log_file,
             torn: AtomicU64::new(0),
@@ -181,28 +170,14 @@ impl Extent {
     /// # Errors
     /// A newer connection of the same writer exists, or older bytes were still landing after a moment.
     pub fn set_writer(&self, writer: u64, epoch: u64) -> Result<(), Refusal> {
-        {
-            let mut writers = self.writers.lock_unpoisoned();
-            match writers.iter_mut().find(|known| known.id == writer) {
-                Some(known) if known.epoch > epoch => return Err(overtaken()),
-                Some(known) if known.epoch == epoch && known.is_alone => return Ok(()),
-                Some(known) => *known = Writer { id: writer, epoch, is_alone: false },
-                None => {
-                    if writers.len() == WRITERS_MAX {
-                        writers.remove(0);
-                    }
-                    writers.push(Writer { id: writer, epoch, is_alone: false });
-                }
-            }
+        if self.writers.lock_unpoisoned().open(writer, epoch)? {
+            return Ok(());
         }
         // Requests that passed the check before the new epoch was recorded stay inside the gate until their bytes have
         // landed.
         let fenced = self.gate.bypasses.all(|bypass| bypass.fence(writer, epoch));
         if self.gate.drained(clock::now() + DRAIN_MAX) && fenced {
-            let mut writers = self.writers.lock_unpoisoned();
-            if let Some(known) = writers.iter_mut().find(|known| known.id == writer && known.epoch == epoch) {
-                known.is_alone = true;
-            }
+            self.writers.lock_unpoisoned().set_alone(writer, epoch);
             return Ok(());
         }
         Err(Refusal::new(Code::Busy, "bytes of an older connection are still landing; open again"))
@@ -210,11 +185,7 @@ impl Extent {
 
     /// Refuses bytes of a connection that its writer has replaced by a newer one. Call it inside the gate.
     pub fn check_writer(&self, writer: u64, epoch: u64) -> Result<(), Refusal> {
-        let writers = self.writers.lock_unpoisoned();
-        match writers.iter().find(|known| known.id == writer) {
-            Some(known) if known.epoch > epoch => Err(overtaken()),
-            _ => Ok(()),
-        }
+        self.writers.lock_unpoisoned().check(writer, epoch)
     }
 
     /// Answers a request of a writer about its unflushed writes. The writer must have this generation and be inside the
@@ -272,7 +243,17 @@ impl Extent {
     /// Waits until bytes may be stored: no piece moves to or from the disk, and no content is being copied here.
     pub fn storing(&self) -> Storing<'_> {
         let _in_place = self.lent_memory().map(LentMemory::storing);
-        Storing { _in_place, _turn: self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned()) }
+        Storing { _in_place, turn: self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned()) }
+    }
+
+    /// Stores bytes of a writer that are all in one page. Call it inside the gate, for a range that was checked.
+    pub(crate) fn store(&self, offset: u64, bytes: &[u8]) {
+        let range = Range { offset, length: bytes.len() as u64 };
+        let mut storing = self.storing();
+        if storing.turn.as_mut().is_none_or(|partial| partial.admit(offset, bytes.len(), self.is_zero(range))) {
+            self.mark_written(range);
+            self.part(range).expect("the ranges were checked before the write was accepted").copy_from(bytes);
+        }
     }
 
     /// Backs a range that a system call is about to write; see [`LentMemory::back`].
@@ -308,23 +289,52 @@ impl Extent {
         self.lent_memory().map_or(0, |memory| memory.spilled_bytes() as u64)
     }
 
-    /// Stores content of another replica, whole pages from `offset` on, except where a writer has written since.
+    /// Stores content of another replica, whole pages from `offset` on, except where a writer has written since. The
+    /// caller fetches the parts in order, each after it has stored the one before.
     ///
     /// # Errors
-    /// `OutOfRange`.
+    /// `OutOfRange`, or `TooLarge` for more than [`FILL_BYTES_MAX`].
     pub fn fill(&self, offset: u64, content: &[u8]) -> Result<(), Refusal> {
         let range = Range { offset, length: content.len() as u64 };
+        if range.length > FILL_BYTES_MAX {
+            return Err(Refusal::new(Code::TooLarge, format!("a copy is filled in parts of {FILL_BYTES_MAX} bytes")));
+        }
         let span = self.part(range)?;
         for (index, bytes) in content.chunks_exact(PAGE_BYTES).enumerate() {
             let page = offset / PAGE_BYTES as u64 + index as u64;
+            let target = span.part(index * PAGE_BYTES, PAGE_BYTES).expect("whole pages");
             let _in_place = self.lent_memory().map(LentMemory::storing);
-            let _storing = self.copying.storing.lock_unpoisoned();
-            if self.page(page) == PageState::Zero && bytes.iter().any(|byte| *byte != 0) {
-                span.part(index * PAGE_BYTES, PAGE_BYTES).expect("whole pages").copy_from(bytes);
+            let mut partial = self.copying.storing.lock_unpoisoned();
+            if let Some(unwritten) = partial.fill(page) {
+                let mut merged = [0; PAGE_BYTES];
+                target.copy_to(&mut merged);
+                unwritten.for_each(|byte| merged[byte] = bytes[byte]);
+                target.copy_from(&merged);
+            } else if self.page(page) == PageState::Zero && bytes.iter().any(|byte| *byte != 0) {
+                target.copy_from(bytes);
                 self.mark_written(Range { offset: page * PAGE_BYTES as u64, length: PAGE_BYTES as u64 });
             }
         }
         Ok(())
+    }
+
+    /// A digest of one stripe. It is the same for pages of zeros and pages that were never written.
+    ///
+    /// # Errors
+    /// `OutOfRange`.
+    pub fn digest(&self, stripe: u32) -> Result<u64, Refusal> {
+        let offset = u64::from(stripe) * STRIPE_BYTES;
+        let span = self.part(Range { offset, length: STRIPE_BYTES })?;
+        let (mut digest, mut bytes) = (0_u64, [0; PAGE_BYTES]);
+        for index in 0..span.len() / PAGE_BYTES {
+            if self.page(offset / PAGE_BYTES as u64 + index as u64) == PageState::Present {
+                span.part(index * PAGE_BYTES, PAGE_BYTES).expect("whole pages").copy_to(&mut bytes);
+                if bytes != [0; PAGE_BYTES] {
+                    digest = digest.wrapping_add(XxHash3_64::oneshot_with_seed(index as u64, &bytes));
+                }
+            }
+        }
+        Ok(digest)
     }
 
     /// Records that the replica from which it gets its content holds part of a flush; see [`Store::torn`].
@@ -486,13 +496,6 @@ impl Content for Extent {
 pub fn written_bytes(content_bytes: u64) -> u64 {
     let page = PAGE_BYTES as u64;
     (content_bytes.div_ceil(page * 64) * 8).next_multiple_of(page)
-}
-
-fn overtaken() -> Refusal {
-    Refusal::new(
-        Code::StaleGeneration,
-        "this writer has opened a newer connection; what it sent over this one is dropped",
-    )
 }
 
 fn pages_of(range: Range) -> (u64, u64) {

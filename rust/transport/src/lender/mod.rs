@@ -7,9 +7,11 @@
 pub(crate) mod attachment_generation;
 pub(crate) mod disk_watch;
 pub(crate) mod extent;
+pub(crate) mod partial_pages;
 pub(crate) mod revocation;
 pub(crate) mod serving;
 pub(crate) mod spilling;
 pub(crate) mod store;
 pub(crate) mod undo_log;
 pub(crate) mod undo_log_file;
+mod writers;

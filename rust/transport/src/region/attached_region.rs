@@ -177,7 +177,12 @@ fn dial_patiently(homes: &Homes, lender: usize, deadline: Instant) -> Result<(Re
 }
 
 /// The homes of one layout.
-fn place(spec: RegionSpec, identity: &Arc<Identity>, options: &ConnectOptions, heat: &Arc<[ExtentHeat]>) -> Placement {
+pub(crate) fn place(
+    spec: RegionSpec,
+    identity: &Arc<Identity>,
+    options: &ConnectOptions,
+    heat: &Arc<[ExtentHeat]>,
+) -> Placement {
     let everyone = |extent: &ExtentLenders| extent.replicas.iter().chain(&extent.copies).cloned().collect::<Vec<_>>();
     let mut lenders: Vec<Arc<str>> =
         spec.extents.iter().flat_map(everyone).map(|(lender, _)| Arc::from(lender.as_str())).collect();

@@ -11,7 +11,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use weft_pager::FetchError;
-use weft_paging::stripes_and_bands::Layout;
+use weft_paging::stripes_and_bands::{Layout, Place as BytePlace};
 use weft_sys::lock::RwLockExt;
 use weft_wire::PAGE_BYTES;
 
@@ -33,6 +33,13 @@ impl ExtentLenders {
     pub fn single(lender: impl Into<String>, incarnation: u64) -> Self {
         Self { replicas: vec![(lender.into(), incarnation)], copies: Vec::new() }
     }
+}
+
+/// The homes of one extent, by their numbers.
+#[derive(Clone, Copy)]
+pub(crate) struct ExtentHomes<'a> {
+    pub replicas: &'a [usize],
+    pub copies: &'a [usize],
 }
 
 /// Finds the homes of pages in one layout.
@@ -72,6 +79,13 @@ impl RegionRouter {
     fn place(&self, page: u64) -> Option<(usize, u64, u64)> {
         let place = self.layout.place(page.checked_mul(PAGE_BYTES)?)?;
         Some((place.extent as usize, place.offset, place.contiguous / PAGE_BYTES))
+    }
+
+    /// Where the region's byte `offset` is in its extent, and the homes of that extent.
+    pub fn homes_at(&self, offset: u64) -> Option<(BytePlace, ExtentHomes<'_>)> {
+        let place = self.layout.place(offset)?;
+        let (replicas, copies) = self.homes[place.extent as usize].split_at(self.readable[place.extent as usize]);
+        Some((place, ExtentHomes { replicas, copies }))
     }
 
     /// How many pages from `page` on are contiguous in one extent.

@@ -3,6 +3,7 @@
 #[path = "../world/mod.rs"]
 mod world;
 
+mod arrays;
 mod broken_connections;
 mod compression;
 mod disconnects;

@@ -403,7 +403,7 @@ impl Connection {
             (self.start, self.end) = (0, 0);
             match &mut self.phase {
                 // Under TLS, bytes pass through the input buffer and are copied. Neither way tears a page.
-                Phase::Land { landing, .. } if self.stream.plain().is_some() => {
+                Phase::Land { landing, .. } if self.stream.plain().is_some() && landing.is_in_place() => {
                     let landed = landing.receive(self.stream.plain().expect("looked at just now"))?;
                     self.landed(shared, landed);
                     return Ok(true);

@@ -46,6 +46,14 @@ impl Incoming {
         }
     }
 
+    /// Whether it receives from the socket by itself; see [`Landing::is_in_place`].
+    pub fn is_in_place(&self) -> bool {
+        match self {
+            Self::Host(landing) => landing.is_in_place(),
+            Self::Gpu(_) => true,
+        }
+    }
+
     /// Receives what is in the socket.
     ///
     /// # Errors

@@ -65,9 +65,10 @@ impl Shared {
             return Err(lost());
         }
         let extent = self.store.find(&grant.region_id, index).ok_or_else(lost)?;
-        // The newest exclusive attachment fences the older ones when it opens, in case the coordinator's message was
+        // The newest writer fences the older ones when it opens, in case the coordinator's message was late or
         // lost. What an older one did not flush is undone before anything reads it.
-        let is_newer = grant.mode == Mode::Exclusive && grant.generation > extent.gate.generation();
+        let is_newer =
+            matches!(grant.mode, Mode::Exclusive | Mode::Shared) && grant.generation > extent.gate.generation();
         let lowest = if is_newer { grant.generation } else { extent.gate.generation() };
         // An earlier attempt may have raised the generation, and not waited until the older requests had left.
         let is_raised = !is_newer && extent.gate.is_raised() && !extent.has_older_writes(lowest);
@@ -93,6 +94,20 @@ impl Shared {
                 extent.answer_writer(request, grant.generation, stripes).map(WriterAnswer::byte)
             })
             .collect()
+    }
+
+    /// Answers a request for the digest of a stripe; see [`weft_wire::STRIPE_DIGEST_TOPIC`].
+    pub fn answer_digest(&self, payload: &[u8]) -> Result<Vec<u8>, Refusal> {
+        let about = UnflushedExtents::decode(payload)?;
+        let too_many = || Refusal::new(Code::TooLarge, "a digest is for at most one stripe of one extent");
+        let [(index, stripes)] = &about.extents[..] else { return Err(too_many()) };
+        let (grant, extent) = self.extent_of(u64::from(*index), about.incarnation, about.grant)?;
+        match stripes[..] {
+            [] => Ok(Vec::new()),
+            [_] if extent.is_incomplete() || extent.is_lost() => Err(lost(self, &grant.region_id, (*index).into())),
+            [stripe] => Ok(extent.digest(stripe)?.to_le_bytes().to_vec()),
+            _ => Err(too_many()),
+        }
     }
 }
 

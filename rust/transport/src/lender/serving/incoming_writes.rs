@@ -99,6 +99,13 @@ impl Landing {
         (used, if self.unit().is_none() { Landed::All } else { Landed::Partial })
     }
 
+    /// Whether to call [`receive`](Self::receive) rather than [`take`](Self::take). Ranges below a page are not worth a
+    /// system call each, and a copy must see each page that it stores.
+    pub fn is_in_place(&self) -> bool {
+        let is_large = self.target.ranges.get(self.range).is_none_or(|range| range.length >= PAGE_BYTES as u64);
+        is_large && !self.target.extent.is_incomplete()
+    }
+
     /// Receives what is in the socket.
     ///
     /// # Errors
@@ -187,14 +194,9 @@ impl Landing {
 
     /// Copies one unit into the extent.
     fn land(&mut self, unit: &[u8]) -> Result<(), Refusal> {
-        let extent = Arc::clone(&self.target.extent);
-        let pass = self.enter(&extent)?;
-        let landing = Range { offset: self.current().offset, length: unit.len() as u64 };
-        let storing = extent.storing();
-        self.target.extent.mark_written(landing);
-        let span = self.target.extent.part(landing).expect("the ranges were checked before the write was accepted");
-        span.copy_from(unit);
-        drop((storing, pass));
+        let pass = self.enter(&self.target.extent)?;
+        self.target.extent.store(self.current().offset, unit);
+        drop(pass);
         self.advance(unit.len() as u64);
         Ok(())
     }

@@ -9,7 +9,7 @@ use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
     CacheOperation, ClientHello, ClientProof, Code, FEATURE_COMPRESSION, Flags, Header, Hello, Kind, PAGE_BYTES,
-    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, ServerHello, Unflushed,
+    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_DIGEST_TOPIC, ServerHello, Unflushed,
 };
 
 use super::Counters;
@@ -259,6 +259,9 @@ impl Session {
         }
         if let Some(request) = Unflushed::of_topic(header.tag) {
             return Ok(Answer::reply(header.request, shared.answer_writer(request, &payload)?));
+        }
+        if header.tag == STRIPE_DIGEST_TOPIC {
+            return Ok(Answer::reply(header.request, shared.answer_digest(&payload)?));
         }
         if header.tag != 0 {
             let ticket = header.flags.has(Flags::ANSWER).then_some(Ticket {
