@@ -46,6 +46,7 @@ from weft.coordinator_client.endpoint_list import Directory
 from weft.coordinator_client.flow import Flow, run_async
 from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import TransportReport
+from weft.model.array import HOLDS_ARRAYS
 from weft.model.cache import CacheCounts
 from weft.model.constants import ERROR_LENGTH_MAX, WAIT_MS_MAX
 from weft.model.errors import InvalidField
@@ -275,7 +276,7 @@ class HeartbeatSender:
                 extents=self._extents(),
                 peers=(peers := self._peers()),
                 unreachable=self._unreachable(),
-                counters=dict(self._memory.counters()) | structs.asdict(self._lending),
+                counters=dict(self._memory.counters()) | structs.asdict(self._lending) | {HOLDS_ARRAYS: 1},
                 stats=self._stats(peers),
                 caches=None if "caches" in self._unknown_fields else self._caches,
                 store=self._object_worker.report(task_report)

@@ -82,7 +82,8 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     """A region. `faults_per_s` is its heat: the remote page faults of the programs that have it attached.
 
     `silent` are lenders that do not answer now. The programs have `local_bytes` in their own memory, of which
-    `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders.
+    `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders. `array` is the dtype and
+    shape of an array or a shared value, such as `float32[1000, 8]`.
     """
 
     name: str
@@ -101,6 +102,7 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     compressed_bytes: int = 0
     compressed_memory_bytes: int = 0
     away_bytes: int = 0
+    array: str | None = None
 
 
 class LogLine(msgspec.Struct, frozen=True, kw_only=True):

@@ -8,9 +8,20 @@ import msgspec
 from msgspec import Meta
 
 from weft.api.endpoints import EndpointInfo
-from weft.api.fields import Count, Name, NodeIdText, PositiveCount, RegionNameText, WaitMs, copy_fields, iso_time
+from weft.api.fields import (
+    Count,
+    Name,
+    NodeIdText,
+    PositiveCount,
+    RegionNameText,
+    WaitMs,
+    copy_fields,
+    described,
+    iso_time,
+)
 from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
 from weft.model import errors
+from weft.model.array import PRINTABLE, ArrayDescription
 from weft.model.attachment import Attachment
 from weft.model.ids import AttachmentId, NodeId, spell_incarnation
 from weft.model.region import REGION_REPLICAS_MAX, Extent, ExtentHeat, Region, Replica
@@ -22,13 +33,16 @@ ATTACH_MS_MAX: Final = 5_000
 """How long opening an attachment waits for the lenders. A live lender always has a heartbeat waiting, so it learns of
 the attachment at once."""
 
+described(PRINTABLE, "printable ASCII text")
+
 
 class RegionBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A region to plan.
 
     `lenders` is the largest number of machines to spread it over, and `replicas` on how many of them each part is. A
     `temporary` region is deleted when its last attachment ends. `borrower` is the host name of a machine that the
-    region is to relieve: its own lenders take only what does not fit elsewhere.
+    region is to relieve: its own lenders take only what does not fit elsewhere. With `array`, it holds an array or a
+    shared value.
     """
 
     name: RegionNameText
@@ -37,6 +51,7 @@ class RegionBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     replicas: Annotated[int, Meta(ge=1, le=REGION_REPLICAS_MAX)] = 1
     temporary: bool = False
     borrower: Name | None = None
+    array: ArrayDescription | None = None
 
 
 class AttachmentBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -182,7 +197,8 @@ class AttachmentInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A region. `size_bytes` is the requested size, `reserved_bytes` the memory that lenders reserve.
 
-    `silent` are lenders that do not answer now. Their part of the region cannot be read until they do.
+    `silent` are lenders that do not answer now. Their part of the region cannot be read until they do. `alias` is the
+    name of a shared value, by which its region is found too.
     """
 
     name: str
@@ -200,6 +216,8 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: int = 1
     temporary: bool = False
     silent: list[str] = []
+    array: ArrayDescription | None = None
+    alias: str | None = None
 
 
 class RegionList(msgspec.Struct, frozen=True, kw_only=True):
@@ -349,7 +367,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         summary="End writing to a region, so that any number of programs may read it.",
         body=EmptyBody,
         reply=RegionInfo,
-        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, *WRITE_ERRORS),
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, errors.LenderSilent, *WRITE_ERRORS),
     ),
     Route(
         operation="unseal_region",

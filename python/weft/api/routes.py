@@ -6,6 +6,7 @@ document lists the routes in the order of this table.
 
 from typing import Final
 
+from weft.api.arrays import ARRAYS
 from weft.api.caches import CACHES
 from weft.api.cluster import CLUSTER
 from weft.api.endpoints import ENDPOINTS
@@ -34,6 +35,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     *ENDPOINTS,
     *HEARTBEAT,
     *REGIONS,
+    *ARRAYS,
     *ENGINE_NODES,
     *PLACEMENT,
     *OBJECTS,

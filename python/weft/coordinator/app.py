@@ -12,6 +12,7 @@ from weft.api.routes import ROUTES
 from weft.availability.layer import Layer
 from weft.availability.service import LogAvailability
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
+from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.cluster import ClusterHandlers
@@ -518,6 +519,7 @@ class Coordinator:
             self.metrics,
         )
         return (
+            ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, key),
             AttachmentHandlers(
                 writer, beats, self._leases, self._lapsed, faults, changes, key, self._limits.attach_ms_max
             ),

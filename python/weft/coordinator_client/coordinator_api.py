@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import asdict, replace
 
+from weft.api.arrays import ArrayGrant, ArrayGrantBody, PublishBody
 from weft.api.caches import CacheBody, CacheDeletedBody, CacheInfo, CacheList
 from weft.api.cluster import ClusterBody, ClusterCreated, ClusterInfo, HealthBody
 from weft.api.endpoints import EndpointBody, EndpointInfo, EndpointList, EndpointRegisteredBody
@@ -40,10 +41,12 @@ from weft.coordinator_client.flow import Flow, Pause, now
 from weft.coordinator_client.retry import perform
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import RegisteredEndpoint
+from weft.model.array import ArrayDescription
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
     BadArgument,
     InvalidField,
+    NotSupported,
     RegionExists,
     RegionNotFound,
     RegionNotReady,
@@ -183,6 +186,26 @@ class CoordinatorApi:
             body = replace(body, borrower=None)
             return (yield from self._ask("plan_region", RegionInfo, patience_s, body=body))
 
+    def plan_array(
+        self, name: str, size_bytes: int, array: ArrayDescription, replicas: int, *, temporary: bool
+    ) -> Flow[RegionInfo]:
+        """Create the region of an array or a shared value. Raises as `plan_region` does, and NotSupported."""
+        body = RegionBody(name=name, size_bytes=size_bytes, replicas=replicas, temporary=temporary, array=array)
+        try:
+            return (yield from self._ask("plan_region", RegionInfo, None, body=body))
+        except InvalidField as error:
+            if NO_SUCH_FIELD not in str(error):
+                raise
+            raise NotSupported("the coordinator runs a version without arrays; upgrade Weft there") from None
+
+    def grant_array(self, name: str, body: ArrayGrantBody) -> Flow[ArrayGrant]:
+        """A grant for the elements of an array. Giving up a failed lender waits for the heartbeats of the others."""
+        return self._ask("grant_array", ArrayGrant, None, name, body=body, wait_ms=_WAIT_MS if body.failed else 0)
+
+    def publish(self, name: str, alias: str) -> Flow[RegionInfo]:
+        """Give a sealed region an alias, which it takes from an earlier shared value. Raises RegionExists."""
+        return self._ask("publish_region", RegionInfo, None, name, body=PublishBody(alias=alias))
+
     def find_or_plan_region(
         self,
         name: str,
@@ -200,7 +223,7 @@ class CoordinatorApi:
         replicas. One replica is the default, so it accepts any number.
         """
         try:
-            found = yield from (self.region(name) if size_bytes is None else self._region_after_deletion(name))
+            found = yield from (self.region(name) if size_bytes is None else self.region_after_deletion(name))
         except RegionNotFound:
             if size_bytes is None:
                 raise RegionNotFound(
@@ -219,7 +242,7 @@ class CoordinatorApi:
         _check_size_and_replicas(found, size_bytes, replicas)
         return found
 
-    def _region_after_deletion(self, name: str) -> Flow[RegionInfo]:
+    def region_after_deletion(self, name: str) -> Flow[RegionInfo]:
         """The region of that name, once it is not being deleted. Raises RegionNotFound if it is gone, and TimedOut."""
         deadline_s = (yield from now()) + self._patience_s
         while (found := (yield from self.region(name))).state == "deleting":
@@ -298,7 +321,7 @@ class CoordinatorApi:
 
     def seal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
         """End writing to a region."""
-        return self._ask("seal_region", RegionInfo, patience_s, name, body=EmptyBody())
+        return self._ask("seal_region", RegionInfo, patience_s, name, body=EmptyBody(), wait_ms=ATTACH_MS_MAX)
 
     def unseal(self, name: str, patience_s: float | None = None) -> Flow[RegionInfo]:
         """Allow writing to a sealed region again. Raises RegionInUse while it is attached."""

@@ -4,6 +4,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
+import weft.api.arrays
 import weft.api.caches
 import weft.api.cluster
 import weft.api.endpoints
@@ -18,6 +19,7 @@ import weft.api.placement
 import weft.api.receipts
 import weft.api.regions
 import weft.api.state
+import weft.model.array
 import weft.model.object_name
 import weft.model.receipt_file
 
@@ -62,7 +64,7 @@ class Operations:
         """The endpoints of all nodes; with since, only those that changed after an earlier answer. (GET /endpoints)"""
     def beat(self, node_id: str | int, *, incarnation: str, generation: int, wait_ms: int = ..., observations: weft.api.heartbeat.Observations | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.heartbeat.BeatReply:
         """A node's heartbeat. Answered at once if the node's target has changed, otherwise after wait_ms. (POST /nodes/{node_id}/beat)"""
-    def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+    def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., array: weft.model.array.ArrayDescription | Mapping[str, Any] | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
         """Plan a region over the lent memory. (POST /regions)"""
     def list_regions(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionList:
         """All regions, and how much memory is lent and free. (GET /regions)"""
@@ -84,6 +86,10 @@ class Operations:
         """Report lenders that do not take an attachment's pages; returns the region without their replicas. (POST /regions/{name}/attachments/{attachment_id}/refusals)"""
     def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentDetached:
         """Close an attachment, and report its total page faults. (DELETE /regions/{name}/attachments/{attachment_id})"""
+    def grant_array(self, name: str | int, *, holder: str, failed: Sequence[str] = ..., generation: int = ..., repair: bool = ..., patience_s: float | None = ...) -> weft.api.arrays.ArrayGrant:
+        """A grant for an array's elements. Lenders refuse it once the array is sealed or its layout changes. (POST /regions/{name}/grants)"""
+    def publish_region(self, name: str | int, *, alias: str, patience_s: float | None = ...) -> weft.api.regions.RegionInfo:
+        """Give a sealed region an alias, atomically. The region that had it is deleted after its last reader. (POST /regions/{name}/publish)"""
     def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.RegistrationReply:
         """Register a node that runs engines, or update it. It must send heartbeats from then on. (POST /v2/nodes/register)"""
     def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply:
@@ -235,7 +241,7 @@ class AsyncOperations:
     async def show_endpoint(self, node_id: str | int, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointInfo: ...
     async def list_endpoints(self, *, since: int | None = ..., source: str = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.endpoints.EndpointList: ...
     async def beat(self, node_id: str | int, *, incarnation: str, generation: int, wait_ms: int = ..., observations: weft.api.heartbeat.Observations | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.heartbeat.BeatReply: ...
-    async def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
+    async def plan_region(self, *, name: str, size_bytes: int, lenders: int | None = ..., replicas: int = ..., temporary: bool = ..., borrower: str | None = ..., array: weft.model.array.ArrayDescription | Mapping[str, Any] | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
     async def list_regions(self, *, at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionList: ...
     async def show_region(self, name: str | int, *, wait_ms: int = ..., at_least: int | None = ..., patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
     async def delete_region(self, name: str | int, *, force: bool = ..., patience_s: float | None = ...) -> weft.api.regions.RegionDeleting: ...
@@ -246,6 +252,8 @@ class AsyncOperations:
     async def tell_faults(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., budget_bytes: int = ..., resident_bytes: int = ..., evicted_pages: int = ..., layout_generation: int = ..., extents: Sequence[weft.api.regions.ExtentReads | Mapping[str, Any]] = ..., compressed: weft.api.regions.CompressedUse | Mapping[str, Any] = ..., patience_s: float | None = ...) -> weft.api.regions.FaultsTaken: ...
     async def tell_refusals(self, name: str | int, attachment_id: str | int, *, node_ids: Sequence[str], patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
     async def close_attachment(self, name: str | int, attachment_id: str | int, *, local_faults: int = ..., remote_faults: int = ..., remote_fault_us_sum: int = ..., patience_s: float | None = ...) -> weft.api.regions.AttachmentDetached: ...
+    async def grant_array(self, name: str | int, *, holder: str, failed: Sequence[str] = ..., generation: int = ..., repair: bool = ..., patience_s: float | None = ...) -> weft.api.arrays.ArrayGrant: ...
+    async def publish_region(self, name: str | int, *, alias: str, patience_s: float | None = ...) -> weft.api.regions.RegionInfo: ...
     async def register_pool_node(self, *, node_id: str, machine_id: str, address: str, pools: Sequence[str] = ..., capabilities: weft.api.engine_nodes.CapabilitiesBody | Mapping[str, Any] = ..., version: str | None = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.RegistrationReply: ...
     async def heartbeat(self, node_id: str | int, *, timestamp: str | None = ..., pools: Sequence[weft.api.engine_nodes.PoolBody | Mapping[str, Any]] = ..., patience_s: float | None = ...) -> weft.api.engine_nodes.HeartbeatReply: ...
     async def deregister_pool_node(self, node_id: str | int, *, patience_s: float | None = ...) -> None: ...

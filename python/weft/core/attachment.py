@@ -14,7 +14,7 @@ import msgspec
 
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import touch_holders
-from weft.core.region import begin_deletion, existing_region, usable_region
+from weft.core.region import begin_deletion, existing_region, mapping_attachments, usable_region
 from weft.core.state import Draft, View
 from weft.model.attachment import Attachment, Closing, Mode
 from weft.model.commands import CloseAttachment, OpenAttachment
@@ -42,15 +42,14 @@ def existing_attachment(view: View, name: RegionName, attachment_id: AttachmentI
 
 def decide_open_attachment(view: View, command: OpenAttachment, context: DecisionContext) -> tuple[Event, ...]:
     """Open an attachment. Reading needs a sealed region; writing needs an unsealed one without other attachments."""
-    if command.mode is Mode.SHARED:
-        existing_region(view, command.region)
-        raise NotYet("shared attachments are not supported yet; use exclusive, or seal the region and read")
+    if command.mode is Mode.SHARED and existing_region(view, command.region).array is None:
+        raise NotYet("only arrays have shared attachments; use exclusive, or seal the region and read")
     region = usable_region(view, command.region)
     if command.mode is Mode.EXCLUSIVE:
         closed = _close_others(view, region, command)
     else:
         closed = []
-        if not region.sealed:
+        if not region.sealed and command.mode is not Mode.SHARED:
             raise RegionNotSealed(
                 f"region {region.name!r} is not sealed; seal it before attaching it to {command.mode}",
                 region=region.name,
@@ -66,7 +65,7 @@ def decide_open_attachment(view: View, command: OpenAttachment, context: Decisio
         region_id=region.region_id,
         mode=command.mode,
         holder=command.holder,
-        generation=_next_generation(view, region),
+        generation=Generation(0) if command.mode is Mode.SHARED else _next_generation(view, region),
         at_ms=context.now_ms,
     )
     return (*closed, opened)
@@ -95,7 +94,9 @@ def apply_attachment_opened(draft: Draft, event: AttachmentOpened) -> None:
     draft.attachments.put(event.attachment_id, attachment)
     region = draft.regions.get(event.region_id)
     assert region is not None, "an attachment is opened on an existing region"
-    _set_attachments(draft, region, (*region.attachment_ids, event.attachment_id), event.generation)
+    _set_attachments(
+        draft, region, (*region.attachment_ids, event.attachment_id), max(region.generation, event.generation)
+    )
 
 
 def apply_attachment_closed(draft: Draft, event: AttachmentClosed) -> None:
@@ -112,7 +113,9 @@ def apply_attachment_closed(draft: Draft, event: AttachmentClosed) -> None:
 def _next_generation(view: View, region: Region) -> Generation:
     """The generation of a region's next attachment. A region that is new in this term counts from 1."""
     begin = Generation(0) if view.generations.has_begun(region.created_at_ms) else view.generations.first
-    return Generation(max(region.generation + 1, begin))
+    # Writers of an array have grants of its floor.
+    newest = region.generation if region.array is None else max(region.generation, region.floor)
+    return Generation(max(newest + 1, begin))
 
 
 def _close_others(view: View, region: Region, command: OpenAttachment) -> list[Event]:
@@ -121,28 +124,36 @@ def _close_others(view: View, region: Region, command: OpenAttachment) -> list[E
         raise RegionSealed(
             f"region {region.name!r} is sealed; attach it to read, or private to write to a copy", region=region.name
         )
-    if region.attachment_ids and not command.takeover:
-        open_ones = [view.attachments.get(attachment_id) for attachment_id in region.attachment_ids]
-        names = [attachment.holder for attachment in open_ones if attachment is not None]
+    others = mapping_attachments(view, region)
+    if others and not command.takeover:
+        names = [attachment.holder for attachment in others]
         raise AttachmentConflict(
             f"region {region.name!r} is attached by {', '.join(names)}; `memory.detach()` there frees it and keeps its "
             f"writes; only if that program has ended, free it with `weft region detach {region.name}`",
             region=region.name,
             holders=names,
         )
-    return [
-        AttachmentClosed(attachment_id=attachment_id, reason=Closing.TAKEN_OVER)
-        for attachment_id in region.attachment_ids
-    ]
+    return [AttachmentClosed(attachment_id=other.attachment_id, reason=Closing.TAKEN_OVER) for other in others]
 
 
 def _set_attachments(
     draft: Draft, region: Region, attachment_ids: tuple[AttachmentId, ...], generation: Generation
 ) -> None:
     """Set the region's attachments and update its floor. Ids are in order of opening, so the first is the oldest."""
-    oldest = draft.attachments.get(attachment_ids[0]) if attachment_ids else None
-    floor = oldest.generation if oldest is not None else Generation(generation + 1)
-    changed = msgspec.structs.replace(region, attachment_ids=attachment_ids, generation=generation, floor=floor)
+    changed = msgspec.structs.replace(region, attachment_ids=attachment_ids, generation=generation)
+    floor = _floor(draft, changed)
+    changed = msgspec.structs.replace(changed, floor=floor)
     draft.regions.put(region.region_id, changed)
     if generation != region.generation or floor != region.floor:
         touch_holders(draft, changed)
+
+
+def _floor(view: View, region: Region) -> Generation:
+    """The floor of a region whose attachments have changed. That of an array changes only for an exclusive one."""
+    if region.array is not None and region.sealed:
+        return region.floor
+    found = (view.attachments.get(attachment_id) for attachment_id in region.attachment_ids)
+    oldest = next((one for one in found if one is not None and one.mode is not Mode.SHARED), None)
+    if oldest is not None:
+        return oldest.generation
+    return Generation(max(region.generation + 1, 0 if region.array is None else region.floor))

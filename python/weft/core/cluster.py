@@ -4,6 +4,7 @@ from typing import Final
 
 from msgspec import UNSET
 
+from weft.core.array_generations import fenced, takes_writers
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import mark_endpoints_changed
 from weft.core.node import describe_joining
@@ -101,6 +102,9 @@ def apply_term_opened(draft: Draft, event: TermOpened) -> None:
     draft.begins_term = True
     if event.at_ms is not UNSET:
         draft.generations = draft.generations.at_term(event.at_ms, draft.sequence)
+    # If the log was set back to an older copy, lenders know higher floors than it does.
+    for region in [region for region in draft.regions.values() if takes_writers(region)]:
+        draft.regions.put(region.region_id, fenced(region, draft.generations.first))
 
 
 def apply_cluster_founded(draft: Draft, event: ClusterFounded) -> None:

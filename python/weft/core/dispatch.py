@@ -18,6 +18,7 @@ from weft.core import (
     object_names,
     receipt,
     region,
+    shared_value,
     workload_scheduler,
 )
 from weft.core import object as objects
@@ -51,6 +52,7 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.DropReplica: extent_replicas.decide_drop_replica,
     commands.SealRegion: region.decide_seal_region,
     commands.UnsealRegion: region.decide_unseal_region,
+    commands.PublishRegion: shared_value.decide_publish_region,
     commands.DeleteRegion: region.decide_delete_region,
     commands.FinishRegion: region.decide_finish_region,
     commands.OpenAttachment: attachment.decide_open_attachment,
@@ -72,7 +74,9 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.DeleteCache: cache.decide_delete_cache,
 }
 
-NEEDS_SILENT_NODES: Final = frozenset({commands.PlanRegion, commands.DeleteRegion, commands.FinishRegion})
+NEEDS_SILENT_NODES: Final = frozenset(
+    {commands.PlanRegion, commands.DeleteRegion, commands.FinishRegion, commands.PublishRegion}
+)
 """The commands whose decision depends on which nodes are silent. For the others, that need not be computed."""
 
 APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
@@ -101,6 +105,7 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.ExtentReplicaDropped: extent_replicas.apply_extent_replica_dropped,
     events.RegionSealed: region.apply_region_sealed,
     events.RegionUnsealed: region.apply_region_unsealed,
+    events.RegionPublished: shared_value.apply_region_published,
     events.RegionDeletionBegun: region.apply_region_deletion_begun,
     events.RegionRemoved: region.apply_region_removed,
     events.AttachmentOpened: attachment.apply_attachment_opened,

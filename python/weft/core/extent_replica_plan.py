@@ -27,7 +27,7 @@ import msgspec
 from weft.core.extent_rebalancing import Move
 from weft.core.holdings import target_extents
 from weft.core.lender_reports import LenderReport
-from weft.core.region import USABLE_STATES, can_lend
+from weft.core.region import USABLE_STATES, can_lend, mapping_attachments
 from weft.core.relieved_machines import RelievedNodes
 from weft.core.state import View
 from weft.model.attachment import Mode
@@ -217,11 +217,11 @@ def _due_for(
         taker = _taker(view, region, extent, takers, busy, seen)
         if move is not None and len(good) == len(there) - 1 and any(_leaves(replica, move) for replica in there):
             taker = view.nodes.get(move.target)
-        if taker is not None and taker.incarnation is not None and _holds_nothing(region, extent, taker, seen):
+        if taker is not None and taker.incarnation is not None and _may_copy(region, extent, taker, seen):
             busy[taker.node_id] += 1
             replica = Replica(node_id=taker.node_id, incarnation=taker.incarnation)
             yield PlanExtentCopy(region_id=region.region_id, index=extent.index, replica=replica)
-    if len(there) > region.replicas_wanted and not copies and _use_newest_layout(region.attachment_ids, region, seen):
+    if len(there) > region.replicas_wanted and not copies and _use_newest_layout(_mappers(view, region), region, seen):
         # Those on draining nodes go first, then the newest.
         surplus = min(there, key=lambda replica: (replica in good, -extent.replicas.index(replica)))
         if any(replica != surplus and _keeps_flushed_content(region, extent, replica, seen) for replica in there):
@@ -244,10 +244,12 @@ def _keeps_flushed_content(region: Region, extent: Extent, replica: Replica, see
     return place in report.ready and place not in report.provisional
 
 
-def _holds_nothing(region: Region, extent: Extent, node: Node, seen: Seen) -> bool:
-    """Whether a node reports nothing of an extent. What is left there of an earlier copy may be out of date."""
+def _may_copy(region: Region, extent: Extent, node: Node, seen: Seen) -> bool:
+    """Whether a node's version can hold an extent, and it has nothing left of an earlier copy, which may be stale."""
     report, place = seen.reports.get(node.node_id), (region.region_id, extent.index)
     if report is None or report.incarnation != node.incarnation:
+        return False
+    if region.array is not None and not report.holds_arrays:
         return False
     return not any(place in known for known in (report.ready, report.reserved, report.failed))
 
@@ -277,6 +279,11 @@ def _has_content(region: Region, copy: ExtentCopy, seen: Seen) -> bool:
     """Whether a copy's node reports that it has fetched everything."""
     report = seen.reports.get(copy.replica.node_id)
     return copy.is_filling and report is not None and (region.region_id, copy.index) in report.ready
+
+
+def _mappers(view: View, region: Region) -> list[AttachmentId]:
+    """The attachments that read or write a region."""
+    return [attachment.attachment_id for attachment in mapping_attachments(view, region)]
 
 
 def _writers(view: View, region: Region) -> list[AttachmentId]:
@@ -317,7 +324,7 @@ def _taker(
         for node in takewhile(lambda node: node.free_bytes >= extent.size_bytes, takers.by_room)
         if node.node_id not in taken
         and busy.get(node.node_id, 0) < EXTENT_COPIES_PER_NODE_MAX
-        and (seen is None or _holds_nothing(region, extent, node, seen))
+        and (seen is None or _may_copy(region, extent, node, seen))
     ]
     return min(
         able,

@@ -8,8 +8,17 @@ planned ──memory reserved, every writer told──► begun ──content fe
 
 import msgspec
 
+from weft.core.array_generations import fenced
 from weft.core.decision_context import DecisionContext
-from weft.core.holdings import add_holding, copy_at, release_holding, touch_holders, with_layout, without_replica
+from weft.core.holdings import (
+    add_holding,
+    copy_at,
+    release_holding,
+    touch_holders,
+    with_layout,
+    without_filling_copies,
+    without_replica,
+)
 from weft.core.region import USABLE_STATES
 from weft.core.state import Draft, View
 from weft.model.commands import BeginExtentCopy, DropReplica, FinishExtentCopy, PlanExtentCopy
@@ -82,7 +91,7 @@ def apply_extent_copy_begun(draft: Draft, event: ExtentCopyBegun) -> None:
         else copy
         for copy in region.copies
     )
-    changed = msgspec.structs.replace(region, copies=copies)
+    changed = fenced(msgspec.structs.replace(region, copies=copies))
     draft.regions.put(region.region_id, changed)
     touch_holders(draft, changed)
 
@@ -106,6 +115,8 @@ def apply_extent_replica_dropped(draft: Draft, event: ExtentReplicaDropped) -> N
     """Remove a replica or a copy, and have its node release the memory."""
     region, extent = _existing(draft, event.region_id, event.index)
     changed = without_replica(region, event.index, event.node_id)
+    if copy_at(region, event.index, event.node_id) is None:
+        changed = without_filling_copies(draft, changed, event.index)
     draft.regions.put(region.region_id, changed)
     # The node itself must learn of it too, and is no holder of the changed region any more.
     touch_holders(draft, region)

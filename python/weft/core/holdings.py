@@ -8,6 +8,7 @@ copy (see `TermGenerations`). So a report from an earlier membership is never mi
 
 import msgspec
 
+from weft.core.array_generations import fenced
 from weft.core.state import Draft, View
 from weft.model.ids import Generation, NodeId, RegionId
 from weft.model.region import Band, Extent, ExtentCopy, Layout, Region, RegionState
@@ -154,10 +155,24 @@ def without_replica(region: Region, index: int, node_id: NodeId) -> Region:
     return with_layout(region, bands, copies)
 
 
+def without_filling_copies(draft: Draft, region: Region, index: int) -> Region:
+    """An array without the copies that are being filled of an extent that has just lost a replica.
+
+    That replica may be their source. It gets no more writes, and a copy relies on its source for those that it ignores.
+    """
+    extent = next(one for one in region.layout.extents() if one.index == index)
+    for copy in region.copies if region.array is not None else ():
+        if copy.index == index and copy.is_filling:
+            region = without_replica(region, index, copy.replica.node_id)
+            touch(draft, copy.replica.node_id)
+            release_holding(draft, region, extent, copy.replica.node_id)
+    return region
+
+
 def with_layout(region: Region, bands: tuple[Band, ...], copies: tuple[ExtentCopy, ...]) -> Region:
     """The region with other replicas or copies, in a layout of the next generation."""
     layout = Layout(generation=Generation(region.layout.generation + 1), bands=bands)
-    return msgspec.structs.replace(region, layout=layout, copies=copies)
+    return fenced(msgspec.structs.replace(region, layout=layout, copies=copies))
 
 
 def _without(extent: Extent, node_id: NodeId) -> Extent:
@@ -188,6 +203,8 @@ def _keep_survivors(draft: Draft, region: Region, node_id: NodeId) -> Region:
     copied = [copy.index for copy in region.copies if copy.replica.node_id == node_id]
     for index in dict.fromkeys((*survived, *copied)):
         region = without_replica(region, index, node_id)
+    for index in survived:
+        region = without_filling_copies(draft, region, index)
     if survived or copied:
         draft.regions.put(region.region_id, region)
         touch_holders(draft, region)

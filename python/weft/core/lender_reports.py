@@ -39,6 +39,7 @@ class LenderReport(msgspec.Struct, frozen=True, kw_only=True):
     failed: Mapping[tuple[RegionId, int], str] = {}
     torn: Mapping[tuple[RegionId, int], int] = {}
     provisional: frozenset[tuple[RegionId, int]] = frozenset()
+    holds_arrays: bool = False
 
     def mentions(self, region_id: RegionId) -> bool:
         """Whether the node still holds extents of a region."""

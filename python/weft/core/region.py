@@ -10,13 +10,14 @@ from typing import Final
 
 import msgspec
 
+from weft.core.array_generations import fenced
 from weft.core.cluster import existing_cluster
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import add_holdings, holders, lose, release_holdings, touch_holders
 from weft.core.region_placement import Room, check_room, plan_layout, room_for
 from weft.core.silent_nodes import is_offline
 from weft.core.state import Draft, View, by_free_memory
-from weft.model.attachment import Closing, Mode
+from weft.model.attachment import Attachment, Closing, Mode
 from weft.model.commands import (
     ConfirmRegion,
     DeleteRegion,
@@ -79,6 +80,12 @@ def usable_region(view: View, name: RegionName) -> Region:
     raise RegionNotReady(f"region {name!r} is {region.state}{reason}", region=name, state=str(region.state))
 
 
+def mapping_attachments(view: View, region: Region) -> list[Attachment]:
+    """The attachments that map a region, oldest first. A `shared` one only keeps it from being deleted."""
+    found = (view.attachments.get(attachment_id) for attachment_id in region.attachment_ids)
+    return [attachment for attachment in found if attachment is not None and attachment.mode is not Mode.SHARED]
+
+
 def living_holders(view: View, region: Region, silent: frozenset[NodeId]) -> list[NodeId]:
     """The holders of a region that are neither silent nor offline."""
     return [node_id for node_id in holders(view, region) if node_id not in silent and not is_offline(view, node_id)]
@@ -119,6 +126,7 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
             at_ms=context.now_ms,
             replicas_wanted=command.replicas,
             temporary=command.temporary,
+            array=command.array,
         ),
     )
 
@@ -214,8 +222,7 @@ def decide_unseal_region(view: View, command: UnsealRegion, context: DecisionCon
     region = usable_region(view, command.name)
     if not region.sealed:
         return ()
-    open_ones = (view.attachments.get(attachment_id) for attachment_id in region.attachment_ids)
-    readers = [attachment.holder for attachment in open_ones if attachment is not None]
+    readers = [attachment.holder for attachment in mapping_attachments(view, region)]
     if readers:
         raise RegionInUse(
             f"region {command.name!r} is read by {', '.join(readers)}; detach it, then unseal",
@@ -230,12 +237,12 @@ def decide_delete_region(view: View, command: DeleteRegion, context: DecisionCon
     region = existing_region(view, command.name)
     if region.state is RegionState.DELETING:
         return ()
-    if region.attachment_ids and not command.force:
+    if (mapping := mapping_attachments(view, region)) and not command.force:
         raise RegionInUse(
-            f"region {command.name!r} has {len(region.attachment_ids)} open attachments; call detach() on them, which "
+            f"region {command.name!r} has {len(mapping)} open attachments; call detach() on them, which "
             "keeps their writes, or wait until their programs end",
             region=command.name,
-            attachments=list(region.attachment_ids),
+            attachments=[attachment.attachment_id for attachment in mapping],
         )
     events: list[Event] = [
         AttachmentClosed(attachment_id=attachment_id, reason=Closing.REGION_DELETED)
@@ -280,6 +287,7 @@ def apply_region_planned(draft: Draft, event: RegionPlanned) -> None:
         created_at_ms=event.at_ms,
         replicas_wanted=event.replicas_wanted,
         temporary=event.temporary,
+        array=event.array,
     )
     draft.regions.put(event.region_id, region)
     draft.region_ids.put(event.name, event.region_id)
@@ -306,17 +314,26 @@ def apply_extents_lost(draft: Draft, event: ExtentsLost) -> None:
 
 def apply_region_sealed(draft: Draft, event: RegionSealed) -> None:
     """Mark the region as sealed: it can no longer be written."""
-    draft.regions.put(event.region_id, msgspec.structs.replace(_row(draft, event), sealed=True))
+    region = msgspec.structs.replace(fenced(_row(draft, event)), sealed=True)
+    draft.regions.put(event.region_id, region)
+    if region.array is not None:
+        touch_holders(draft, region)
 
 
 def apply_region_unsealed(draft: Draft, event: RegionUnsealed) -> None:
     """Mark the region as writable again."""
-    draft.regions.put(event.region_id, msgspec.structs.replace(_row(draft, event), sealed=False))
+    region = msgspec.structs.replace(_row(draft, event), sealed=False)
+    if region.array is not None:
+        region = msgspec.structs.replace(region, floor=Generation(max(region.floor, region.generation) + 1))
+        touch_holders(draft, region)
+    draft.regions.put(event.region_id, region)
 
 
 def apply_region_deletion_begun(draft: Draft, event: RegionDeletionBegun) -> None:
     """Mark the region as being deleted, and have its lenders release it."""
-    region = msgspec.structs.replace(_row(draft, event), state=RegionState.DELETING)
+    if (alias := _row(draft, event).alias) is not None:
+        draft.region_ids.remove(alias)
+    region = msgspec.structs.replace(_row(draft, event), state=RegionState.DELETING, alias=None)
     draft.regions.put(event.region_id, region)
     touch_holders(draft, region)
 

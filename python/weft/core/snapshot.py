@@ -142,6 +142,7 @@ def restore(snapshot: Snapshot) -> State:
     state.endpoints.rows.update(snapshot.endpoints)
     state.regions.rows.update(snapshot.regions)
     state.region_ids.rows.update((region.name, region_id) for region_id, region in snapshot.regions)
+    state.region_ids.rows.update((region.alias, region_id) for region_id, region in snapshot.regions if region.alias)
     state.attachments.rows.update(snapshot.attachments)
     state.objects.rows.update(snapshot.objects)
     state.caches.rows.update(snapshot.caches)

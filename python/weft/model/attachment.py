@@ -3,7 +3,7 @@
 read        the region is sealed; any number
 exclusive   one reader and writer, of a region that is not sealed
 private     the region is sealed; writes stay in the mapping
-shared      many coherent writers; not supported yet
+shared      maps nothing, and keeps a temporary array from being deleted; other regions do not support it
 """
 
 from enum import IntFlag, StrEnum

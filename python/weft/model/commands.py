@@ -6,6 +6,7 @@ same request sent twice gives the same command.
 
 import msgspec
 
+from weft.model.array import ArrayDescription
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheName
 from weft.model.constants import LedgerPolicy
@@ -136,6 +137,7 @@ class PlanRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     cut_off: frozenset[NodeId] = frozenset()
     borrower: str | None = None
     avoided: frozenset[NodeId] = frozenset()
+    array: ArrayDescription | None = None
 
 
 class ConfirmRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -204,6 +206,13 @@ class UnsealRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Allow writing to a sealed region again."""
 
     name: RegionName
+
+
+class PublishRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Give a sealed region an alias, which it takes from an earlier one."""
+
+    name: RegionName
+    alias: RegionName
 
 
 class DeleteRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -372,6 +381,7 @@ Command = (
     | DropReplica
     | SealRegion
     | UnsealRegion
+    | PublishRegion
     | DeleteRegion
     | FinishRegion
     | OpenAttachment

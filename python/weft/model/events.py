@@ -10,6 +10,7 @@ the garbage collector so, which saves it from scanning them again and again whil
 
 import msgspec
 
+from weft.model.array import ArrayDescription
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheId, CacheName, LenderList
 from weft.model.constants import LedgerPolicy
@@ -144,6 +145,7 @@ class RegionPlanned(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fals
     at_ms: int
     replicas_wanted: int = 1
     temporary: bool = False
+    array: ArrayDescription | None = None
 
 
 class RegionReady(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -210,6 +212,13 @@ class RegionUnsealed(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fal
     """The region can be written again."""
 
     region_id: RegionId
+
+
+class RegionPublished(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
+    """The region has this alias, and is not temporary any more. The region that had the alias is."""
+
+    region_id: RegionId
+    alias: RegionName
 
 
 class RegionDeletionBegun(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -353,6 +362,7 @@ Event = (
     | ExtentReplicaDropped
     | RegionSealed
     | RegionUnsealed
+    | RegionPublished
     | RegionDeletionBegun
     | RegionRemoved
     | AttachmentOpened

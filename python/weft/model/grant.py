@@ -25,7 +25,7 @@ from weft.model.ids import CLUSTER_ID_BYTES, ClusterId, Generation, RegionId
 MAGIC: Final = b"WGR1"
 SEAL_BYTES: Final = 32
 _HEAD: Final = struct.Struct("<4sBBH16sQQHH")
-_MODES: Final = {Mode.READ: 1, Mode.EXCLUSIVE: 2, Mode.PRIVATE: 3}
+_MODES: Final = {Mode.READ: 1, Mode.EXCLUSIVE: 2, Mode.PRIVATE: 3, Mode.SHARED: 4}
 _MODE_OF: Final = {number: mode for mode, number in _MODES.items()}
 
 

@@ -17,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from weft.model.array import ArrayDescription
 from weft.model.ids import AttachmentId, Generation, Incarnation, NodeId, RegionId, RegionName
 from weft.model.stripes import STRIPE_BYTES
 
@@ -121,7 +122,8 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
 
     `generation` is that of the newest attachment ever opened, 0 before the first. `floor` is the lowest generation that
     lenders accept: that of the oldest open attachment, or `generation` + 1 if none is open. A `temporary` region is
-    deleted when its last attachment ends.
+    deleted when its last attachment ends. An `array` has other rules for its floor: see `core.array_generations`.
+    `alias` is the name under which a shared value is published.
     """
 
     region_id: RegionId
@@ -141,6 +143,8 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     replicas_wanted: int = 1
     copies: tuple[ExtentCopy, ...] = ()
     temporary: bool = False
+    array: ArrayDescription | None = None
+    alias: RegionName | None = None
 
     def holders(self) -> list[Replica]:
         """Every (node, incarnation) that holds a part or is making a copy of one, once."""

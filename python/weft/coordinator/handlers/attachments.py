@@ -10,7 +10,6 @@ gets it.
 import contextlib
 from dataclasses import dataclass, field
 
-from weft.api.endpoints import endpoint_to_body
 from weft.api.regions import (
     ATTACH_MS_MAX,
     AttachmentDetached,
@@ -20,7 +19,7 @@ from weft.api.regions import (
     GrantRenewed,
     RegionInfo,
 )
-from weft.coordinator.handlers.regions import show_region
+from weft.coordinator.handlers.regions import lender_endpoints, show_region, unconfirmed_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -29,7 +28,7 @@ from weft.coordinator.liveness.refusals import Refusals
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
 from weft.core.attachment import existing_attachment
-from weft.core.region import existing_region, living_holders
+from weft.core.region import existing_region
 from weft.model.attachment import Attachment, Closing, Mode, rights_of
 from weft.model.commands import CloseAttachment, DropReplica, OpenAttachment
 from weft.model.errors import LenderSilent, Rejected
@@ -64,7 +63,7 @@ class AttachmentHandlers:
         answer = await self._writer.submit(command, call.cause)
         opened = answer.events[-1]
         assert isinstance(opened, AttachmentOpened), "opening an attachment ends with its event"
-        while True:
+        while opened.mode is not Mode.SHARED:
             await self._await_lenders(name, opened.attachment_id)
             await self._drop_unequal(name)
             # A silent lender may have been heard again while replicas were given up.
@@ -77,8 +76,6 @@ class AttachmentHandlers:
         # no memory yet, and they must not fetch its unflushed writes before it has told them.
         if attachment.mode is not Mode.EXCLUSIVE or not region.copies:
             self._faults.note_layout(attachment.attachment_id, region.layout.generation)
-        lenders = {replica.node_id for replica in region.holders()}
-        found = (state.endpoints.get(node_id) for node_id in sorted(lenders))
         return AttachmentOpenedBody(
             attachment_id=attachment.attachment_id,
             mode=attachment.mode.value,
@@ -87,7 +84,7 @@ class AttachmentHandlers:
             grant=grant,
             expires_at_ms=expires_at_ms,
             region=show_region(state, region, self._faults),
-            endpoints={endpoint.node_id: endpoint_to_body(endpoint) for endpoint in found if endpoint is not None},
+            endpoints=lender_endpoints(state, region),
         )
 
     async def renew_attachment(self, call: Call) -> GrantRenewed:
@@ -106,7 +103,7 @@ class AttachmentHandlers:
         """POST /regions/{name}/attachments/{attachment_id}/refusals."""
         region, attachment = existing_attachment(self._writer.state, *_names(call))
         if attachment.mode is Mode.EXCLUSIVE:
-            await self._refusals.give_up(region, attachment, frozenset(map(NodeId, call.body.node_ids)))
+            await self._refusals.give_up(region, attachment.holder, frozenset(map(NodeId, call.body.node_ids)))
         state = self._writer.state
         return show_region(state, existing_attachment(state, *_names(call))[0], self._faults)
 
@@ -187,14 +184,9 @@ class AttachmentHandlers:
         state = self._writer.state
         attachment = state.attachments.get(attachment_id)
         region = state.regions.get(attachment.region_id) if attachment is not None else None
-        if region is None or region.name != name:
+        if region is None or name not in (region.name, region.alias):
             return []
-        missing = []
-        for node_id in living_holders(state, region, self._beats.silent()):
-            node = state.nodes.get(node_id)
-            if node is not None and not self._beats.holds(node_id, node.generation):
-                missing.append(node_id)
-        return missing
+        return unconfirmed_lenders(state, region, self._beats)
 
 
 def _names(call: Call) -> tuple[RegionName, AttachmentId]:

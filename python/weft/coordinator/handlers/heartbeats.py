@@ -19,6 +19,7 @@ from weft.core.holdings import AssignedExtent, target_extents, target_generation
 from weft.core.lender_reports import LenderReport, is_provisional
 from weft.core.node import existing_node
 from weft.core.region import USABLE_STATES
+from weft.model.array import HOLDS_ARRAYS
 from weft.model.errors import WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
 from weft.serve import Call
@@ -94,6 +95,7 @@ class HeartbeatHandlers:
                 for one in extents
                 if one.provisional and not self._is_temporary(RegionId(one.region_id))
             ),
+            holds_arrays=HOLDS_ARRAYS in body.observations.counters,
             failed={
                 (RegionId(one.region_id), one.index): one.error or NO_REASON for one in extents if one.state == "failed"
             },
@@ -105,7 +107,7 @@ class HeartbeatHandlers:
         Such a writer never flushes, so a drained node would wait for ever for a copy that is not provisional.
         """
         region = self._writer.state.regions.get(region_id)
-        return region is not None and region.temporary
+        return region is not None and region.temporary and region.array is None
 
     def _reply(self, node_id: NodeId, store: StoreTarget | None, lacks_pools: bool) -> BeatReply:
         state = self._writer.state

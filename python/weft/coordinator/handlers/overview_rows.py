@@ -190,6 +190,7 @@ def _describe_region(state: State, region: Region) -> RegionOverview:
         holders.append(f"and {len(region.attachment_ids) - _HOLDERS_MAX} more")
     return RegionOverview(
         name=region.name,
+        array=None if region.array is None else f"{region.array}{f' as {region.alias}' if region.alias else ''}",
         state=RegionState(region.state).value,
         sealed=region.sealed,
         size_bytes=region.size_bytes,

@@ -1,10 +1,12 @@
 """The HTTP handlers for regions: plan, show, list, seal, delete."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from weft.api.cluster import PageBody, parse_address
+from weft.api.endpoints import EndpointInfo, endpoint_to_body
 from weft.api.nodes import NodeMemoryInfo
-from weft.api.regions import RegionDeleting, RegionInfo, RegionList, region_info
+from weft.api.regions import ATTACH_MS_MAX, RegionDeleting, RegionInfo, RegionList, region_info
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -15,15 +17,18 @@ from weft.coordinator.writer.writer import Writer
 from weft.core.cluster import existing_cluster
 from weft.core.extent_replica_plan import held_memory
 from weft.core.node import existing_node
-from weft.core.region import can_lend, existing_region
+from weft.core.region import can_lend, existing_region, living_holders
 from weft.core.state import View
 from weft.model.commands import DeleteRegion, PlanRegion, SealRegion, UnsealRegion
-from weft.model.errors import CapacityExceeded
+from weft.model.errors import CapacityExceeded, LenderSilent
 from weft.model.events import RegionPlanned
 from weft.model.ids import NodeId, RegionName, parse_node_id, parse_region_name, refuse_dot_segment, spell_node_id
 from weft.model.region import ExtentHeat, Region, RegionState, locate
 from weft.model.stripes import STRIPE_BYTES
 from weft.serve import Call
+
+_NAMED_MAX: Final = 8
+"""Nodes that an error names."""
 
 
 @dataclass
@@ -43,20 +48,26 @@ class RegionHandlers:
         name = parse_region_name(call.body.name)
         refuse_dot_segment(name)
         await self._reachability.settle()
+        outdated = self._lenders_without_arrays() if call.body.array is not None else frozenset()
         command = PlanRegion(
             name=name,
             size_bytes=call.body.size_bytes,
             lenders_max=call.body.lenders,
             replicas=call.body.replicas,
             temporary=call.body.temporary,
-            cut_off=self._reachability.cut_off(),
+            cut_off=self._reachability.cut_off() | outdated,
             avoided=self._beats.avoided,
             borrower=call.body.borrower,
+            array=call.body.array,
         )
         try:
             answer = await self._writer.submit(command, call.cause)
-        except CapacityExceeded:
+        except CapacityExceeded as error:
             if not await self._lapsed.make_room():
+                if outdated:
+                    names = ", ".join(sorted(outdated)[:_NAMED_MAX])
+                    message = f"{error.message}. Nodes of older versions cannot hold arrays: upgrade Weft on {names}"
+                    raise CapacityExceeded(message, **error.facts) from None
                 raise
             answer = await self._writer.submit(command, call.cause)
         (event,) = answer.events
@@ -123,6 +134,8 @@ class RegionHandlers:
         name = parse_region_name(call.path["name"])
         await self._lapsed.release(name)
         await self._writer.submit(SealRegion(name=name), call.cause)
+        if self._current(name).array is not None:
+            await self._await_fence(name)
         return show_region(self._writer.state, self._current(name), self._faults)
 
     async def unseal_region(self, call: Call) -> RegionInfo:
@@ -138,6 +151,22 @@ class RegionHandlers:
         await self._lapsed.release(name)
         await self._writer.submit(DeleteRegion(name=name, force=call.query.force), call.cause)
         return RegionDeleting(name=name)
+
+    async def _await_fence(self, name: RegionName) -> None:
+        """Wait until every live lender refuses the writers of an array that was sealed."""
+
+        def missing() -> list[NodeId]:
+            return unconfirmed_lenders(self._writer.state, self._current(name), self._beats)
+
+        lenders = frozenset(replica.node_id for replica in self._current(name).holders())
+        if not await self._changes.until(lambda: not missing(), ATTACH_MS_MAX, lenders):
+            message = f"{', '.join(missing())} did not confirm the seal in {ATTACH_MS_MAX} ms; seal {name!r} again"
+            raise LenderSilent(message, nodes=missing())
+
+    def _lenders_without_arrays(self) -> frozenset[NodeId]:
+        nodes, reports = self._writer.state.nodes, self._beats.reports
+        outdated = (nodes.get(node_id) for node_id, report in reports.items() if not report.holds_arrays)
+        return frozenset(node.node_id for node in outdated if node is not None and node.lend_bytes)
 
     def _is_planned(self, name: RegionName) -> bool:
         state = self._writer.state
@@ -160,6 +189,18 @@ def show_region(view: View, region: Region, faults: Faults, unusable: frozenset[
 def silent_lenders(region: Region, unusable: frozenset[NodeId]) -> list[NodeId]:
     """The lenders of a region that do not answer now."""
     return sorted({replica.node_id for replica in region.layout.lenders()} & unusable) if unusable else []
+
+
+def lender_endpoints(view: View, region: Region) -> dict[str, EndpointInfo]:
+    """The endpoints of the nodes that hold or copy a part of a region."""
+    found = (view.endpoints.get(node_id) for node_id in sorted({replica.node_id for replica in region.holders()}))
+    return {endpoint.node_id: endpoint_to_body(endpoint) for endpoint in found if endpoint is not None}
+
+
+def unconfirmed_lenders(view: View, region: Region, beats: Heartbeats) -> list[NodeId]:
+    """The live lenders of a region that have not confirmed their current target, and so its floor."""
+    nodes = (view.nodes.get(node_id) for node_id in living_holders(view, region, beats.silent()))
+    return [node.node_id for node in nodes if node is not None and not beats.holds(node.node_id, node.generation)]
 
 
 def _by_name(region: Region) -> RegionName:

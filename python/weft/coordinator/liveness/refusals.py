@@ -12,7 +12,6 @@ from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
 from weft.coordinator.writer.changes import Changes
 from weft.coordinator.writer.writer import Writer, internal_cause
 from weft.core.lender_reports import is_provisional
-from weft.model.attachment import Attachment
 from weft.model.commands import DropReplica
 from weft.model.ids import NodeId
 from weft.model.region import Extent, Region, Replica
@@ -30,7 +29,7 @@ class Refusals:
         self._beats = beats
         self._changes = changes
 
-    async def give_up(self, region: Region, attachment: Attachment, refusing: Set[NodeId]) -> None:
+    async def give_up(self, region: Region, holder: str, refusing: Set[NodeId]) -> None:
         """Give up the replicas and copies of these nodes, where another node has the extent."""
         replicated = [extent for extent in region.layout.extents() if len(extent.replicas) > 1]
         refused = [extent for extent in replicated if any(one.node_id in refusing for one in extent.replicas)]
@@ -38,7 +37,7 @@ class Refusals:
         dropped = [(copy.index, copy.replica.node_id) for copy in region.copies if copy.replica.node_id in refusing]
         for extent in refused:
             dropped += [(extent.index, node_id) for node_id in self._useless(region, extent, refusing, answering)]
-        reason = f"{attachment.holder} could not write to it"
+        reason = f"{holder} could not write to it"
         for index, node_id in dropped:
             command = DropReplica(region_id=region.region_id, index=index, node_id=node_id, reason=reason)
             # Not the request's own cause, which belongs to one command. Repeating these changes nothing.

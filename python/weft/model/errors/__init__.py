@@ -8,7 +8,8 @@
     │   │                            ModelNotAvailable · ObjectNotFound · CommitteeNotFound · ReceiptNotFound
     │   ├── Conflict                 ClusterExists · NodeExists · IncarnationRetired · RegionExists · RegionNotReady
     │   │                            RegionSealed · RegionNotSealed · RegionInUse · AttachmentConflict
-    │   │                            CapacityExceeded · NotYet · PositionAhead · ObjectConflict · BeatReplayed
+    │   │                            CapacityExceeded (ArrayTooLarge) · NotYet · PositionAhead · ObjectConflict
+    │   │                            BeatReplayed
     │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots
     │   ├── Gone                     WorkerReset · PositionCompacted
     │   ├── Invalid                  MalformedJson · InvalidField · BadAddress · BodyTooLarge · MethodNotAllowed

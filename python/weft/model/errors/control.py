@@ -83,6 +83,10 @@ class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
     """More memory was asked for than is lent and free. Facts: wanted_bytes, free_bytes."""
 
 
+class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
+    """An array or a shared value does not fit into the pool, or its copy into local memory."""
+
+
 class NotYet(Conflict, code="NOT_YET"):
     """The feature is planned and not supported yet."""
 

@@ -1,0 +1,64 @@
+"""Access to arrays without an attachment, and names of shared values. Unknown fields are refused."""
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from weft.api.endpoints import EndpointInfo
+from weft.api.fields import Count, Name, NodeIdText, RegionNameText
+from weft.api.regions import RegionInfo
+from weft.api.route import REGION_ERRORS, WRITE_ERRORS, Route
+from weft.model import errors
+from weft.model.stripes import REGION_LENDERS_MAX
+
+
+class ArrayGrantBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A request to read and write an array's elements. `holder` is a readable name for the process.
+
+    `failed` are lenders that did not answer under the grant of `generation`. If that is still current, their replicas
+    are given up where others have the extent. A grant for `repair` may write to a sealed array.
+    """
+
+    holder: Name
+    failed: Annotated[list[NodeIdText], Meta(max_length=REGION_LENDERS_MAX)] = []
+    generation: Count = 0
+    repair: bool = False
+
+
+class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
+    """A grant, with the layout in which it is valid. That lists only the copies that writers have to write to."""
+
+    grant: bytes
+    generation: int
+    cluster_id: str
+    region: RegionInfo
+    endpoints: dict[str, EndpointInfo]
+
+
+class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The name under which a shared value is found."""
+
+    alias: RegionNameText
+
+
+ARRAYS: Final[tuple[Route, ...]] = (
+    Route(
+        operation="grant_array",
+        method="POST",
+        path="/regions/{name}/grants",
+        summary="A grant for an array's elements. Lenders refuse it once the array is sealed or its layout changes.",
+        body=ArrayGrantBody,
+        reply=ArrayGrant,
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.AttachmentConflict, *WRITE_ERRORS),
+    ),
+    Route(
+        operation="publish_region",
+        method="POST",
+        path="/regions/{name}/publish",
+        summary="Give a sealed region an alias, atomically. The region that had it is deleted after its last reader.",
+        body=PublishBody,
+        reply=RegionInfo,
+        errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionNotSealed, errors.RegionExists, *WRITE_ERRORS),
+    ),
+)

@@ -1,0 +1,91 @@
+"""The HTTP handlers for arrays and shared values. A grant is not an event: see `core.array_generations`."""
+
+from dataclasses import dataclass, field
+
+from msgspec import structs
+
+from weft.api.arrays import ArrayGrant
+from weft.api.regions import RegionInfo, region_info
+from weft.coordinator.handlers.regions import lender_endpoints, silent_lenders
+from weft.coordinator.liveness.heartbeats import Heartbeats
+from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
+from weft.coordinator.liveness.leases import LEASE_MS
+from weft.coordinator.liveness.refusals import Refusals
+from weft.coordinator.writer.changes import Changes
+from weft.coordinator.writer.writer import Writer
+from weft.core.array_generations import takes_writers
+from weft.core.region import existing_region, mapping_attachments, usable_region
+from weft.model.attachment import Mode, Right
+from weft.model.commands import PublishRegion
+from weft.model.errors import AttachmentConflict, RegionNotFound
+from weft.model.grant import Grant, mint
+from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
+from weft.model.region import Region
+from weft.runtime.interfaces import Clock
+from weft.serve import Call
+
+
+@dataclass
+class ArrayHandlers:
+    """Handles requests for arrays. `key` seals the grants."""
+
+    _writer: Writer
+    _beats: Heartbeats
+    _lapsed: LapsedAttachments
+    _changes: Changes
+    _clock: Clock
+    _key: bytes = field(repr=False)
+
+    def __post_init__(self) -> None:
+        self._refusals = Refusals(self._writer, self._beats, self._changes)
+
+    async def grant_array(self, call: Call) -> ArrayGrant:
+        """POST /regions/{name}/grants."""
+        name, body = parse_region_name(call.path["name"]), call.body
+        region = usable_region(self._writer.state, name)
+        if not region.sealed and not takes_writers(region):
+            await self._lapsed.release(name)
+        # Under an older grant, a lender may have failed only because it gave up its extent.
+        if body.failed and body.generation == (region := self._array(name)).floor:
+            await self._refusals.give_up(region, body.holder, frozenset(map(NodeId, body.failed)))
+        state, region = self._writer.state, self._array(name)
+        assert state.ledger is not None, "a region is planned in a ledger"
+        grant = Grant(
+            cluster_id=state.ledger.cluster_id,
+            region_id=region.region_id,
+            generation=region.floor,
+            mode=Mode.SHARED,
+            rights=Right.READ if region.sealed and not body.repair else Right.READ | Right.WRITE,
+            holder=body.holder,
+            expires_at_ms=self._clock.now_ms() + LEASE_MS,
+        )
+        region = structs.replace(region, copies=tuple(copy for copy in region.copies if copy.is_filling))
+        return ArrayGrant(
+            grant=mint(grant, self._key),
+            generation=region.floor,
+            cluster_id=state.ledger.cluster_id.hex(),
+            region=region_info(region, [], silent=silent_lenders(region, self._beats.silent())),
+            endpoints=lender_endpoints(state, region),
+        )
+
+    async def publish_region(self, call: Call) -> RegionInfo:
+        """POST /regions/{name}/publish."""
+        name, alias = parse_region_name(call.path["name"]), parse_region_name(call.body.alias, "alias")
+        refuse_dot_segment(alias)
+        await self._writer.submit(PublishRegion(name=name, alias=alias), call.cause)
+        return region_info(existing_region(self._writer.state, name), [])
+
+    def _array(self, name: RegionName) -> Region:
+        """The array of this name, if its elements may be accessed now."""
+        region = usable_region(self._writer.state, name)
+        if region.array is None:
+            raise RegionNotFound(f"region {name!r} is not an array; attach it instead", region=name)
+        if not region.sealed and not takes_writers(region):
+            holders = [attachment.holder for attachment in mapping_attachments(self._writer.state, region)]
+            raise AttachmentConflict(
+                f"array {name!r} is mapped for writing by {', '.join(holders)}; wait until that program detaches it, "
+                f"or run `weft region detach {name}` if it has exited",
+                region=name,
+                holders=holders,
+            )
+        return region
