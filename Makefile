@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-engines test-lowest test-install test-programs test-files test-rdma test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -265,6 +265,21 @@ $(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pypro
 test-engines: build $(MODELS)/made  ## two vLLM engines on CPUs share a cache through LMCache; SGLang's host pool; NIXL, after `make nixl`
 	@NIXL_PLUGIN_DIR="$(CURDIR)/$(NIXL)/plugins" $(MODELS)/bin/python -m tests.engines $(ENGINES)
 
+ARRAYS := $(BUILD)/arrays
+
+# 6 GB of packages, nearly all of it PyTorch's.
+$(ARRAYS)/made: tests/process/array_engines.txt constraints.txt pyproject.toml $(BUILD)/CURDIR | $(BUILD)/installed
+	@echo "weft: making $(ARRAYS) with Dask, Ray, PyTorch and zarr"
+	@$(PYTHON) $(INSTALL) uv
+	@$(UV) venv --allow-existing --python $(PYTHON) $(ARRAYS)
+	@$(UV) pip install --python $(ARRAYS) -c constraints.txt -r tests/process/array_engines.txt -r pyproject.toml --extra tables
+	@echo "$(CURDIR)/python" >"$$($(ARRAYS)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/weft.pth"
+	@ln -sf "$(CURDIR)/$(VENV)/bin/weft" $(ARRAYS)/bin/weft
+	@touch $@
+
+test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine; as root
+	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_array_engines.py tests/process/test_shared_values.py
+
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)
 
@@ -294,11 +309,12 @@ sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time,
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions
 
-chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region and a cache that are compared with copies; SEED=7 picks who
+chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies; SEED=7 picks who
 	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run --unchanged $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.array_run --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 
 # What figures are printed beside and Weft itself never uses has an environment of its own.
 $(BUILD)/fastapi/made: benches/fastapi.txt constraints.txt
@@ -307,14 +323,11 @@ $(BUILD)/fastapi/made: benches/fastapi.txt constraints.txt
 	@$(BUILD)/fastapi/bin/python $(INSTALL) --constraint constraints.txt -r benches/fastapi.txt
 	@touch $@
 
-# Writes a file for the suite `links`. Nothing else needs it, and it is large.
-$(BUILD)/pyarrow: $(BUILD)/venv
-	@$(PYTHON) $(INSTALL) --constraint constraints.txt pyarrow && touch $@
-
-bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made $(BUILD)/pyarrow  ## the figures, each beside its floor, in one run
+bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made  ## the figures, each beside its floor, in one run
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
-bench-peers: build $(BUILD)/tools floors  ## Weft beside NIXL, Mooncake, redis and memcached, round after round, in one table
+bench-peers: build $(BUILD)/tools floors $(ARRAYS)/made  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray and zarr
+	@$(ARRAYS)/bin/python -m benches.arrays
 	@WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers
 
 bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store

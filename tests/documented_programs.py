@@ -16,10 +16,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
+README_PAGES = (ROOT / "README.md", ROOT / "docs" / "arrays.md")
 PROGRAM = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 DEADLINE_S = 90.0
 ROLES = {"send-buffers-between-programs": ("receiver", "sender")}
 """Recipes that run twice at the same time, with these arguments. The second starts when the first has printed."""
+ENGINES = ("use-arrays-with-pytorch", "use-arrays-with-ray")
+"""Recipes that `make test-arrays` runs, on machines without a route out."""
 
 
 def start(*command: str | Path) -> subprocess.Popen[str]:
@@ -60,8 +63,9 @@ def cluster(folder: Path) -> Iterator[None]:
 
 
 def run_readme() -> Iterator[str]:
-    for number, program in enumerate(PROGRAM.findall((ROOT / "README.md").read_text()), start=1):
-        name = f"program {number} of the README"
+    programs = [program for page in README_PAGES for program in PROGRAM.findall(page.read_text())]
+    for number, program in enumerate(programs, start=1):
+        name = f"program {number} of the README and the page on arrays"
         expected = re.findall(r"print\(.*\)\s+# (\S+)", program)
         printed = finish(name, start(sys.executable, "-c", program)).split()
         assert printed == expected, f"{name} printed {printed}, and its comments say {expected}"
@@ -70,6 +74,8 @@ def run_readme() -> Iterator[str]:
 
 def run_recipes() -> Iterator[str]:
     for page in sorted((ROOT / "docs" / "recipes").glob("*.md")):
+        if page.stem in ENGINES:
+            continue
         for number, program in enumerate(PROGRAM.findall(page.read_text()), start=1):
             name, path = f"program {number} of {page.name}", Path("recipe.py")
             path.write_text(program)

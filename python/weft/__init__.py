@@ -16,6 +16,7 @@ from weft.model.version import VERSION
 
 if TYPE_CHECKING:
     from weft.client import uccl
+    from weft.client.arrays.array import Array
     from weft.client.cache import Cache
     from weft.client.cluster import Cluster, connect
     from weft.client.regions.attachment import Attachment
@@ -35,6 +36,7 @@ __version__: Final = VERSION
 
 __all__ = [
     "Advert",
+    "Array",
     "AsyncClient",
     "Attachment",
     "Cache",
@@ -61,6 +63,7 @@ __all__ = [
 ]
 
 _NAMES_BY_MODULE: Final = {
+    "weft.client.arrays.array": ("Array",),
     "weft.client.cache": ("Cache",),
     "weft.client.cluster": ("Cluster", "connect"),
     "weft.client.regions.attachment": ("Attachment",),

@@ -12,6 +12,8 @@ MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 OPTIONAL = {
     "fsspec": ("client/filesystem.py",),
     "journals": ("journal/nats", "journal/postgres"),
+    "tables": ("client/sharing/arrow_values.py", "client/sharing/pandas_values.py"),
+    "torch": ("client/sharing/tensors.py",),
     "gpu": ("dataplane/gpu",),
 }
 """The files that may import each extra, by the beginning of their paths."""

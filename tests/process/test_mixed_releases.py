@@ -4,6 +4,7 @@ This side compresses whatever the link, so that a peer that cannot read it would
 `rust/transport/tests/compression.rs` is the short form.
 """
 
+import re
 import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -11,10 +12,12 @@ from pathlib import Path
 
 import pytest
 
+import weft
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 from tests.process.releases import python_of
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
+from weft.client.regions.region_layout import lenders_of
 
 # The first test of a release builds it, which takes minutes and has a deadline of its own.
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(120, func_only=True)]
@@ -32,6 +35,7 @@ class Mixed:
     crew: Crew
     url: str
     earlier: Path
+    secret: str
 
     def start(self, name: str, *arguments: str, earlier: bool) -> Child:
         """Start Python of one of the releases."""
@@ -51,7 +55,7 @@ def mixed(request: pytest.FixtureRequest) -> Iterator[Mixed]:
     earlier = python_of(request.param)
     settings = {"WEFT_SECRET": secrets.token_hex(32), "WEFT_TRANSPORT": "tcp"}
     with Crew(settings, without=OWN_SETTINGS) as crew:
-        yield Mixed(crew, start_coordinator(crew), earlier)
+        yield Mixed(crew, start_coordinator(crew), earlier, settings["WEFT_SECRET"])
 
 
 @pytest.mark.parametrize("lender_is_earlier", [True, False])
@@ -70,3 +74,23 @@ def test_lenders_of_both_releases_hold_one_region(mixed: Mixed) -> None:
         program = mixed.start("store", str(PROGRAMS / "store.py"), "24", "8", "2", earlier=earlier)
         program.line_with("right", 2 * DEADLINE_S)
         assert (program.wait(DEADLINE_S), program.lines) == (0, ["right"])
+
+
+def test_arrays_leave_out_an_earlier_lender(mixed: Mixed) -> None:
+    mixed.lend("a", earlier=True)
+    mixed.lend("b", earlier=False)
+    with weft.connect(mixed.url, secret=mixed.secret) as cluster:
+        with pytest.raises(MemoryError, match="older versions cannot hold arrays: upgrade Weft on a"):
+            cluster.array("x", 8 << 20, "u1", replicas=2)
+        assert set(lenders_of(cluster.array("x", 8 << 20, "u1").region.layout)) == {"b"}
+
+
+def test_earlier_coordinator_refuses_arrays_clearly(mixed: Mixed) -> None:
+    options = ("--host", "127.0.0.1", "--port", "0", "--data-dir", str(mixed.crew.folder / "earlier"))
+    line = mixed.start("earlier", "-m", "weft.coordinator", *options, earlier=True).line_with("listening", DEADLINE_S)
+    [mixed.url] = re.findall(r"http://127\.0\.0\.1:\d+", line)
+    mixed.lend("a", earlier=False)
+    with weft.connect(mixed.url, secret=mixed.secret) as cluster:
+        for call in (lambda: cluster.array("x", 3), lambda: cluster.share("v", 3)):
+            with pytest.raises(weft.errors.NotSupported, match="coordinator runs a version without arrays"):
+                call()

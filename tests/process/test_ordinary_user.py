@@ -20,5 +20,6 @@ def test_readme_and_recipes_run_without_privilege() -> None:
     command = [*user, sys.executable, documented_programs.__file__, "readme", "recipes"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=380, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    pages = [documented_programs.ROOT / "README.md", *(documented_programs.ROOT / "docs" / "recipes").glob("*.md")]
-    assert done.stdout.count(": ok\n") == sum(page.read_text().count("```python") for page in pages)
+    pages = [*documented_programs.README_PAGES, *(documented_programs.ROOT / "docs" / "recipes").glob("*.md")]
+    run = [page for page in pages if page.stem not in documented_programs.ENGINES]
+    assert done.stdout.count(": ok\n") == sum(page.read_text().count("```python") for page in run)

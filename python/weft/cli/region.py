@@ -11,7 +11,7 @@ from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
-from weft.cli.state_words import region_state
+from weft.cli.state_words import region_state, region_title
 from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
 from weft.model.errors import RegionInUse
 from weft.model.region import REGION_REPLICAS_MAX
@@ -142,6 +142,8 @@ def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool
     """Close the attachments of a region whose holders are gone; their unflushed writes are lost."""
     open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
     closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
+    # A shared attachment is in no writer's way, and closing the last one deletes a temporary array.
+    closing = [attachment for attachment in closing if attachment.mode != "shared"] or closing
     if holder is not None and not closing:
         holders = ", ".join(attachment.holder for attachment in open_ones) or "no program"
         raise CommandFailed(f"region {name} is not attached by {holder}; it is attached by {holders}")
@@ -187,7 +189,7 @@ def region_table(regions: Sequence[RegionInfo]) -> Table:
     table = new_table("region", ">size", ">replicas", "state", "sealed", "over", "attached")
     for info in regions:
         table.add_row(
-            info.name,
+            region_title(info),
             format_size(info.size_bytes),
             str(info.replicas),
             region_state(info)

@@ -11,6 +11,7 @@ from weft.cli.paths import FilePath
 from weft.cli.region import region, replicas_option
 from weft.client import Attachment, Cluster, Region
 from weft.client.objects.file_target import Write, own_descriptor, stream_into_path
+from weft.model.array import ArrayDescription
 from weft.model.sizes import format_size
 from weft.runtime.progress import progress_bar
 
@@ -74,16 +75,23 @@ def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None
         def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
             memory.write(offset, content.read(offset, part_bytes))
 
-        _make(cluster, name, original.size_bytes, replicas, fill)
+        _make(cluster, name, original.size_bytes, replicas, fill, original.info.array)
     click.echo(f"region {name} holds the {format_size(original.size_bytes)} of {source}, and is sealed")
 
 
 def _make(
-    cluster: Cluster, name: str, size_bytes: int, replicas: int, fill: Callable[[Attachment, int, int], None]
+    cluster: Cluster,
+    name: str,
+    size_bytes: int,
+    replicas: int,
+    fill: Callable[[Attachment, int, int], None],
+    array: ArrayDescription | None = None,
 ) -> Region:
     """Create, fill and seal a region. Deletes it if that fails, so that no half-filled region stays."""
-    if any(one.name == name for one in cluster.regions()):
+    if any(name in (one.name, one.info.alias) for one in cluster.regions()):
         raise CommandFailed(f"a region {name!r} exists already; choose another name")
+    if array is not None:
+        cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, replicas, temporary=False))
     made = cluster.region(name, size=size_bytes, replicas=replicas)
     try:
         with made.attach("exclusive") as memory, progress_bar(f"filling {name}", size_bytes) as advance:

@@ -68,3 +68,8 @@ def _since(at_ms: int) -> str:
 def troubles(cluster: ClusterInfo) -> list[str]:
     """Why nodes cannot reach each other, a sentence for each."""
     return [member.trouble for member in cluster.members if member.trouble]
+
+
+def region_title(region: RegionInfo) -> str:
+    """A region's name, with the dtype and shape of an array. A shared value goes by the name that it was shared as."""
+    return region.name if region.array is None else f"{region.alias or region.name} {region.array}"

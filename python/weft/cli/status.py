@@ -11,7 +11,7 @@ from rich.table import Table
 from weft.cli.cache import cache_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.output import console, format_age, format_count, new_table, print_json
-from weft.cli.state_words import given_back, node_state, region_state, troubles
+from weft.cli.state_words import given_back, node_state, region_state, region_title, troubles
 from weft.client import CacheSummary, Cluster, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
@@ -89,7 +89,7 @@ def _region_table(regions: Sequence[RegionInfo]) -> Table:
         lenders = {one.node_id for band in info.layout.bands for extent in band.extents for one in extent.replicas}
         modes = Counter(attachment.mode for attachment in info.attachments)
         table.add_row(
-            info.name,
+            region_title(info),
             format_size(info.size_bytes),
             region_state(info) + (", sealed" if info.sealed else ""),
             str(len(lenders)),

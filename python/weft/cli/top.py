@@ -168,7 +168,7 @@ def _regions(regions: list[RegionOverview]) -> Table:
     table = _table("region", "state", ">size", "attached", ">faults/s")
     for region in regions:
         table.add_row(
-            Text(region.name),
+            Text(f"{region.name} {region.array}" if region.array else region.name),
             _state(overview_state(region)),
             Text(format_size(region.size_bytes)),
             _shortened(", ".join(region.holders) or "-"),

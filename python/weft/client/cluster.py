@@ -7,8 +7,8 @@ with region.attach("exclusive") as memory: ...
 
 import os
 import socket
-from functools import cached_property
-from typing import IO, TYPE_CHECKING, TypeVar, overload
+from functools import cached_property, lru_cache, partial
+from typing import IO, TYPE_CHECKING, Any, TypeVar, overload
 
 from weft import config
 from weft.api.caches import CacheSummary
@@ -20,6 +20,7 @@ from weft.client.cache import PATIENCE_MS, Cache
 from weft.client.objects.object_transfers import Objects
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.pickled_address import Origin, origin_of, url_from
+from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.regions.temporary_regions import with_room
 from weft.client.security import configure_tls, secret_bytes
@@ -35,9 +36,13 @@ from weft.model.sizes import parse_size
 
 if TYPE_CHECKING:
     import io
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
+    from numpy.typing import DTypeLike
     from typing_extensions import Buffer
+
+    from weft.client.arrays.array import Array
+    from weft.client.arrays.opening import ShapeLike
 
 T = TypeVar("T")
 
@@ -89,6 +94,53 @@ class Cluster(Session):
     def objects(self) -> Objects:
         """The cluster's objects, with details of each put."""
         return Objects(self)
+
+    @cached_property
+    def _array_link(self) -> "Callable[[RegionKey], ArrayLink]":
+        return lru_cache(LINKS_MAX)(partial(ArrayLink, self))
+
+    def array(
+        self,
+        name: str,
+        shape: "ShapeLike | None" = None,
+        dtype: "DTypeLike | None" = None,
+        *,
+        replicas: int = 1,
+        temporary: bool = False,
+    ) -> "Array":
+        """Return the array of that name. With a shape, it is created and filled with zeros if it does not exist.
+
+        A new array is of float64 unless `dtype` says otherwise. With `replicas=2` it survives the loss of any one
+        machine. A `temporary` one is deleted with the last handle that this method has returned for it, in any process.
+
+        Raises RegionNotFound without a shape, BadArgument (a ValueError) if the array exists with another shape or
+        dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool has no room.
+        """
+        from weft.client.arrays.array import open_array
+
+        return open_array(self, self._array_link, name, shape, dtype, replicas, temporary=temporary)
+
+    def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
+        """Copy a value into the pool, and publish it under a name. It replaces an earlier one atomically.
+
+        The value is a NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of
+        those. Anything else raises TypeError, unless `allow_pickle` is set. `region(name).delete()` removes it.
+        """
+        from weft.client.sharing.publishing import publish
+
+        publish(self, name, value, replicas, allow_pickle=allow_pickle)
+
+    def shared(
+        self, name: str, *, local: int | str | None = None, copy: bool = False, allow_pickle: bool = False
+    ) -> Any:
+        """Return a shared value. It is read-only, its pages are fetched when touched, and it outlives its replacement.
+
+        `local` is how much of it may be in local memory, as for `Region.attach`. With `copy`, all of it is read at once
+        into writable memory. Pickled parts raise BadArgument unless `allow_pickle` is set, because they can run code.
+        """
+        from weft.client.sharing.publishing import open_shared
+
+        return open_shared(self, name, local, copy=copy, allow_pickle=allow_pickle)
 
     def join(self, name: str, *, host: str | None = None, port: int = 0) -> Member:
         """Make this process a node of the cluster, whose endpoint others find by this name.
@@ -205,6 +257,11 @@ class Cluster(Session):
     def health(self, patience_s: float | None = None) -> HealthBody:
         """The coordinator's health."""
         return self.ask(self.coordinator.health(patience_s))
+
+    def close(self) -> None:
+        """End open attachments as at the end of the program, and close the connections."""
+        vars(self).pop("_array_link", None)
+        super().close()
 
     def __reduce__(self) -> tuple[object, ...]:
         # What the program gave is passed on. The worker looks up the rest as its parent did.

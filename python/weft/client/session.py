@@ -5,12 +5,11 @@ import socket
 import threading
 import weakref
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from weft import config
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions import forked_children
-from weft.client.regions.attachment import Attachment
 from weft.client.transfers.endpoint import client_endpoint
 from weft.coordinator_client.coordinator_api import PATIENCE_S, CoordinatorApi, endpoint_records
 from weft.coordinator_client.endpoint_list import Directory
@@ -23,6 +22,17 @@ from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.runtime.closing import Closeable
 
 T = TypeVar("T")
+
+
+class Leased(Protocol):
+    """An attachment, which ends when its session is closed. `Attachment` explains both members."""
+
+    @property
+    def has_arrays(self) -> bool:
+        """Whether arrays keep it open."""
+
+    def finish(self) -> None:
+        """End it."""
 
 
 class Session(Closeable):
@@ -47,7 +57,7 @@ class Session(Closeable):
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
         self.coordinator = CoordinatorApi(token, patience_s)
-        self.attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
+        self.attachments: weakref.WeakSet[Leased] = weakref.WeakSet()
         self._caller: tuple[Endpoint, Connector] | None = None
         self._endpoint_lock = threading.Lock()
         self._directory = Directory()

@@ -2,7 +2,18 @@
 native core.
 """
 
-from weft._native import CacheClient, Guest, Mount, PrivatePages, RegionFile, end_child, fail_at_exit, qemu_library
+from weft._native import (
+    ArrayAccess,
+    ArrayChannel,
+    CacheClient,
+    Guest,
+    Mount,
+    PrivatePages,
+    RegionFile,
+    end_child,
+    fail_at_exit,
+    qemu_library,
+)
 from weft.dataplane.lender import HeldExtent, Lender, Message
 from weft.dataplane.machine import MachineMemory, limits, measure_memory, report_machine
 from weft.dataplane.object_store_client import Holder, Sink, Source, retry_transfer
@@ -20,6 +31,8 @@ WayReport = TransportReport
 persistently = retry_transfer
 
 __all__ = [
+    "ArrayAccess",
+    "ArrayChannel",
     "CacheClient",
     "FaultStats",
     "Guest",

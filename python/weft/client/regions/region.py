@@ -14,6 +14,7 @@ from msgspec import Struct
 from weft.api.regions import CompressedUse, FaultsBody, LayoutInfo, RegionInfo
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions import notebook_cells
+from weft.client.regions.array_sealing import complete_seal
 from weft.client.regions.attachment import Attachment, kept_by_arrays
 from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
 from weft.client.regions.holder_lock import forget, is_abandoned
@@ -227,6 +228,8 @@ class Region:
     def seal(self) -> Self:
         """End writing, so that any number of programs may read. Raises RegionInUse while a program may write."""
         self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.seal(self.name))
+        if self._info.array is not None:
+            complete_seal(self._session, self._info)
         return self
 
     def unseal(self) -> Self:

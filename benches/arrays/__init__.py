@@ -1,0 +1,1 @@
+"""Named arrays and shared tables, compared with raw transfers, Ray and zarr."""

@@ -1,0 +1,1 @@
+"""Named arrays that any number of processes index like NumPy arrays."""

@@ -1,0 +1,222 @@
+"""`Array`: a named array in the cluster's memory."""
+
+import html
+import math
+import secrets
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final, Self
+
+import numpy as np
+from numpy.typing import DTypeLike, NDArray
+
+from weft.client.arrays.assigned_value import broadcast_value, bytes_of, contiguous_parts
+from weft.client.arrays.copying import part_bytes_of, read_selection, write_parts
+from weft.client.arrays.indexing import Selection, select
+from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.local_view import local_view
+from weft.client.arrays.opening import ShapeLike, dtype_of, find_array, find_or_create_array
+from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
+from weft.client.regions.region import Region
+from weft.client.session import Session
+from weft.model.array import ArrayDescription
+from weft.model.errors import AttachmentConflict, BadArgument, RegionNotFound, RegionSealed
+from weft.model.sizes import format_size
+
+_ITERATED_BYTES: Final = 4 << 20
+"""How much iteration reads at a time."""
+
+
+class Array:
+    """An array in the cluster's memory, indexed like a NumPy array. Made by `Cluster.array`.
+
+    `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads
+    and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
+    """
+
+    def __init__(self, link: ArrayLink, description: ArrayDescription, keep_alive: KeepAlive | None = None) -> None:
+        assert description.descr is not None, "a shared value is not opened as an array"
+        self._link = link
+        self._description = description
+        self._keep_alive = keep_alive
+        self._dtype = dtype_of(description.descr)
+        self._header_bytes = len(description.header())
+
+    @property
+    def name(self) -> str:
+        """The name of the array, and of its region."""
+        return self._link.key.name
+
+    @property
+    def shape(self) -> tuple[int, ...]:
+        """The length of each axis."""
+        return self._description.shape
+
+    @property
+    def dtype(self) -> np.dtype[Any]:
+        """The type of the elements."""
+        return self._dtype
+
+    @property
+    def ndim(self) -> int:
+        """The number of axes."""
+        return len(self.shape)
+
+    @property
+    def size(self) -> int:
+        """The number of elements."""
+        return math.prod(self.shape)
+
+    @property
+    def nbytes(self) -> int:
+        """The size of the elements in bytes."""
+        return self.size * self._dtype.itemsize
+
+    @property
+    def region(self) -> Region:
+        """The array's region, in its current state. Raises RegionNotFound if the array was deleted."""
+        session = self._link.session
+        info = session.ask(session.coordinator.region(self.name))
+        if RegionKey.of(info) != self._link.key:
+            raise RegionNotFound(f"array {self.name!r} was deleted, and another one has its name", region=self.name)
+        return Region(session, info)
+
+    def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
+        """Return `self[index]`. With `out`, a C-contiguous array of the result's shape and dtype, nothing is allocated.
+
+        Raises IndexError as NumPy does, and PageUnavailable if a lender's part is lost or cannot be reached.
+        """
+        selection = self._select(index)
+        if out is None:
+            result = np.empty(selection.shape, self._dtype)
+        else:
+            result = _checked_out(out, selection.shape, self._dtype)
+        if result.size:
+            read_selection(self._link, selection, bytes_of(result))
+        return result[()] if selection.is_scalar and out is None else result
+
+    def seal(self) -> Self:
+        """End writing: later assignments raise RegionSealed. When it returns, all replicas are equal."""
+        self.region.seal()
+        return self
+
+    def unseal(self) -> Self:
+        """Allow writing again. Raises RegionInUse while a program has the array mapped."""
+        self.region.unseal()
+        return self
+
+    def map(self, *, local: int | str | None = None) -> NDArray[Any]:
+        """A sealed array as a read-only `ndarray`, whose pages are fetched when they are touched.
+
+        `local` is how much of it may be in local memory, as for `Region.attach`. Where this process cannot use
+        userfaultfd, the result is a copy, or ArrayTooLarge if that does not fit. Raises RegionNotSealed.
+        """
+        return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
+
+    def delete(self, *, force: bool = False) -> None:
+        """Return the memory to the lenders. Raises RegionInUse while a program has the array mapped, unless forced."""
+        self.region.delete(force=force)
+
+    def __getitem__(self, index: Any) -> Any:
+        return self.read(index)
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        selection = self._select(index)
+        value = broadcast_value(value, self._dtype, selection)
+        if value.size:
+            parts = contiguous_parts(value, self._dtype, part_bytes_of(selection))
+            write_parts(self._link, selection, parts, value.size * self._dtype.itemsize)
+
+    def __getitems__(self, indices: Sequence[int]) -> list[Any]:
+        """For PyTorch's `DataLoader`: the rows of a batch, in one round trip."""
+        return list(self[np.asarray(indices)])
+
+    def __len__(self) -> int:
+        if not self.shape:
+            raise TypeError("len() of unsized object")
+        return self.shape[0]
+
+    def __iter__(self) -> Iterator[Any]:
+        rows = max(1, _ITERATED_BYTES * len(self) // max(1, self.nbytes))
+        return (row for first in range(0, len(self), rows) for row in self[first : first + rows])
+
+    def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> NDArray[Any]:
+        if copy is False:
+            raise ValueError(f"array {self.name!r} is remote, so it has to be copied; seal it and call map() instead")
+        return np.asarray(self.read(), dtype)
+
+    def __dask_tokenize__(self) -> Hashable:
+        """The same while the array stays sealed. An unsealed one may always change, so its token does too."""
+        granted = self._link.refresh()
+        version = granted.generation if granted.region.sealed else secrets.token_hex(16)
+        return "weft.Array", granted.cluster_id, *self._link.key, version
+
+    def __reduce__(self) -> tuple[object, ...]:
+        connect, arguments, *_ = tuple(self._link.session.__reduce__())
+        return _unpickle, (connect, arguments, tuple(self._link.key), self._description)
+
+    def __repr__(self) -> str:
+        return f"<Array {self.name!r}, shape {self.shape}, {self._dtype}, {format_size(self.nbytes)}>"
+
+    def _repr_html_(self) -> str:
+        facts = {"shape": self.shape, "dtype": self._dtype, "size": format_size(self.nbytes)}
+        rows = "".join(f"<tr><th>{name}</th><td>{html.escape(str(fact))}</td></tr>" for name, fact in facts.items())
+        return f"<table><caption>weft.Array {html.escape(self.name)}</caption>{rows}</table>"
+
+    def _select(self, index: Any) -> Selection:
+        return select(index, self.shape, self._dtype.itemsize, self._header_bytes)
+
+
+def open_array(
+    session: Session,
+    link_of: Callable[[RegionKey], ArrayLink],
+    name: str,
+    shape: ShapeLike | None,
+    dtype: DTypeLike | None,
+    replicas: int,
+    *,
+    temporary: bool,
+) -> Array:
+    """See `Cluster.array`."""
+    if shape is None:
+        info = find_array(session, name, dtype)
+    else:
+        info = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
+    keep_alive = KeepAlive(session, info.name) if info.temporary else None
+    description, link = info.array, link_of(RegionKey.of(info))
+    assert description is not None, "it was checked"
+    if info.state != "ready":
+        info = session.ask(session.coordinator.ready_region(name))
+    header = description.header()
+    if shape is not None and info.state == "ready" and not info.sealed:
+        # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
+        with suppress(RegionSealed, AttachmentConflict):
+            link.write((0, [], len(header)), 0, memoryview(header))
+    return Array(link, description, keep_alive)
+
+
+def _checked_out(out: NDArray[Any], shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
+    if not isinstance(out, np.ndarray):
+        raise TypeError(f"out must be a numpy.ndarray, not {type(out).__name__}")
+    if (out.shape, out.dtype) != (shape, dtype):
+        raise BadArgument(f"out must have shape {shape} and dtype {dtype}, not {out.shape} and {out.dtype}")
+    if not (out.flags.c_contiguous and out.flags.writeable):
+        raise BadArgument("out must be C-contiguous and writable; pass numpy.empty(shape, dtype)")
+    return out
+
+
+@lru_cache(LINKS_MAX)
+def _unpickle(
+    connect: Callable[..., Session],
+    arguments: tuple[Hashable, ...],
+    key: tuple[str, str, str],
+    description: ArrayDescription,
+) -> Array:
+    """Engines unpickle a handle for every task, and a worker asks the coordinator only for the first."""
+    return Array(ArrayLink(_session(connect, arguments), RegionKey(*key)), description)
+
+
+@lru_cache(LINKS_MAX)
+def _session(connect: Callable[..., Session], arguments: tuple[Hashable, ...]) -> Session:
+    return connect(*arguments)

@@ -1,0 +1,162 @@
+"""Translates a NumPy index into the shape of its result and the bytes that it selects. No I/O.
+
+The rules are NumPy's. Index arrays are broadcast together, and integers count among them if there are any. Their
+common shape takes their place in the result if they are adjacent, and comes first otherwise.
+"""
+
+import math
+import operator
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from weft.client.regions.array_link import Ranges
+
+_INVALID: Final = (
+    "only integers, slices (`:`), ellipsis (`...`), numpy.newaxis (`None`) and integer or boolean arrays are valid "
+    "indices"
+)
+
+
+class Strided(NamedTuple):
+    """An axis of the result: its length, and the bytes between its positions in the region."""
+
+    length: int
+    stride: int
+
+
+class Selection(NamedTuple):
+    """What an index selects. Each of the `axes` is strided, or lists the offsets of the index arrays' positions."""
+
+    shape: tuple[int, ...]
+    is_scalar: bool
+    base: int
+    axes: list[Strided | NDArray[np.int64]]
+    run_bytes: int
+
+    @property
+    def ranges(self) -> Ranges:
+        """The selected bytes, as the native core takes them."""
+        return self.base, list(self.axes), self.run_bytes
+
+
+def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> Selection:
+    """What `index` selects of a C-ordered array that begins at byte `base`. Raises IndexError as NumPy does."""
+    items = [_item(item) for item in (index if isinstance(index, tuple) else (index,))]
+    is_scalar = len(items) == len(shape) and all(isinstance(item, int) for item in items)
+    has_arrays = any(isinstance(item, np.ndarray) for item in items)
+    strides = [itemsize * math.prod(shape[axis + 1 :]) for axis in range(len(shape))]
+    strided: list[Strided] = []
+    listed: list[tuple[NDArray[Any], int | None]] = []
+    places: list[tuple[int, int]] = []
+    for number, item, axis in _with_axes(items, len(shape)):
+        if item is None:
+            strided.append(Strided(1, 0))
+        elif isinstance(item, slice):
+            positions = range(*item.indices(shape[axis]))
+            base += positions.start * strides[axis] if positions else 0
+            strided.append(Strided(len(positions), positions.step * strides[axis]))
+        else:
+            if isinstance(item, int):
+                base += _position(item, axis, shape[axis]) * strides[axis]
+            else:
+                listed += _integer_arrays(item, axis, shape)
+            places.append((number, len(strided)))
+    axes: list[Strided | NDArray[np.int64]] = list(strided)
+    result = [axis.length for axis in strided]
+    if has_arrays:
+        offsets = _offsets(listed, shape, strides)
+        place = places[0][1] if places[-1][0] - places[0][0] == len(places) - 1 else 0
+        axes.insert(place, offsets.reshape(-1))
+        result[place:place] = offsets.shape
+    return Selection(tuple(result), is_scalar, base, *_merged(axes, itemsize))
+
+
+def _item(item: Any) -> Any:
+    """An item of an index as None, an ellipsis, a slice, an int, or an array of integers or booleans."""
+    if item is None or item is Ellipsis or isinstance(item, slice):
+        return item
+    if not isinstance(item, bool | np.bool_) and not getattr(item, "ndim", 0):
+        try:
+            return operator.index(item)
+        except TypeError:
+            pass
+    array = np.asarray(item)
+    if array.size == 0 and not isinstance(item, np.ndarray):
+        return array.astype(np.intp)
+    if array.dtype.kind not in "biu":
+        is_array = isinstance(item, np.ndarray)
+        raise IndexError("arrays used as indices must be of integer (or boolean) type" if is_array else _INVALID)
+    return array
+
+
+def _with_axes(items: list[Any], ndim: int) -> Iterator[tuple[int, Any, int]]:
+    """Each item with its number in the index and its first axis. Axes that the index leaves out get whole slices."""
+
+    def axes_of(item: Any) -> int:
+        if item is None or item is Ellipsis:
+            return 0
+        return item.ndim if isinstance(item, np.ndarray) and item.dtype.kind == "b" else 1
+
+    ellipses, indexed = sum(item is Ellipsis for item in items), sum(map(axes_of, items))
+    if ellipses > 1:
+        raise IndexError("an index can only have a single ellipsis ('...')")
+    if indexed > ndim:
+        raise IndexError(f"too many indices for array: array is {ndim}-dimensional, but {indexed} were indexed")
+    axis = 0
+    for number, item in enumerate(items if ellipses else [*items, Ellipsis]):
+        for one in [slice(None)] * (ndim - indexed) if item is Ellipsis else [item]:
+            yield number, one, axis
+            axis += axes_of(one)
+
+
+def _position(position: int, axis: int, length: int) -> int:
+    if not -length <= position < length:
+        raise IndexError(f"index {position} is out of bounds for axis {axis} with size {length}")
+    return position % length
+
+
+def _integer_arrays(item: NDArray[Any], axis: int, shape: tuple[int, ...]) -> list[tuple[NDArray[Any], int | None]]:
+    """The arrays of positions that an index array stands for, each with its axis. A boolean scalar has no axis."""
+    if item.dtype.kind != "b":
+        return [(item, axis)]
+    if item.ndim == 0:
+        return [(np.zeros(int(item), np.intp), None)]
+    for number, length in enumerate(item.shape, axis):
+        if length not in (0, shape[number]):
+            raise IndexError(
+                f"boolean index did not match indexed array along axis {number}; size of axis is {shape[number]} but "
+                f"size of corresponding boolean axis is {length}"
+            )
+    return [(positions, number) for number, positions in enumerate(item.nonzero(), axis)]
+
+
+def _offsets(
+    listed: list[tuple[NDArray[Any], int | None]], shape: tuple[int, ...], strides: list[int]
+) -> NDArray[np.int64]:
+    """The byte offset of each position of the index arrays' common shape."""
+    try:
+        offsets = np.zeros(np.broadcast_shapes(*(positions.shape for positions, _ in listed)), np.int64)
+    except ValueError:
+        shapes = " ".join(str(positions.shape) for positions, _ in listed)
+        message = f"shape mismatch: indexing arrays could not be broadcast together with shapes {shapes}"
+        raise IndexError(message) from None
+    for positions, axis in listed if offsets.size else ():
+        if axis is not None:
+            lowest = int(positions.min())
+            for extreme in (lowest, int(positions.max())):
+                _position(extreme, axis, shape[axis])
+            wide = positions.astype(np.int64, copy=False)
+            offsets += (wide % shape[axis] if lowest < 0 else wide) * strides[axis]
+    return offsets
+
+
+def _merged(axes: list[Strided | NDArray[np.int64]], run_bytes: int) -> tuple[list[Strided | NDArray[np.int64]], int]:
+    """The axes without those whose elements are contiguous, and the bytes of each run."""
+    axes = [axis for axis in axes if not isinstance(axis, Strided) or axis.length != 1]
+    while axes and isinstance(last := axes[-1], Strided) and last.stride == run_bytes:
+        run_bytes *= last.length
+        axes.pop()
+    return axes, run_bytes

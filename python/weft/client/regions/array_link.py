@@ -1,0 +1,293 @@
+"""Reads and writes the bytes of an array's region without mapping it, and recovers from failures.
+
+The coordinator is asked once for a grant, and again only when a lender refuses it or fails. Then the whole operation is
+repeated, which is harmless. `docs/decisions/0025-array-writers-are-fenced-not-awaited.md` has the protocol.
+"""
+
+import errno
+import re
+import secrets
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple, TypeVar
+
+from msgspec import structs
+
+from weft.api.arrays import ArrayGrant, ArrayGrantBody
+from weft.api.regions import ExtentInfo, LayoutInfo, RegionInfo
+from weft.client.local_nodes import prefer_loopback
+from weft.client.regions import forked_children
+from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
+from weft.client.session import Session
+from weft.coordinator_client.coordinator_api import endpoint_records
+from weft.dataplane import ArrayAccess, ArrayChannel
+from weft.model.errors import (
+    Disconnected,
+    ExtentLost,
+    GrantExpired,
+    GrantForged,
+    NotSupported,
+    PageUnavailable,
+    RegionNotFound,
+    RegionNotSealed,
+    RegionSealed,
+    StaleGeneration,
+    TimedOut,
+    Unavailable,
+    Unreachable,
+    WeftError,
+)
+
+T = TypeVar("T")
+Ranges = tuple[int, list[object], int]
+"""A base offset, axes, and the bytes of each run: `Selection` in `rust/transport/src/array/selection.rs`."""
+
+LINKS_MAX: Final = 32
+"""Arrays whose grants and connections are kept after their last handle is gone, so that opening one again is cheap."""
+_FAILING_S: Final = 10.0
+"""How long a lender may keep failing while the layout stays the same."""
+_RECOVERING_S: Final = 120.0
+"""How long an operation may take to recover, while the layout keeps changing."""
+_PAUSE_S: Final = 0.1
+_LOCAL_ERRORS: Final = (errno.EADDRNOTAVAIL, errno.EFAULT, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+"""They are no reason to give a lender up."""
+_COORDINATOR_DOWN: Final = (Disconnected, TimedOut, Unavailable, Unreachable)
+_IDLE_CHANNELS_MAX: Final = 64
+"""Channels that are kept for later operations. Each has a connection to every lender that it has used."""
+
+
+class RegionKey(NamedTuple):
+    """Tells a region from a later one of the same name."""
+
+    name: str
+    region_id: str
+    created_at: str
+
+    @classmethod
+    def of(cls, info: RegionInfo) -> "RegionKey":
+        """The key of a region."""
+        return cls(info.name, info.region_id, info.created_at)
+
+
+class _Access(NamedTuple):
+    """A grant, in both forms. Reads of a sealed array try the `avoided` lenders last."""
+
+    granted: ArrayGrant
+    native: ArrayAccess
+    avoided: frozenset[str]
+
+
+class _Failures:
+    """The failures of one operation."""
+
+    def __init__(self) -> None:
+        self._first_s = self._since_s = time.monotonic()
+        self._generation: int | None = None
+        self._nodes: set[str] = set()
+
+    def is_repeated(self, generation: int, node: str) -> bool:
+        """Record a failure, and return whether the lender has failed before under the same grant."""
+        if generation != self._generation:
+            self._generation, self._since_s, self._nodes = generation, time.monotonic(), set()
+        is_known = node in self._nodes
+        self._nodes.add(node)
+        return is_known
+
+    @property
+    def is_overdue(self) -> bool:
+        return time.monotonic() > min(self._since_s + _FAILING_S, self._first_s + _RECOVERING_S)
+
+
+class ArrayLink:
+    """One process's access to an array. Threads may share it.
+
+    One that `repairs` may write to a sealed array, and raises RegionNotSealed once that has been unsealed.
+    """
+
+    def __init__(self, session: Session, key: RegionKey, *, repairs: bool = False) -> None:
+        self.session = session
+        self.key = key
+        self._repairs = repairs
+        self.inherit()
+        forked_children.remember(self)
+
+    def inherit(self) -> None:
+        """Start without a grant or connections, as a forked child must."""
+        self._lock = threading.Lock()
+        self._access: _Access | None = None
+        self._idle: deque[ArrayChannel] = deque(maxlen=_IDLE_CHANNELS_MAX)
+
+    def read(self, ranges: Ranges, start: int, into: memoryview) -> None:
+        """Fill a buffer with the bytes of `ranges`, from their byte `start` on."""
+
+        def read(channel: ArrayChannel, access: ArrayAccess) -> None:
+            try:
+                channel.read(access, ranges, start, into)
+            except WeftError as failure:
+                if _system_error(failure) != errno.EFAULT:
+                    raise
+                channel.read(access, ranges, start, copy := bytearray(len(into)))
+                into[:] = copy
+
+        self._run(read)
+
+    def write(self, ranges: Ranges, start: int, data: memoryview) -> None:
+        """Write bytes of `ranges`, from their byte `start` on. Returns when every replica has them."""
+
+        def write(channel: ArrayChannel, access: ArrayAccess) -> None:
+            try:
+                channel.write(access, ranges, start, data)
+            except WeftError as failure:
+                # The bytes are in a mapping whose missing pages the kernel may not wait for. This process may.
+                if _system_error(failure) != errno.EFAULT:
+                    raise
+                channel.write(access, ranges, start, bytes(data))
+
+        self._run(write, writes=True)
+
+    def unequal_stripes(self, stripes: Sequence[int]) -> list[int]:
+        """Those of these stripes whose replicas differ."""
+        return self._run(lambda channel, access: channel.unequal_stripes(access, stripes))
+
+    def refresh(self) -> ArrayGrant:
+        """Ask the coordinator for the array's current state. Raises RegionNotFound if it was deleted."""
+        with self._lock:
+            return self._ask().granted
+
+    def _run(self, operation: Callable[[ArrayChannel, ArrayAccess], T], *, writes: bool = False) -> T:
+        try:
+            channel = self._idle.pop()
+        except IndexError:
+            channel = ArrayChannel()
+        try:
+            access, failures = self._access or self._replace(None), None
+            while True:
+                if writes and not self._repairs and access.granted.region.sealed:
+                    access = self._unsealed()
+                try:
+                    return operation(channel, access.native)
+                except WeftError as failure:
+                    failures = failures or _Failures()
+                    access = self._recover(access, failure, failures)
+        finally:
+            self._idle.append(channel)
+
+    def _unsealed(self) -> _Access:
+        with self._lock:
+            access = self._ask()
+        if access.granted.region.sealed:
+            message = f"array {self.key.name!r} is sealed, and so read-only; call unseal() to write to it again"
+            raise RegionSealed(message, region=self.key.name)
+        return access
+
+    def _recover(self, used: _Access, failure: WeftError, failures: _Failures) -> _Access:
+        """The access with which to repeat an operation. Raises if that cannot succeed."""
+        if (node := failure.facts.get("node")) is None or _system_error(failure) in _LOCAL_ERRORS:
+            raise failure
+        if isinstance(failure, GrantForged) and "no such mode" in failure.message:
+            raise NotSupported(f"{node} runs a version without arrays; upgrade Weft there", node=node) from None
+        is_outdated = isinstance(failure, StaleGeneration | GrantExpired)
+        if not (is_outdated or failure.temporary or isinstance(failure, ExtentLost)):
+            raise failure
+        index, region = int(failure.facts["extent"]), used.granted.region
+        is_reading_sealed = region.sealed and not self._repairs
+        others = {replica.node_id for replica in _extent(region.layout, index)[1].replicas} - used.avoided - {node}
+        if is_reading_sealed and not is_outdated and others and node not in used.avoided:
+            access = self._access = self._native(used.granted, used.avoided | {node})
+            return access
+        # A connection may have been closed while it was idle, so one failure says little, unless it took long.
+        is_repeated = failures.is_repeated(used.granted.generation, node)
+        if failures.is_overdue:
+            raise _unavailable(region, index, node, failure.message) from None
+        is_reported = (is_repeated or isinstance(failure, TimedOut)) and not is_outdated and not is_reading_sealed
+        access = self._replace(used, [node] if is_reported else [])
+        if index in (region := access.granted.region).lost_extents:
+            raise _unavailable(region, index, node, region.error or failure.message) from None
+        if is_repeated and access.granted.generation == used.granted.generation:
+            time.sleep(_PAUSE_S)
+        return access
+
+    def _replace(self, used: _Access | None, failed: Sequence[str] = ()) -> _Access:
+        """A newer access than `used`. Of several threads that meet the same change, only the first asks for it."""
+        with self._lock:
+            known = self._access
+            if known is not None and (used is None or known.granted.generation > used.granted.generation):
+                return known
+            if used is not None:
+                # The lender may answer again while the coordinator does not.
+                with suppress(*_COORDINATOR_DOWN):
+                    return self._ask(failed, used.granted.generation)
+                return used
+            return self._ask()
+
+    def _ask(self, failed: Sequence[str] = (), generation: int = 0) -> _Access:
+        session, name = self.session, self.key.name
+        body = ArrayGrantBody(holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs)
+        granted = session.ask(session.coordinator.grant_array(name, body))
+        if RegionKey.of(granted.region) != self.key:
+            raise RegionNotFound(
+                f"array {name!r} was deleted, and another one has its name; open it again", region=name
+            )
+        if self._repairs:
+            first = granted if self._access is None else self._access.granted
+            if not granted.region.sealed or granted.generation != first.generation:
+                raise RegionNotSealed(f"array {name!r} was unsealed while its replicas were compared", region=name)
+        access = self._access = self._native(granted, frozenset())
+        return access
+
+    def _native(self, granted: ArrayGrant, avoided: frozenset[str]) -> _Access:
+        layout = _with_last(_with_last(granted.region.layout, frozenset(granted.region.silent)), avoided)
+        records = prefer_loopback(endpoint_records(granted.endpoints))
+        native = ArrayAccess(
+            bands=bands_of(layout),
+            replicas=replicas_of(layout),
+            copies=copies_of(layout),
+            peers=[(name, record.host, record.port, None) for name, record in records.items()],
+            grant=granted.grant,
+            is_sealed=granted.region.sealed,
+            cluster_id=bytes.fromhex(granted.cluster_id),
+            secret=self.session.secret,
+            name=self.session.holder,
+            incarnation=secrets.randbits(63) + 1,
+        )
+        return _Access(granted, native, avoided)
+
+
+def _system_error(failure: WeftError) -> int | None:
+    found = re.search(r"\(os error (\d+)\)", failure.message)
+    return None if found is None else int(found[1])
+
+
+def _with_last(layout: LayoutInfo, lenders: frozenset[str]) -> LayoutInfo:
+    """The layout with the replicas of these lenders last."""
+
+    def reordered(extent: ExtentInfo) -> ExtentInfo:
+        return structs.replace(extent, replicas=sorted(extent.replicas, key=lambda one: one.node_id in lenders))
+
+    bands = [structs.replace(band, extents=list(map(reordered, band.extents))) for band in layout.bands]
+    return structs.replace(layout, bands=bands)
+
+
+def _extent(layout: LayoutInfo, index: int) -> tuple[int, ExtentInfo]:
+    """An extent, and the offset of its first byte in the region."""
+    return next(
+        ((band.first_stripe + turn) * layout.stripe_bytes, extent)
+        for band in layout.bands
+        for turn, extent in enumerate(band.extents)
+        if extent.index == index
+    )
+
+
+def _unavailable(region: RegionInfo, index: int, node: str, reason: str) -> PageUnavailable:
+    is_lost = index in region.lost_extents
+    remedy = "delete the array and fill it again; replicas=2 survives this" if is_lost else "check `weft status`"
+    return PageUnavailable(
+        f"the part of {region.name!r} on {node} is {'lost' if is_lost else 'unavailable'}: {reason}; {remedy}",
+        region=region.name,
+        offset=_extent(region.layout, index)[0],
+        node=node,
+        reason=reason,
+    )

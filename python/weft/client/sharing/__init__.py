@@ -1,0 +1,1 @@
+"""Values that are published under a name: `Cluster.share` and `Cluster.shared`."""

@@ -1,0 +1,139 @@
+"""Writes a value to a region of its own and publishes it, or opens a published one. See `core/shared_value.py`."""
+
+import secrets
+from collections.abc import Callable
+from contextlib import closing
+from functools import cache
+from typing import Any, Final
+
+import numpy as np
+
+from weft.client.arrays.copying import progress
+from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.local_view import local_copy, local_view
+from weft.client.arrays.opening import create_region
+from weft.client.regions.array_link import ArrayLink, RegionKey
+from weft.client.regions.holder_lock import HolderLock, region_key
+from weft.client.regions.region import Region
+from weft.client.session import Session
+from weft.client.sharing.stored_form import Bytes, Packer, Unpacker, Write
+from weft.client.sharing.values import node_of, value_of
+from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
+from weft.model.errors import BadArgument, RegionExists, RegionNotFound, RegionNotReady
+from weft.model.ids import parse_region_name
+
+_COPIED_BYTES_MAX: Final = 1 << 20
+"""A smaller value is copied: its mapping would cost threads, and more time."""
+_GATHERED_BYTES_MAX: Final = 1 << 20
+"""Smaller pieces are written together."""
+_WRITTEN_BYTES_MAX: Final = 64 << 20
+_OPENINGS_MAX: Final = 100
+"""How often a reader tries, if the value is replaced and deleted between finding and attaching it."""
+_BYTE: Final = np.dtype(np.uint8)
+
+
+def publish(session: Session, name: str, value: Any, replicas: int, *, allow_pickle: bool) -> None:
+    """See `Cluster.share`. Until the last step the region is temporary, so it is deleted if this process dies."""
+    _check_name(session, parse_region_name(name))
+    packer = Packer(node_of, allow_pickle=allow_pickle)
+    size_bytes, produce = packer.finish(packer.node(value))
+    unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
+    lock = HolderLock(region_key(unique))
+    try:
+        info = create_region(session, unique, size_bytes, _described(value), replicas, temporary=True)
+        keep_alive = KeepAlive(session, unique)
+    except BaseException:
+        lock.abandon()
+        raise
+    lock.release()
+    with closing(keep_alive):
+        _write(ArrayLink(session, RegionKey.of(info)), name, size_bytes, produce)
+        # One writer has had every byte acknowledged by every replica, so they are equal.
+        session.ask(session.coordinator.seal(unique))
+        session.ask(session.coordinator.publish(unique, name))
+
+
+def open_shared(session: Session, name: str, local: int | str | None, *, copy: bool, allow_pickle: bool) -> Any:
+    """See `Cluster.shared`."""
+    for attempt in range(_OPENINGS_MAX):
+        region = _find(session, name)
+        is_copied = copy or region.size_bytes <= _COPIED_BYTES_MAX
+        try:
+            if is_copied:
+                content = local_copy(session, region, region.size_bytes, None, "leave out copy=True to page it in")
+                content.flags.writeable = copy
+            else:
+                content = local_view(session, region, "read", _BYTE, (region.size_bytes,), local)
+            break
+        except (RegionNotFound, RegionNotReady):
+            if attempt + 1 == _OPENINGS_MAX or _find(session, name).name == region.name:
+                raise
+
+    @cache
+    def writable() -> Bytes:
+        if is_copied:
+            return content if copy else content.copy()
+        return local_view(session, region, "private", _BYTE, (region.size_bytes,), local)
+
+    unpacker = Unpacker(content, writable, value_of, allow_pickle=allow_pickle)
+    return unpacker.value(unpacker.root)
+
+
+def _find(session: Session, name: str) -> Region:
+    try:
+        info = session.ask(session.coordinator.region(name))
+    except RegionNotFound:
+        raise RegionNotFound(
+            f"no value is shared as {name!r}; publish one with share({name!r}, value)", region=name
+        ) from None
+    if info.array is None or info.array.descr is not None:
+        opener = "region" if info.array is None else "array"
+        raise BadArgument(f"{name!r} is not a shared value; open it with {opener}({name!r})")
+    return Region(session, info)
+
+
+def _check_name(session: Session, name: str) -> None:
+    """Refuse a name that cannot be published, before anything is copied."""
+    try:
+        found = session.ask(session.coordinator.region(name))
+    except RegionNotFound:
+        return
+    if found.alias != name and found.state != "deleting":
+        message = f"{name!r} is a region or an array, not a shared value; delete it, or choose another name"
+        raise RegionExists(message, region=name, state=found.state)
+
+
+def _described(value: Any) -> ArrayDescription:
+    library, kind = type(value).__module__.partition(".")[0], type(value).__name__
+    has_shape = library in ("numpy", "pandas", "polars", "pyarrow", "torch")
+    label = str(value.dtype) if isinstance(value, np.ndarray) else f"{library}.{kind}" if has_shape else kind
+    shape = tuple(getattr(value, "shape", ())) if has_shape else ()
+    return ArrayDescription(label=ascii(label)[1:-1][:LABEL_LENGTH_MAX], shape=shape)
+
+
+def _write(link: ArrayLink, name: str, size_bytes: int, produce: Callable[[Write], None]) -> None:
+    gathered, written_bytes = bytearray(), 0
+
+    def send(data: memoryview) -> None:
+        nonlocal written_bytes
+        for start in range(0, len(data), _WRITTEN_BYTES_MAX):
+            piece = data[start : start + _WRITTEN_BYTES_MAX]
+            link.write((0, [], size_bytes), written_bytes, piece)
+            written_bytes += len(piece)
+            advance(written_bytes)
+
+    def write(data: Bytes) -> None:
+        nonlocal gathered
+        if len(gathered) + len(data) > _GATHERED_BYTES_MAX:
+            send(memoryview(gathered))
+            gathered = bytearray()
+        if len(data) > _GATHERED_BYTES_MAX:
+            send(data.data)
+        else:
+            gathered += data.data
+
+    with progress(f"sharing {name}", size_bytes) as advance:
+        produce(write)
+        send(memoryview(gathered))
+    if written_bytes != size_bytes:
+        raise BadArgument(f"the value changed its size while it was shared as {name!r}; share it again")

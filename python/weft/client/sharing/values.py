@@ -1,0 +1,120 @@
+"""Converts values to nodes and back: Python's own types and NumPy's here, those of other libraries in their modules.
+
+Only exact types are converted, because a subclass would come back as something else. A node never names a class or a
+function, so reading one runs no code of its writer's choice, except for a pickle that the reader has allowed.
+"""
+
+import pickle
+from collections import OrderedDict
+from collections.abc import Callable
+from datetime import date
+from decimal import Decimal
+from importlib import import_module
+from typing import Any, Final
+
+import numpy as np
+
+from weft.client.arrays.assigned_value import contiguous_parts
+from weft.client.arrays.opening import descr_of, dtype_of
+from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, is_utf8
+from weft.model.errors import BadArgument
+
+_LIBRARIES: Final = {"pandas": "pandas_values", "polars": "arrow_values", "pyarrow": "arrow_values", "torch": "tensors"}
+"""The module with `pack` and `unpack` for each optional library. Its kinds of nodes begin with the library's name."""
+_SEQUENCES: Final[dict[str, type]] = {"list": list, "tuple": tuple}
+_MAPPINGS: Final[dict[str, type]] = {"dict": dict, "OrderedDict": OrderedDict}
+_TEXTS: Final[dict[str, Callable[[str], object]]] = {
+    "int": int,
+    "complex": complex,
+    "date": date.fromisoformat,
+    "Decimal": Decimal,
+}
+_PART_BYTES: Final = 64 << 20
+_INLINE_BYTES_MAX: Final = 4_096
+
+
+def node_of(value: Any, packer: Packer) -> Node:
+    """The node of a value. Raises TypeError if it has none, and the packer allows no pickle."""
+    try:
+        return _pack(value, packer)
+    except UnsupportedValueError as error:
+        if not packer.allow_pickle:
+            advice = "convert it, or pass allow_pickle=True to both share() and shared()"
+            raise TypeError(f"{error} cannot be shared; {advice}") from None
+    return ["pickle", _bytes_part(pickle.dumps(value, pickle.HIGHEST_PROTOCOL), packer)]
+
+
+def value_of(node: Node, unpacker: Unpacker) -> Any:
+    """The value of a node. Raises BadArgument for a pickle that is not allowed."""
+    kind, *arguments = node
+    match kind, arguments:
+        case "plain", [value]:
+            return value
+        case "surrogates", [encoded]:
+            return encoded.decode(errors="surrogatepass")
+        case "bytes", [part]:
+            return unpacker.part(part).tobytes()
+        case "ndarray", [descr, shape, part]:
+            return unpacker.part(part).view(dtype_of(descr)).reshape(shape)
+        case "scalar", [array]:
+            return np.array(unpacker.value(array))[()]
+        case "pickle", [part] if unpacker.allow_pickle:
+            return pickle.loads(unpacker.part(part).tobytes())  # noqa: S301 - the caller has allowed it.
+        case "pickle", _:
+            raise BadArgument(
+                "this value contains a pickle, which can run any code; pass allow_pickle=True if you trust it"
+            )
+        case _, [text] if kind in _TEXTS:
+            return _TEXTS[kind](text)
+        case _, [items] if kind in _SEQUENCES:
+            return _SEQUENCES[kind](map(unpacker.value, items))
+        case _, [keys, items] if kind in _MAPPINGS:
+            return _MAPPINGS[kind](zip(map(unpacker.value, keys), map(unpacker.value, items), strict=True))
+    if (library := kind.partition(".")[0]) in _LIBRARIES:
+        return _module(library).unpack(node, unpacker)
+    raise BadArgument(f"this version does not know values of kind {kind!r}; upgrade Weft")
+
+
+def _pack(value: Any, packer: Packer) -> Node:
+    kind = type(value)
+    if kind is str and not is_utf8(value):
+        return ["surrogates", value.encode(errors="surrogatepass")]
+    if kind in (type(None), bool, float, str) or (kind is int and -(2**63) <= value < 2**64):
+        return ["plain", value]
+    if kind is bytes:
+        return ["plain", value] if len(value) <= _INLINE_BYTES_MAX else ["bytes", _bytes_part(value, packer)]
+    if kind in (int, complex, date, Decimal):
+        return [kind.__name__, str(value)]
+    if kind in _SEQUENCES.values():
+        return [kind.__name__, list(map(packer.node, value))]
+    if kind in _MAPPINGS.values():
+        return [kind.__name__, list(map(packer.node, value)), list(map(packer.node, value.values()))]
+    if isinstance(value, np.generic):
+        return ["scalar", _pack_array(np.asarray(value), packer)]
+    # Mapped files and regions hold nothing but their elements.
+    if kind in (np.ndarray, np.memmap) or (isinstance(value, np.ndarray) and kind.__module__.startswith("weft.")):
+        return _pack_array(np.asarray(value), packer)
+    if (library := kind.__module__.partition(".")[0]) in _LIBRARIES:
+        node: Node = _module(library).pack(value, packer)
+        return node
+    raise UnsupportedValueError(f"a value of type {kind.__qualname__}")
+
+
+def _pack_array(array: np.ndarray[Any, Any], packer: Packer) -> Node:
+    try:
+        descr = descr_of(array.dtype)
+    except TypeError:
+        raise UnsupportedValueError(f"an array of dtype {array.dtype}") from None
+    part = packer.part(array.nbytes, lambda write: list(map(write, contiguous_parts(array, array.dtype, _PART_BYTES))))
+    return ["ndarray", descr, list(array.shape), part]
+
+
+def _bytes_part(content: bytes, packer: Packer) -> list[int]:
+    return packer.part(len(content), lambda write: write(np.frombuffer(content, np.uint8)))
+
+
+def _module(library: str) -> Any:
+    try:
+        return import_module(f"weft.client.sharing.{_LIBRARIES[library]}")
+    except ModuleNotFoundError as error:
+        raise ModuleNotFoundError(f"shared {library} values need {error.name}; install it", name=error.name) from None

@@ -1,0 +1,34 @@
+"""Checks every replica against the writers' logs, then seals: `check_columns.py ARRAY BLOCK_ROWS LOG...`."""
+
+import sys
+from pathlib import Path
+
+import numpy as np
+from column_writer import allowed_values
+
+import weft
+from weft.client.regions.region_layout import lenders_of
+
+
+def read_avoiding(array: weft.Array, lender: str) -> np.ndarray:
+    """With two replicas, avoiding each lender in turn reads both."""
+    link = array._link
+    link._access = link._native(link.refresh(), frozenset({lender}))
+    return array[...]
+
+
+if __name__ == "__main__":
+    array, rows = weft.connect().array(sys.argv[1]), int(sys.argv[2])
+    lenders = lenders_of(array.region.layout)
+    for lender in lenders:
+        content = read_avoiding(array, lender)
+        for column, log in enumerate(sys.argv[3:]):
+            allowed = allowed_values(Path(log))
+            for block, found in enumerate(content[:, column].reshape(-1, rows)):
+                is_right = (found == allowed[block][0]).all() or np.isin(found, allowed[block]).all()
+                assert is_right, (
+                    f"without {lender}, block {block} of column {column} has {set(found)}: {allowed[block]}"
+                )
+    sealed = array.seal()[...]
+    assert all(np.array_equal(read_avoiding(array, lender), sealed) for lender in lenders), "the replicas differ"
+    print("right")

@@ -1,0 +1,108 @@
+"""Named arrays while lenders, writers and the coordinator fail."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+import weft
+from tests.process import array_run
+from tests.process.conftest import MIB, PROGRAMS, Pool, stopped
+from tests.process.ordinary_user import as_ordinary_user
+from weft import errors
+from weft.client.regions.array_link import ArrayLink
+
+pytestmark = pytest.mark.process
+
+CONTENT = np.arange(MIB)
+
+
+def filled(pool: Pool, replicas: int) -> weft.Array:
+    array = pool.cluster.array("x", len(CONTENT), CONTENT.dtype, replicas=replicas)
+    array[:] = CONTENT
+    return array
+
+
+def read_avoiding(array: weft.Array, lender: str) -> np.ndarray:
+    link = array._link
+    link._access = link._native(link.refresh(), frozenset({lender}))
+    return array[:]
+
+
+@pytest.mark.timeout(400)
+def test_acknowledged_writes_survive_kills_and_drains(tmp_path: Path) -> None:
+    """`make chaos` has the long form."""
+    counts = array_run.run(tmp_path, 1, 0, ("kill a lender", "drain a lender"))
+    assert counts["acknowledged writes"] > 3 * array_run.WRITERS
+
+
+def test_lost_memory_raises_and_the_rest_stays_usable(pool: Pool) -> None:
+    x = filled(pool, 1)
+    lost = x.region.layout.bands[0].extents[1].replicas[0].node_id
+    pool.nodes[lost].child.kill()
+    pool.lend(lost)
+    for call in (lambda: x[:], lambda: x.__setitem__(MIB // 4, 1)):
+        with pytest.raises(errors.PageUnavailable, match=f"on {lost} is lost") as raised:
+            call()
+        assert (raised.value.facts["node"], raised.value.facts["offset"]) == (lost, 2 * MIB)
+    x[0] = 5
+    assert x[:3].tolist() == [5, 1, 2]
+
+
+def test_sealed_array_is_read_from_another_replica_without_the_coordinator(pool: Pool) -> None:
+    x = filled(pool, 2).seal()
+    first = x.region.layout.bands[0].extents[0].replicas[0].node_id
+    # The other replica was silent for a moment when the grant was given.
+    granted = x._link.refresh()
+    granted.region.silent.append({"a": "b", "b": "a"}[first])
+    x._link._access = x._link._native(granted, frozenset())
+    pool.crew._children[0].kill()
+    pool.nodes[first].child.kill()
+    assert np.array_equal(x, CONTENT)
+
+
+def test_seal_makes_replicas_equal(pool: Pool) -> None:
+    x = filled(pool, 2)
+    # As if a writer had died after it reached only the first replicas.
+    granted = x._link.refresh()
+    for band in granted.region.layout.bands:
+        for extent in band.extents:
+            del extent.replicas[1:]
+    x._link._access = x._link._native(granted, frozenset())
+    x[::100_000] = -1
+    assert not np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
+    x.seal()
+    assert np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
+    assert ((x[:] == CONTENT) | (x[:] == -1)).all()
+
+
+def test_repair_stops_when_the_array_is_unsealed(pool: Pool) -> None:
+    x = filled(pool, 2).seal()
+    repairer = ArrayLink(pool.cluster, x._link.key, repairs=True)
+    repairer.refresh()
+    x.unseal()[0] = 7
+    with pytest.raises(errors.RegionNotSealed):
+        repairer.write((4_096, [], 8), 0, memoryview(bytes(8)))
+    assert x[0] == 7
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
+def test_ordinary_user_copies_from_mappings_without_losing_replicas() -> None:
+    """Its system calls fail on pages that are not local, which is no lender's fault."""
+    command = [*as_ordinary_user(may_serve_faults=False), sys.executable, str(PROGRAMS / "unprivileged_arrays.py")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
+    assert (done.returncode, done.stdout) == (0, "right\n"), done.stderr
+
+
+@pytest.mark.long
+def test_writes_continue_without_a_stopped_lender(pool: Pool) -> None:
+    x = filled(pool, 2)
+    with weft.connect(pool.url, secret=pool.secret) as other:
+        reader = other.array("x")
+        read_avoiding(reader, "b")
+        with stopped(pool, "a"):
+            x[:] = -CONTENT
+        assert np.array_equal(reader, -CONTENT)
