@@ -109,6 +109,29 @@ def test_reads_and_assignments_match_numpy(pool: Pool, count: int) -> None:
     compare()
 
 
+def test_indices_of_numpys_own_suite(pool: Pool) -> None:
+    """Every index that NumPy tries on itself gives the same here."""
+    suite = pytest.importorskip("numpy._core.tests.test_indexing").TestMultiIndexingAutomated()
+    arrays: dict[tuple[int, ...], Any] = {}
+    checked = []
+
+    def check(array: np.ndarray, index: Any) -> None:
+        if array.shape not in arrays:
+            arrays[array.shape] = pool.cluster.array(f"x{len(arrays)}", array.shape, array.dtype)
+        remote, local = arrays[array.shape], array.copy()
+        remote[...] = local
+        assert_same(outcome(remote.__getitem__, index), expected := outcome(local.__getitem__, index))
+        if not isinstance(expected, type):
+            local[index] = remote[index] = -1 - expected
+            assert_same(remote[...], local)
+        checked.append(index)
+
+    suite._check_multi_index = suite._check_single_index = check
+    for test in (suite.test_boolean, suite.test_multidim, suite.test_1d):
+        test()
+    assert len(checked) > 2_000
+
+
 def test_values_are_cast_and_broadcast_as_by_numpy(pool: Pool) -> None:
     values = [
         *(1, -1, 300, 2**70, 1.5, float("nan"), 2j, True, None, "7", "seven", b"7", np.int64(300), np.float64(1e30)),

@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.process.conftest import MIB, content_of, run_recipe
@@ -100,6 +101,18 @@ def test_file_copied_into_regions_is_a_sealed_region(nodes: ObjectCluster, folde
         assert memory.read(0, len(memory)) == CONTENT[:MIB]
     (folder / "regions/copy").unlink()
     assert not nodes.cluster.regions()
+
+
+def test_array_is_a_npy_file(nodes: ObjectCluster, folder: Path) -> None:
+    array = nodes.cluster.array("features", (3_000, 7), "f4")
+    array[...] = expected = np.arange(21_000).reshape(-1, 7)
+    assert np.array_equal(np.load(folder / "regions/features"), expected)
+    wait_until(lambda: not array.region.info.attachments)
+    array[0] = expected[0] = -1
+    array.seal()
+    assert np.array_equal(np.load(folder / "regions/features"), expected)
+    wait_until(lambda: not array.region.info.attachments)
+    array.delete()
 
 
 def test_region_is_written_in_place_at_any_offset(nodes: ObjectCluster, folder: Path) -> None:

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import dask.array
 import numpy as np
 import pytest
 
@@ -141,6 +142,21 @@ def test_sealing_fences_off_writers_until_it_is_undone(pool: Pool) -> None:
             y[0] = 2
     assert x[0, 0] == 1
     assert x.__dask_tokenize__() != token
+
+
+def test_handle_outlives_the_block_of_its_cluster(pool: Pool) -> None:
+    """nd2 issue 19: a lazy array is returned from a `with` block."""
+    filled(pool)
+    with weft.connect(pool.url, secret=pool.secret) as other:
+        x = other.array("x")
+    assert np.array_equal(x.seal(), ROWS)
+
+
+def test_dask_stores_one_source_into_two_arrays(pool: Pool) -> None:
+    """dask issue 2837. Equal tokens of the targets would merge their tasks."""
+    targets = [pool.cluster.array(name, ROWS.shape, "f4") for name in "ab"]
+    dask.array.store([dask.array.from_array(ROWS)] * 2, targets, lock=False)
+    assert all(np.array_equal(target, ROWS) for target in targets)
 
 
 def test_deleting_fences_off_writers_also_from_a_successor(pool: Pool) -> None:

@@ -14,6 +14,7 @@ import pandas as pd
 import polars as pl
 import polars.testing
 import pyarrow as pa
+import pyarrow.compute
 import pytest
 
 from tests.process.conftest import DEADLINE_S, MIB, Pool
@@ -266,3 +267,31 @@ def test_names_of_arrays_and_values_are_not_mixed_up(pool: Pool) -> None:
         with pytest.raises(kind, match=message):
             call()
     assert pool.cluster.shared("v") == 1
+
+
+def test_columns_that_cannot_be_combined_keep_their_chunks(pool: Pool) -> None:
+    """ray issue 29492. Nulls take no memory, so two small chunks overflow the offsets."""
+    chunk = pa.ListArray.from_arrays([0, 2**30 + 1], pa.Array.from_buffers(pa.null(), 2**30 + 1, [None]))
+    found = round_trip(pool, pa.chunked_array([chunk, chunk]))
+    assert pa.compute.list_value_length(found).to_pylist() == [2**30 + 1] * 2
+
+
+def test_slice_is_stored_without_the_rest_of_its_buffers(pool: Pool) -> None:
+    """arrow issue 40517."""
+    pool.cluster.share("v", pa.table({"a": LARGE, "b": LARGE.astype(str)}).slice(1_000, 3))
+    assert pool.cluster.region("v").size_bytes < 4_096
+    assert pool.cluster.shared("v")["b"].to_pylist() == ["1000", "1001", "1002"]
+
+
+def test_pandas_works_on_read_only_columns(pool: Pool) -> None:
+    """pandas issues 10043 and 11502, arrow issue 4128."""
+    expected = pandas_frame().set_index("time")
+    frame = round_trip(pool, expected)
+    for use in (
+        lambda one: one.iloc[[2, 0]],
+        lambda one: one[7].loc[one.index[:1]].to_frame(),
+        lambda one: one.groupby("category", observed=True)[["float", "nullable"]].sum(),
+        lambda one: one.merge(one, on=7).sort_values("float_x"),
+        lambda one: one.assign(float=one["float"].fillna(0) + 1),
+    ):
+        pd.testing.assert_frame_equal(use(frame), use(expected))

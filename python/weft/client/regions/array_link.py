@@ -4,6 +4,7 @@ The coordinator is asked once for a grant, and again only when a lender refuses 
 repeated, which is harmless. `docs/decisions/0025-array-writers-are-fenced-not-awaited.md` has the protocol.
 """
 
+import copy
 import errno
 import re
 import secrets
@@ -108,11 +109,18 @@ class ArrayLink:
     """
 
     def __init__(self, session: Session, key: RegionKey, *, repairs: bool = False) -> None:
-        self.session = session
+        self._session = session
         self.key = key
         self._repairs = repairs
         self.inherit()
         forked_children.remember(self)
+
+    @property
+    def session(self) -> Session:
+        """The connection to the coordinator. An array outlives the cluster that opened it, by connecting again."""
+        if self._session.is_closed:
+            self._session = copy.copy(self._session)
+        return self._session
 
     def inherit(self) -> None:
         """Start without a grant or connections, as a forked child must."""
@@ -129,8 +137,8 @@ class ArrayLink:
             except WeftError as failure:
                 if _system_error(failure) != errno.EFAULT:
                     raise
-                channel.read(access, ranges, start, copy := bytearray(len(into)))
-                into[:] = copy
+                channel.read(access, ranges, start, staged := bytearray(len(into)))
+                into[:] = staged
 
         self._run(read)
 

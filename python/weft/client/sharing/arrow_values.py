@@ -1,5 +1,6 @@
 """Arrow and Polars values. Each column is an Arrow IPC stream of its own, so that reading one touches no other."""
 
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -109,8 +110,10 @@ def _unsafe_extension(schema_message: Any) -> str | None:
 
 def _write_stream(table: Any, sink: Any) -> None:
     # A reader touches the start of every chunk. They are combined twice, rather than held until the part is written.
+    with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):  # Such as lists that overflow 32-bit offsets.
+        table = table.combine_chunks()
     with pa.ipc.new_stream(sink, table.schema) as writer:
-        writer.write_table(table.combine_chunks())
+        writer.write_table(table)
 
 
 def _produce(table: Any, write: Write) -> None:
