@@ -5,7 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::lent_memory::{Backing, LentMemory};
@@ -28,6 +28,9 @@ const EXTENTS_MAX: usize = 65_536;
 /// Without a disk to fall back on, this part of the available memory may be promised. Other lenders and programs of the
 /// machine do not see a promise, and may count on the same memory.
 const PROMISED_PART: u64 = 4;
+
+/// How long a reservation waits for the memory of a released extent, which a thread may still be spilling or sending.
+const FREEING_MAX: Duration = Duration::from_secs(2);
 
 /// One region's extents on this server, behind their gate.
 struct Served {
@@ -54,6 +57,7 @@ pub struct Store {
     spiller: RwLock<Option<Spiller>>,
     /// Held from checking the available memory until it is promised or allocated.
     allocating: Mutex<()>,
+    released_at: Mutex<Option<Instant>>,
 }
 
 impl Store {
@@ -191,8 +195,12 @@ impl Store {
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
     fn allocate(&self, len: usize, content: usize) -> io::Result<LentMemory> {
         let _alone = self.allocating.lock_unpoisoned();
-        if unpromised_memory().is_some_and(|memory| len as u64 > memory.available) {
-            return Err(io::ErrorKind::OutOfMemory.into());
+        let released_at = *self.released_at.lock_unpoisoned();
+        while unpromised_memory().is_some_and(|memory| len as u64 > memory.available) {
+            if released_at.is_none_or(|at| clock::since(at) > FREEING_MAX) {
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
+            std::thread::sleep(FREEING_MAX / 200);
         }
         if self.spiller.read_unpoisoned().is_some() {
             return LentMemory::spillable("weft-extent", len, content, self.backing(len as u64, true));
@@ -284,6 +292,7 @@ impl Store {
                 if let Some(extent) = served.extents.remove(&index) {
                     extent.released.store(true, Ordering::Release);
                     *extent_count -= 1;
+                    *self.released_at.lock_unpoisoned() = Some(clock::now());
                 }
                 if served.extents.is_empty() {
                     regions.remove(region_id);
