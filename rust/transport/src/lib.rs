@@ -17,7 +17,8 @@ mod lender;
 mod region;
 mod transport_error;
 
-pub use array::channel::{ArrayAccess, ArrayChannel, ArrayError};
+pub use array::channel::{ArrayAccess, ArrayChannel};
+pub use array::error::ArrayError;
 pub use array::selection::{Axis, Ranges, Selection};
 pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
 pub use cache::index::{CacheCounts, Caches};

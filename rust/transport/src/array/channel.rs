@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use weft_pager::FetchError;
 use weft_sys::memory::Span;
 use weft_wire::{Kind, Range, STRIPE_BYTES};
 
+use crate::array::error::ArrayError;
 use crate::array::pipeline::Pipeline;
 use crate::array::selection::Selection;
 use crate::region::attached_region::place;
@@ -16,20 +16,6 @@ use crate::region::heat::ExtentHeat;
 use crate::region::lender_connections::Links;
 use crate::region::replicas::{ExtentHomes, Placement};
 use crate::{ConnectOptions, Identity, RegionSpec};
-
-/// Why an operation failed. A write may have been carried out in part.
-#[derive(Debug)]
-pub enum ArrayError {
-    /// The selection has fewer bytes than the buffer, or names some outside the region.
-    OutOfRange,
-    /// A lender of this extent refused a request, or did not answer.
-    Lender {
-        /// The extent's index.
-        extent: u32,
-        /// The lender, and its error.
-        cause: FetchError,
-    },
-}
 
 /// A grant for an array, with the layout in which it is valid. Threads share it.
 pub struct ArrayAccess {

@@ -4,5 +4,6 @@
 //! requests to all of them before it waits. `docs/decisions/0025-array-writers-are-fenced-not-awaited.md` has the protocol.
 
 pub(crate) mod channel;
+pub(crate) mod error;
 mod pipeline;
 pub(crate) mod selection;

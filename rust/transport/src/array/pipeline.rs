@@ -7,7 +7,7 @@ use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_wire::{Kind, RANGES_MAX, Range, STRIPE_DIGEST_TOPIC, UnflushedExtents};
 
-use crate::array::channel::ArrayError;
+use crate::array::error::ArrayError;
 use crate::connections::batch::{Batch, complete};
 use crate::connections::lane::answer;
 use crate::region::lender_connections::{Links, fetch_error};
