@@ -85,7 +85,8 @@ impl Admission {
     pub fn read(&mut self, pages: u64, took: Duration) {
         if pages == 1 {
             self.round_trip.add(micros(took));
-        } else {
+        } else if !took.is_zero() {
+            // Zero means that it ended in the turn of the event loop in which it was sent.
             self.wrote(pages, took);
         }
     }
@@ -219,6 +220,7 @@ mod tests {
             admission.wrote(1000, Duration::from_millis(if step % 4 == 0 { 2 } else { 50 }));
         }
         assert_eq!(admitted(&mut admission, SCANNED, false), 10);
+        (0..40).for_each(|_| admission.read(64, Duration::ZERO));
         (0..40).for_each(|_| admission.wrote(1000, Duration::from_millis(35)));
         assert_eq!(admitted(&mut admission, SCANNED, false), 640);
     }
