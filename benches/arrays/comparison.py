@@ -28,6 +28,8 @@ from benches.peers.timing import WALK_BYTES, Operation
 from benches.rounds import ROUNDS, Row, weft_program
 
 COLUMNS, TABLE_COLUMNS, TABLE_TIMES = 1_024, 50, 4
+TURNS = 3
+"""In each round of the comparison with raw transfers, whose single turns differ by a half on two CPUs."""
 RAW = {kind: Operation(kind, WALK_BYTES, 16, 1).name for kind in ("read", "write")}
 
 
@@ -60,7 +62,7 @@ def ray_reader(table: np.ndarray) -> Iterator[Callable[[Any], float]]:
 def against_raw(x: weft.Array, table: np.ndarray) -> list[Row]:
     rows = {kind: Row(f"{kind} all, raw 64 MiB", "GB/s", "≥ 0.80") for kind in RAW}
     out = np.ones_like(table)
-    for _ in range(ROUNDS):
+    for _ in range(TURNS * ROUNDS):
         raw_us = weft_program("peers.ask_weft", *RAW.values())
         for kind, work in (("read", lambda: x.read(out=out)), ("write", lambda: x.__setitem__(..., table))):
             rows[kind].floor.append(WALK_BYTES / raw_us[RAW[kind]] / 1e3)
