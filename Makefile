@@ -327,8 +327,8 @@ bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made  ## th
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
 bench-peers: build $(BUILD)/tools floors $(ARRAYS)/made  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray and zarr
-	@$(ARRAYS)/bin/python -m benches.arrays
-	@WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers
+	@status=0; $(ARRAYS)/bin/python -m benches.arrays || status=$$?; \
+	  WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers; exit $$status
 
 bench-caches: build $(BUILD)/tools $(MODELS)/made  ## a cache beside redis and a folder in LMCache's own benchmark, and beside Mooncake Store
 	@WEFT_PEERS=$(BUILD)/peers $(PYTHON) -m benches.caches $(MODELS)/bin/lmcache

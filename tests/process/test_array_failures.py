@@ -39,7 +39,11 @@ def test_acknowledged_writes_survive_kills_and_drains(tmp_path: Path) -> None:
     assert counts["acknowledged writes"] > 3 * array_run.WRITERS
 
 
-def test_lost_memory_raises_and_the_rest_stays_usable(pool: Pool) -> None:
+@pytest.mark.parametrize("part_bytes", [MIB, 64 * MIB], ids=["two threads", "one thread"])
+def test_lost_memory_raises_and_the_rest_stays_usable(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch, part_bytes: int
+) -> None:
+    monkeypatch.setattr("weft.client.arrays.copying._PART_BYTES_MAX", part_bytes)
     x = filled(pool, 1)
     lost = x.region.layout.bands[0].extents[1].replicas[0].node_id
     pool.nodes[lost].child.kill()

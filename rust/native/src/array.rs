@@ -66,15 +66,18 @@ impl ArrayChannel {
         Self { channel: Mutex::default(), process: Process::this() }
     }
 
+    /// With a `parity`, only the bytes in the extents with an even (0) or odd (1) index.
+    #[pyo3(signature = (access, selection, start, into, parity=None))]
     fn read(
         &self,
         access: &ArrayAccess,
         selection: PySelection<'_>,
         start: u64,
         into: &Bound<'_, PyAny>,
+        parity: Option<u32>,
     ) -> PyResult<()> {
         self.transfer(into.py(), selection, &Held::writable(into)?, |channel, selection, span| {
-            channel.read(&access.0, selection, start, span)
+            channel.read_extents(&access.0, selection, start, span, |index| parity.is_none_or(|odd| index % 2 == odd))
         })
     }
 

@@ -4,6 +4,7 @@ import math
 import sys
 import threading
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
@@ -37,11 +38,8 @@ def read_selection(link: ArrayLink, selection: Selection, into: NDArray[np.uint8
     with progress(f"reading {link.key.name}", len(into)) as advance:
         if isinstance(last, Strided) and abs(last.stride) <= min(selection.run_bytes, _RUN_BYTES_MAX) + _GAP_BYTES_MAX:
             _read_spans(link, selection, last, into, advance)
-            return
-        ranges, step = selection.ranges, part_bytes_of(selection)
-        for start in range(0, len(into), step):
-            link.read(ranges, start, into[start : start + step].data)
-            advance(min(len(into), start + step))
+        else:
+            _read_runs(link, selection, into, advance)
 
 
 def write_parts(link: ArrayLink, selection: Selection, parts: Iterable[NDArray[np.uint8]], size_bytes: int) -> None:
@@ -66,6 +64,31 @@ def progress(label: str, size_bytes: int) -> AbstractContextManager[Advance]:
 def _is_worker() -> bool:
     module = sys.modules.get("multiprocessing")
     return module is not None and module.parent_process() is not None
+
+
+def _read_runs(link: ArrayLink, selection: Selection, into: NDArray[np.uint8], advance: Advance) -> None:
+    """A large read has two threads, each for half of the extents, so that fewer lenders wait for their turn."""
+    ranges, step = selection.ranges, part_bytes_of(selection)
+    failures: list[BaseException] = []
+
+    def read(parity: int | None, report: Advance) -> None:
+        try:
+            for start in range(0, len(into), step):
+                if not failures:
+                    link.read(ranges, start, into[start : start + step].data, parity)
+                    report(min(len(into), start + step))
+        except BaseException as failure:
+            failures.append(failure)
+            raise
+
+    # No thread can be started while the interpreter exits.
+    if len(into) < _PART_BYTES_MAX or not threading.main_thread().is_alive():
+        read(None, advance)
+        return
+    with ThreadPoolExecutor(1, "weft-read") as helper:
+        odd = helper.submit(read, 1, lambda _: None)
+        read(0, advance)
+        odd.result()
 
 
 def _read_spans(

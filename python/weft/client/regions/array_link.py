@@ -128,12 +128,15 @@ class ArrayLink:
         self._access: _Access | None = None
         self._idle: deque[ArrayChannel] = deque(maxlen=_IDLE_CHANNELS_MAX)
 
-    def read(self, ranges: Ranges, start: int, into: memoryview) -> None:
-        """Fill a buffer with the bytes of `ranges`, from their byte `start` on."""
+    def read(self, ranges: Ranges, start: int, into: memoryview, parity: int | None = None) -> None:
+        """Fill a buffer with the bytes of `ranges`, from their byte `start` on.
+
+        With a `parity`, those in extents whose index has the other parity may be left out.
+        """
 
         def read(channel: ArrayChannel, access: ArrayAccess) -> None:
             try:
-                channel.read(access, ranges, start, into)
+                channel.read(access, ranges, start, into, parity)
             except WeftError as failure:
                 if _system_error(failure) != errno.EFAULT:
                     raise

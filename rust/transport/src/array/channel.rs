@@ -68,9 +68,28 @@ impl ArrayChannel {
         start: u64,
         into: Span,
     ) -> Result<(), ArrayError> {
+        self.read_extents(access, selection, start, into, |_| true)
+    }
+
+    /// As [`read`](Self::read), but only the bytes in the extents whose index `is_wanted`. Those never change with the
+    /// layout, so threads can divide a read by them.
+    ///
+    /// # Errors
+    /// See [`ArrayError`].
+    pub fn read_extents(
+        &mut self,
+        access: &Arc<ArrayAccess>,
+        selection: Selection<'_>,
+        start: u64,
+        into: Span,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Result<(), ArrayError> {
         let mut is_checked = vec![false; access.placement.homes.extents.len()];
         let mut pipeline = Pipeline::new(self.links(access), Kind::Read, into);
         access.for_each_part((selection, start, into), |homes, range, at| {
+            if !is_wanted(access.placement.homes.extents[homes.replicas[0]].index) {
+                return Ok(());
+            }
             homes.replicas.iter().chain(homes.copies).for_each(|home| is_checked[*home] = !access.is_sealed);
             pipeline.push(homes.replicas[0], range, at)
         })?;
