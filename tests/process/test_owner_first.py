@@ -1,4 +1,4 @@
-"""A machine that lends gives its memory to its owner's program, and the regions on it stay whole."""
+"""A machine that lends gives its memory to its owner's program at once, and the regions on it stay whole."""
 
 import os
 import shutil
@@ -19,7 +19,7 @@ from tests.waiting import wait_until
 from weft.cli.demo.cluster import DemoNode
 from weft.cli.run.control_group import ControlGroup, new_group
 from weft.client import MemberBody
-from weft.model.errors import NotSupported, WeftError
+from weft.model.errors import NotSupported
 
 pytestmark = pytest.mark.process
 
@@ -29,16 +29,8 @@ OWNERS = 300 * MIB
 """Of the owner's program, which fits only if lent pages leave."""
 PROGRAM = """
 import sys, time
-size, pause_s, limit, statistics = int(sys.argv[1]), float(sys.argv[2]), int(sys.argv[3]), sys.argv[4]
-
-def unreclaimable():
-    with open(statistics) as file:
-        return sum(int(count) for name, count in map(str.split, file) if name in ("anon", "rss", "shmem"))
-
-held, ends_s = [], time.monotonic() + 20
-for _ in range(size // (10 << 20)):
-    while limit and unreclaimable() > limit - (15 << 20) and time.monotonic() < ends_s:
-        time.sleep(0.001)
+held, pause_s = [], float(sys.argv[2])
+for _ in range(int(sys.argv[1]) // (10 << 20)):
     held.append(b"x" * (10 << 20))
     time.sleep(pause_s)
 print("has it", flush=True)
@@ -84,15 +76,10 @@ def lend(pool: Pool, machine: ControlGroup, **environment: str) -> DemoNode:
 
 
 @contextmanager
-def owners_program(machine: ControlGroup, pause_s: float = 0.0, *, is_patient: bool = True) -> Iterator[None]:
-    """Run a program that takes the machine's memory, with a pause after each 10 MiB, and keeps it until the end.
-
-    One that `is_patient` waits while the node's reserve is used up. Whether the node would be fast enough without that
-    depends on the machine's load, and is measured by `python -m benches owner`.
-    """
-    arguments = (OWNERS, pause_s, LIMIT if is_patient else 0, machine.folder / "memory.stat")
+def owners_program(machine: ControlGroup, pause_s: float = 0.0) -> Iterator[None]:
+    """Run a program that takes the machine's memory, with a pause after each 10 MiB, and keeps it until the end."""
     with subprocess.Popen(
-        [sys.executable, "-c", PROGRAM, *map(str, arguments)],
+        [sys.executable, "-c", PROGRAM, str(OWNERS), str(pause_s)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
@@ -270,7 +257,7 @@ def test_extents_that_are_always_files_stay_whole(pool: Pool, machine: ControlGr
 def test_node_is_killed_before_owners_program(pool: Pool, machine: ControlGroup) -> None:
     node = lend(pool, machine, WEFT_LEND_TO_DISK="off")
     pool.cluster.region("kept", size=HELD, lenders=1)
-    with owners_program(machine, is_patient=False):
+    with owners_program(machine):
         assert node.child.process.wait(DEADLINE_S) == -9
 
 
@@ -312,20 +299,12 @@ def test_quiet_region_survives_stress_ng(pool: Pool, machine: ControlGroup, tmp_
 @pytest.mark.long
 @needs_stress_ng
 @pytest.mark.parametrize("stressor", STRESSORS)
-def test_stress_ng_is_never_killed_for_a_region_that_was_just_written(
-    pool: Pool, machine: ControlGroup, stressor: str, tmp_path: Path
-) -> None:
-    """Spilling races with the stressor here. If it loses, the node is killed, as docs/lending.md says."""
+def test_stress_ng_as_owner(pool: Pool, machine: ControlGroup, stressor: str, tmp_path: Path) -> None:
     node, content = lend(pool, machine), content_of(HELD)
     region = pool.cluster.region("kept", size=HELD, lenders=1)
     with region.attach("exclusive") as memory:
         memory.write(0, content)
-    kills = oom_kills_after(stressor, machine, tmp_path)
-    if kills == 0:
-        assert written_bytes(node) > 0, "the stressor did not need lent memory"
-        with region.attach("exclusive") as memory:
-            assert memory.read(0, HELD) == content
-    else:
-        assert (kills, node.child.process.wait(DEADLINE_S)) == (1, -9)
-        with pytest.raises(WeftError), region.attach("exclusive") as memory:
-            memory.read(0, HELD)
+    assert oom_kills_after(stressor, machine, tmp_path) == 0
+    assert written_bytes(node) > 0, "the stressor did not need lent memory"
+    with region.attach("exclusive") as memory:
+        assert memory.read(0, HELD) == content

@@ -83,12 +83,10 @@ class Borrower:
         """Read or write every extent with the grant."""
         self._process.spawn(self._touch(hold), f"touch {hold.region}")
 
-    def flush_all(self, damaged: set[str]) -> None:
-        """Flush every exclusive attachment. One whose region has lost an extent may never succeed, and is detached."""
-        for hold in [hold for hold in self.holds if hold.opened.mode == "exclusive"]:
-            if hold.opened.region.region_id in damaged:
-                self.detach(hold)
-            else:
+    def flush_all(self) -> None:
+        """Flush every exclusive attachment."""
+        for hold in self.holds:
+            if hold.opened.mode == "exclusive":
                 self._process.spawn(hold.use.flush(), f"flush {hold.region}")
 
     def use(self, hold: Hold) -> None:

@@ -178,9 +178,8 @@ class Simulation:
             self.actions.tidy()
             if self.cluster.loop.time() >= flush_s:
                 flush_s += _FLUSH_EVERY_S
-                damaged = {region.region_id for region in self.judge.state.regions.values() if region.lost_extents}
                 for borrower in self.actions.borrowers:
-                    borrower.flush_all(damaged)
+                    borrower.flush_all()
             self.cluster.loop.run_for(1.0)
             self.judge.look()
 
