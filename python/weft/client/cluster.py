@@ -133,8 +133,9 @@ class Cluster(Session):
     def shared(
         self, name: str, *, local: int | str | None = None, copy: bool = False, allow_pickle: bool = False
     ) -> Any:
-        """Return a shared value. It is read-only, its pages are fetched when touched, and it outlives its replacement.
+        """Return a shared value. Its pages are fetched when touched, and it outlives its replacement.
 
+        It is read-only, except that tensors are copy-on-write.
         `local` is how much of it may be in local memory, as for `Region.attach`. With `copy`, all of it is read at once
         into writable memory. Pickled parts raise BadArgument unless `allow_pickle` is set, because they can run code.
         """

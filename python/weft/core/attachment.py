@@ -152,8 +152,6 @@ def _floor(view: View, region: Region) -> Generation:
     """The floor of a region whose attachments have changed. That of an array changes only for an exclusive one."""
     if region.array is not None and region.sealed:
         return region.floor
-    found = (view.attachments.get(attachment_id) for attachment_id in region.attachment_ids)
-    oldest = next((one for one in found if one is not None and one.mode is not Mode.SHARED), None)
-    if oldest is not None:
-        return oldest.generation
+    if mapping := mapping_attachments(view, region):
+        return mapping[0].generation
     return Generation(max(region.generation + 1, 0 if region.array is None else region.floor))

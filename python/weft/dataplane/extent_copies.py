@@ -18,7 +18,7 @@ from weft.model.grant import Grant, grant_key, mint
 from weft.model.ids import ClusterId, Generation, RegionId
 
 COPY_PART_BYTES: Final = 4 << 20
-"""How much of an extent is copied at a time: enough to hide the round trip."""
+"""How much of an extent is copied at a time: enough to hide the round trip, and at most Rust's `FILL_BYTES_MAX`."""
 _NEWEST: Final = Generation(2**63 - 1)
 """Newer than every attachment, so that a lender can read an extent that it copies while any attachment is open."""
 _GRANT_MS: Final = 3_600_000

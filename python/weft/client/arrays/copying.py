@@ -1,7 +1,6 @@
 """Copies selected bytes between a region and local memory, in parts: between them, Ctrl-C works and progress shows."""
 
 import math
-import sys
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,10 +12,11 @@ from numpy.typing import NDArray
 
 from weft.client.arrays.indexing import Selection, Strided
 from weft.client.regions.array_link import ArrayLink
+from weft.client.regions.worker_exit import is_multiprocessing_child
 
 _PART_BYTES_MAX: Final = 64 << 20
 _PART_RUNS_MAX: Final = 1 << 20
-"""Each run costs about as much as copying 256 bytes, so parts of small runs are smaller."""
+"""Each run has a fixed cost, so this bounds the time of a part whose runs are small."""
 _RUN_BYTES_MAX: Final = 256
 _GAP_BYTES_MAX: Final = 64
 """Runs of up to `_RUN_BYTES_MAX` that are no further apart are read as one span. That is faster than naming each."""
@@ -54,16 +54,12 @@ def write_parts(link: ArrayLink, selection: Selection, parts: Iterable[NDArray[n
 
 def progress(label: str, size_bytes: int) -> AbstractContextManager[Advance]:
     """A progress bar for a long copy. Only the main thread of a main process shows one: workers share its terminal."""
-    if size_bytes < _SHOWN_BYTES_MIN or threading.current_thread() is not threading.main_thread() or _is_worker():
+    is_worker = threading.current_thread() is not threading.main_thread() or is_multiprocessing_child()
+    if size_bytes < _SHOWN_BYTES_MIN or is_worker:
         return nullcontext(lambda _: None)
     from weft.runtime.progress import progress_bar
 
     return progress_bar(label, size_bytes)
-
-
-def _is_worker() -> bool:
-    module = sys.modules.get("multiprocessing")
-    return module is not None and module.parent_process() is not None
 
 
 def _read_runs(link: ArrayLink, selection: Selection, into: NDArray[np.uint8], advance: Advance) -> None:

@@ -6,7 +6,6 @@ repeated, which is harmless. `docs/decisions/0025-array-writers-are-fenced-not-a
 
 import copy
 import errno
-import re
 import secrets
 import threading
 import time
@@ -40,6 +39,7 @@ from weft.model.errors import (
     Unavailable,
     Unreachable,
     WeftError,
+    errno_in,
 )
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ _RECOVERING_S: Final = 120.0
 """How long an operation may take to recover, while the layout keeps changing."""
 _PAUSE_S: Final = 0.1
 _LOCAL_ERRORS: Final = (errno.EADDRNOTAVAIL, errno.EFAULT, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
-"""They are no reason to give a lender up."""
+"""Errors of this process or machine. They are raised at once, and never reported as a lender's failure."""
 _COORDINATOR_DOWN: Final = (Disconnected, TimedOut, Unavailable, Unreachable)
 _IDLE_CHANNELS_MAX: Final = 64
 """Channels that are kept for later operations. Each has a connection to every lender that it has used."""
@@ -138,7 +138,7 @@ class ArrayLink:
             try:
                 channel.read(access, ranges, start, into, parity)
             except WeftError as failure:
-                if _system_error(failure) != errno.EFAULT:
+                if errno_in(failure.message) != errno.EFAULT:
                     raise
                 channel.read(access, ranges, start, staged := bytearray(len(into)))
                 into[:] = staged
@@ -153,7 +153,7 @@ class ArrayLink:
                 channel.write(access, ranges, start, data)
             except WeftError as failure:
                 # The bytes are in a mapping whose missing pages the kernel may not wait for. This process may.
-                if _system_error(failure) != errno.EFAULT:
+                if errno_in(failure.message) != errno.EFAULT:
                     raise
                 channel.write(access, ranges, start, bytes(data))
 
@@ -196,7 +196,7 @@ class ArrayLink:
 
     def _recover(self, used: _Access, failure: WeftError, failures: _Failures) -> _Access:
         """The access with which to repeat an operation. Raises if that cannot succeed."""
-        if (node := failure.facts.get("node")) is None or _system_error(failure) in _LOCAL_ERRORS:
+        if (node := failure.facts.get("node")) is None or errno_in(failure.message) in _LOCAL_ERRORS:
             raise failure
         if isinstance(failure, GrantForged) and "no such mode" in failure.message:
             raise NotSupported(f"{node} runs a version without arrays; upgrade Weft there", node=node) from None
@@ -265,11 +265,6 @@ class ArrayLink:
             incarnation=secrets.randbits(63) + 1,
         )
         return _Access(granted, native, avoided)
-
-
-def _system_error(failure: WeftError) -> int | None:
-    found = re.search(r"\(os error (\d+)\)", failure.message)
-    return None if found is None else int(found[1])
 
 
 def _with_last(layout: LayoutInfo, lenders: frozenset[str]) -> LayoutInfo:

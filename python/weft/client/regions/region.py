@@ -226,7 +226,10 @@ class Region:
         return attachment
 
     def seal(self) -> Self:
-        """End writing, so that any number of programs may read. Raises RegionInUse while a program may write."""
+        """End writing, so that any number of programs may read. Raises RegionInUse while a program may write.
+
+        The writers of an array are fenced instead, and its replicas are made equal.
+        """
         self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.seal(self.name))
         if self._info.array is not None:
             complete_seal(self._session, self._info)

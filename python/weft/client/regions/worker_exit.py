@@ -44,7 +44,7 @@ def _wrap_exit() -> None:
 
     def _exit(status: int) -> NoReturn:
         try:
-            if status == 0 or _is_multiprocessing_child():
+            if status == 0 or is_multiprocessing_child():
                 _finish_all()
                 status = status or int(has_lost_writes())
         finally:
@@ -59,7 +59,8 @@ def _finish_all() -> None:
         finalizer()
 
 
-def _is_multiprocessing_child() -> bool:
+def is_multiprocessing_child() -> bool:
+    """Whether `multiprocessing` started this process."""
     module = sys.modules.get("multiprocessing")
     return module is not None and module.parent_process() is not None
 

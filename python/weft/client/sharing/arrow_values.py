@@ -10,7 +10,7 @@ import pyarrow as pa
 from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, Write
 from weft.model.errors import BadArgument
 
-# Earlier versions unpickle the extension types that a stream names (CVE-2023-47248).
+# Versions before 14.0.1 unpickle the extension types that a stream names (CVE-2023-47248).
 if tuple(map(int, pa.__version__.split(".")[:2])) < (15, 0):
     raise ImportError(f"shared tables need pyarrow 15 or later, and this is {pa.__version__}; upgrade it")
 

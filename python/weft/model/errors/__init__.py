@@ -87,5 +87,11 @@ def from_code(code: str, message: str, facts: Mapping[str, Any] | None = None) -
 
 def from_native(code: str, message: str, facts: Mapping[str, Any] | None = None) -> WeftError:
     """Make an error of the native core, with advice for system errors. Its code `internal` means a peer's bug."""
-    number = _SYSTEM_ERROR.search(message)
-    return from_code(code, with_remedy(message, int(number[1])) if number is not None else message, facts)
+    number = errno_in(message)
+    return from_code(code, message if number is None else with_remedy(message, number), facts)
+
+
+def errno_in(message: str) -> int | None:
+    """The number of the system error in a message of the native core, if it has one."""
+    found = _SYSTEM_ERROR.search(message)
+    return None if found is None else int(found[1])
