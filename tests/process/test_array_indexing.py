@@ -1,5 +1,6 @@
 """Random reads and assignments give what they give on a NumPy array, over all fixed-size dtypes and index forms."""
 
+import importlib
 import warnings
 from collections.abc import Callable
 from typing import Any
@@ -111,7 +112,7 @@ def test_reads_and_assignments_match_numpy(pool: Pool, count: int) -> None:
 
 def test_indices_of_numpys_own_suite(pool: Pool) -> None:
     """Every index that NumPy tries on itself gives the same here."""
-    suite = pytest.importorskip("numpy._core.tests.test_indexing").TestMultiIndexingAutomated()
+    suite = importlib.import_module("numpy._core.tests.test_indexing").TestMultiIndexingAutomated()
     arrays: dict[tuple[int, ...], Any] = {}
     checked = []
 
@@ -135,7 +136,16 @@ def test_indices_of_numpys_own_suite(pool: Pool) -> None:
 def test_values_are_cast_and_broadcast_as_by_numpy(pool: Pool) -> None:
     values = [
         *(1, -1, 300, 2**70, 1.5, float("nan"), 2j, True, None, "7", "seven", b"7", np.int64(300), np.float64(1e30)),
-        *([1, 2, 3], [1, 2], [1, "x", 3], (1, 2.5), [[1], [2, 3]], np.array(["1", "x", "3"])),
+        *(
+            [1, 2, 3],
+            [1, 2],
+            [[1, 2, 3]],
+            [[[1, 2, 3]]],
+            [1, "x", 3],
+            (1, 2.5),
+            [[1], [2, 3]],
+            np.array(["1", "x", "3"]),
+        ),
         *(np.arange(300, 303), np.ones((1, 1, 3)), np.ones((2, 1, 3)), np.array([1, 2, np.nan]), np.arange(6)[::-2]),
     ]
     for number, dtype in enumerate(["u1", ">i4", "f2", "c8", "?", "U3", "S2", "M8[D]", [("a", "i2"), ("b", "f4")]]):

@@ -32,6 +32,7 @@ class Selection(NamedTuple):
 
     shape: tuple[int, ...]
     is_scalar: bool
+    has_index_arrays: bool
     base: int
     axes: list[Strided | NDArray[np.int64]]
     run_bytes: int
@@ -71,7 +72,7 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
         place = places[0][1] if places[-1][0] - places[0][0] == len(places) - 1 else 0
         axes.insert(place, offsets.reshape(-1))
         result[place:place] = offsets.shape
-    return Selection(tuple(result), is_scalar, base, *_merged(axes, itemsize))
+    return Selection(tuple(result), is_scalar, has_arrays, base, *_merged(axes, itemsize))
 
 
 def _item(item: Any) -> Any:
