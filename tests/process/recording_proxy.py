@@ -10,10 +10,11 @@ from tests.process.conftest import DEADLINE_S
 
 @dataclass
 class RecordingProxy:
-    """A proxy of one port that records all traffic in both directions."""
+    """A proxy of one port that records all traffic in both directions. While it `is_cut`, it forwards nothing."""
 
     target: int
     traffic: bytearray = field(default_factory=bytearray)
+    is_cut: bool = False
 
     def __post_init__(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -45,7 +46,7 @@ class RecordingProxy:
 
     def _forward(self, source: socket.socket, sink: socket.socket) -> None:
         with contextlib.suppress(OSError):
-            while data := source.recv(1 << 18):
+            while (data := source.recv(1 << 18)) and not self.is_cut:
                 self.traffic += data
                 sink.sendall(data)
         for end in (source, sink):

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -12,8 +13,12 @@ import weft
 from tests.process import array_run
 from tests.process.conftest import MIB, PROGRAMS, Pool, stopped
 from tests.process.ordinary_user import as_ordinary_user
+from tests.process.recording_proxy import RecordingProxy
+from tests.waiting import wait_until
 from weft import errors
+from weft.cli.demo.cluster import start_node
 from weft.client.regions.array_link import ArrayLink
+from weft.model.stripes import STRIPE_BYTES
 
 pytestmark = pytest.mark.process
 
@@ -81,6 +86,22 @@ def test_seal_makes_replicas_equal(pool: Pool) -> None:
     x.seal()
     assert np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
     assert ((x[:] == CONTENT) | (x[:] == -1)).all()
+
+
+def test_seal_fences_writers_on_a_lender_that_lost_the_coordinator(pool: Pool) -> None:
+    with closing(RecordingProxy(int(pool.url.rpartition(":")[2]))) as proxy:
+        pool.nodes["c"] = start_node(pool.crew, "c", f"http://127.0.0.1:{proxy.port}", 64 * MIB)
+        x = filled(pool, 1)
+        turn = [extent.replicas[0].node_id for extent in x.region.layout.bands[0].extents].index("c")
+        assert turn > 0, "every seal writes the header, which would fence this lender anyway"
+        element = turn * STRIPE_BYTES // CONTENT.itemsize
+        proxy.is_cut = True
+        wait_until(lambda: "c" in x.region.info.silent)
+        with weft.connect(pool.url, secret=pool.secret) as other:
+            other.array("x").seal()
+        with pytest.raises(errors.RegionSealed):
+            x[element] = -1
+        assert np.array_equal(x, CONTENT)
 
 
 def test_repair_stops_when_the_array_is_unsealed(pool: Pool) -> None:

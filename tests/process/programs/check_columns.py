@@ -25,8 +25,7 @@ if __name__ == "__main__":
         for column, log in enumerate(sys.argv[3:]):
             allowed = allowed_values(Path(log))
             for block, found in enumerate(content[:, column].reshape(-1, rows)):
-                is_right = (found == allowed[block][0]).all() or np.isin(found, allowed[block]).all()
-                assert is_right, (
+                assert np.isin(found, allowed[block]).all(), (
                     f"without {lender}, block {block} of column {column} has {set(found)}: {allowed[block]}"
                 )
     sealed = array.seal()[...]
