@@ -18,9 +18,6 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute
-import ray
-import zarr
-from ray.cluster_utils import Cluster
 
 import weft
 from benches.far.suite import two_lenders
@@ -40,6 +37,9 @@ def timed(work: Callable[[], Any]) -> tuple[Any, float]:
 
 @contextmanager
 def ray_reader(table: np.ndarray) -> Iterator[Callable[[Any], float]]:
+    import ray
+    from ray.cluster_utils import Cluster
+
     @ray.remote(resources={"far": 1})
     def read(references: list[Any], rows: Any) -> float:
         began = time.perf_counter()
@@ -72,6 +72,8 @@ def against_raw(x: weft.Array, table: np.ndarray) -> list[Row]:
 
 
 def against_peers(table: np.ndarray) -> list[Row]:
+    import zarr
+
     picks = {"1% of rows": np.random.default_rng(2).choice(len(table), len(table) // 100, replace=False), "all": ...}
     rows = {(pick, peer): Row(f"read {pick}, {peer}", "ms", "") for pick in picks for peer in ("Ray", "zarr")}
     rows["1% of rows", "Ray"].bound = "≤ 0.05"

@@ -23,8 +23,7 @@ for module in pkgutil.walk_packages(benches.__path__, "benches."):
         importlib.import_module(module.name)
     except ModuleNotFoundError as error:
         # The systems that Weft is compared with have environments of their own.
-        has_own_environment = module.name.startswith(("benches.peers.ask_", "benches.arrays.comparison"))
-        if not has_own_environment or error.name.startswith(("weft", "benches")):
+        if not module.name.startswith("benches.peers.ask_") or error.name.startswith(("weft", "benches")):
             raise
     print(module.name)
 """
