@@ -451,3 +451,18 @@ def test_regions_that_are_read_stay_where_they_are(lending: Callable[..., CoreHa
     core.execute(register_node("z", 16))
     core.execute(AdmitBeat(node_id=NodeId("z"), incarnation=Incarnation(1)))
     assert even_out(core.state, frozenset(), reading={region_of(core).region_id}) is None
+
+
+@pytest.mark.parametrize("has_writer", [True, False])
+def test_damaged_region_is_rebalanced_only_without_a_writer(
+    lending: Callable[..., CoreHarness], has_writer: bool
+) -> None:
+    core = core_with_region(lending, 4, 1, 2, 2)
+    if has_writer:
+        core.execute(OpenAttachment(region=NAME, mode=Mode.EXCLUSIVE, holder="p"))
+    core.execute(register_node("z", 64))
+    core.execute(AdmitBeat(node_id=NodeId("z"), incarnation=Incarnation(1)))
+    assert make_room(core.state, frozenset()) is not None
+    core.execute(RemoveNode(node_id=NodeId("a")))
+    assert region_of(core).lost_extents
+    assert (make_room(core.state, frozenset()) is None) == has_writer

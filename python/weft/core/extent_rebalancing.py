@@ -21,9 +21,10 @@ from typing import Final
 import msgspec
 
 from weft.core.holdings import target_extents
-from weft.core.region import USABLE_STATES, can_lend
+from weft.core.region import USABLE_STATES, can_lend, mapping_attachments
 from weft.core.relieved_machines import RelievedNodes
 from weft.core.state import View, by_free_memory
+from weft.model.attachment import Mode
 from weft.model.ids import NodeId, RegionId
 from weft.model.node import Node
 from weft.model.region import Extent, ExtentHeat, Region
@@ -52,6 +53,16 @@ class Move(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     index: int
     source: NodeId
     target: NodeId
+
+
+def may_rebalance(view: View, region: Region) -> bool:
+    """Whether a move of one of the region's extents may begin now.
+
+    A move waits for the writer's next flush, and every flush fails once the writer has changed a page of a lost extent.
+    """
+    if region.state not in USABLE_STATES or region.copies:
+        return False
+    return not region.lost_extents or all(one.mode is not Mode.EXCLUSIVE for one in mapping_attachments(view, region))
 
 
 def move_nearer(
@@ -192,7 +203,7 @@ def _first_move(
     for held in target_extents(view, source.node_id):
         region, extent = held.region, held.extent
         beside = relieved.get(region.region_id, frozenset())
-        is_free = held.copy is None and region.state in USABLE_STATES and not region.copies
+        is_free = held.copy is None and may_rebalance(view, region)
         if (
             (region.region_id, extent.index) not in staying
             and (target.node_id not in beside or source.node_id in beside)

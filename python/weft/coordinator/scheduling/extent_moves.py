@@ -4,8 +4,8 @@ from collections.abc import Mapping, Set
 from typing import Final
 
 from weft.coordinator.liveness.attachment_reports import Faults
-from weft.core.extent_rebalancing import Move, even_out, make_room, move_away, move_nearer
-from weft.core.region import USABLE_STATES, can_lend
+from weft.core.extent_rebalancing import Move, even_out, make_room, may_rebalance, move_away, move_nearer
+from weft.core.region import can_lend
 from weft.core.relieved_machines import RelievedNodes, relieved_nodes
 from weft.core.state import State
 from weft.model.ids import NodeId, RegionId
@@ -105,7 +105,7 @@ class Moves:
         moves = []
         for region_id in region_ids | dict.fromkeys(relieved):
             region, beside = state.regions.get(region_id), relieved.get(region_id, frozenset[NodeId]())
-            if region is not None and region.state in USABLE_STATES and not region.copies:
+            if region is not None and may_rebalance(state, region):
                 away = move_away(state, region, beside, silent, staying) if beside else None
                 moves.append(away or move_nearer(state, region, self._faults.heat(region), silent, staying, beside))
         relief = make_room(state, silent, staying, relieved) or even_out(
