@@ -39,6 +39,10 @@ use crate::write_errors::WriteErrors;
 /// How much moves at once. Stores wait for that long: a few milliseconds.
 pub const PIECE_BYTES: usize = 4 << 20;
 
+/// The size of one write. The kernel caches a larger one in huge pages, and so cannot reuse the small pages that the last
+/// piece freed. In a virtual machine that returns free huge pages to its host, that makes spilling five times slower.
+const WRITE_BYTES: usize = 256 << 10;
+
 /// The bytes of the memfd whose locks stand for the two kinds of mappings.
 const REVOCABLE: libc::off_t = 0;
 const IRREVOCABLE: libc::off_t = 1;
@@ -420,8 +424,9 @@ fn write_all_at(target: BorrowedFd<'_>, bytes: Span, offset: usize) -> io::Resul
     let mut done = 0;
     while done < bytes.len() {
         let (from, at) = (bytes.base().wrapping_add(done).cast(), (offset + done) as libc::off_t);
-        // SAFETY: the descriptor is live, and the kernel reads only the rest of the span.
-        match usize::try_from(unsafe { libc::pwrite(target.as_raw_fd(), from, bytes.len() - done, at) }) {
+        let len = WRITE_BYTES.min(bytes.len() - done);
+        // SAFETY: the descriptor is live, and the kernel reads only within the rest of the span.
+        match usize::try_from(unsafe { libc::pwrite(target.as_raw_fd(), from, len, at) }) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(count) => done += count,
             Err(_) => match io::Error::last_os_error() {
