@@ -22,6 +22,7 @@ pub mod pins;
 pub mod promised_memory;
 pub mod random;
 pub mod readiness;
+pub mod realtime;
 pub mod reserved_addresses;
 pub mod scoped_workers;
 pub mod scratch_file;

@@ -5,6 +5,9 @@
 //! disk: the kernel can reclaim a file's pages, and makes a program wait for them. When there has been room for a
 //! while, the extents return to memory.
 //!
+//! The thread has real-time priority where that is allowed. With a share of a busy CPU, it frees memory at a fifth of the
+//! rate at which a program takes it. Returning extents is never urgent, and runs at ordinary priority.
+//!
 //! What if a program is faster than this thread for long? With swap, the kernel moves pages itself. Without it, the
 //! kernel kills the node. So there, *quiet* extents, which are hardly written to, spill ahead of need, slowly, until
 //! the rest could spill in time. They stay in the kernel's cache and are read as fast as before. An extent returns to
@@ -26,6 +29,7 @@ use weft_sys::lent_memory::{Haste, LentMemory, PIECE_BYTES};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory_left_for_others::{Memory, free_swap_bytes, memory, own_shared_bytes, stalled};
 use weft_sys::promised_memory::promised_bytes;
+use weft_sys::realtime;
 
 use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::{Caches, Extent};
@@ -209,6 +213,7 @@ impl Spiller {
 
 impl Shared {
     fn run(&self, woken: &Receiver<()>) {
+        realtime::enter();
         let mut forecast = Forecast::new();
         while woken.recv_timeout(self.look(&mut forecast)) != Err(RecvTimeoutError::Disconnected) {}
     }
@@ -244,7 +249,7 @@ impl Shared {
             let returns = |one: &&Seen| !one.is_quiet || !is_exposed(2 * (lent + PIECE_BYTES as u64));
             let mut returning =
                 seen.iter().filter(|one| one.extent.spilled_bytes() > 0 && is_free(&one.extent)).filter(returns);
-            if returning.any(|one| one.extent.unspill().is_ok_and(|moved| moved > 0)) {
+            if returning.any(|one| realtime::outside(|| one.extent.unspill()).is_ok_and(|moved| moved > 0)) {
                 return Duration::ZERO;
             }
         }
