@@ -9,8 +9,9 @@ import httpx
 import pytest
 from benches.peers.timing import free_port
 
+import weft
 from tests.browser import BrowserPage, open_browser
-from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator
+from weft.cli.demo.cluster import OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Crew
 from weft.client import Client
 from weft.dashboard import PAGE
@@ -111,6 +112,20 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
     page.wait_for("document.getElementById('state').textContent.includes('trying again')")
     picture(page, "lost")
     assert [entry for entry in page.log_entries if "401" not in entry and "ERR_" not in entry] == []
+
+
+def test_page_shows_dtype_and_shape(page: BrowserPage, monkeypatch: pytest.MonkeyPatch) -> None:
+    secret = "a-secret-of-the-tests-that-is-long-enough"
+    monkeypatch.setenv("WEFT_SECRET", secret)
+    with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
+        url = start_coordinator(crew)
+        start_node(crew, "ada", url, 16 << 20)
+        with weft.connect(url) as cluster:
+            cluster.array("features", (1000, 8), "f4")
+            page.resize(1100, 1000)
+            page.open(f"{url}/ui#token={http_token(secret.encode())}")
+            page.wait_for("document.getElementById('region-rows').innerText.includes('float32[1000, 8]')")
+            picture(page, "array")
 
 
 def test_page_shows_committee_and_receipts(page: BrowserPage) -> None:
