@@ -1,6 +1,5 @@
 """Transfers between real processes: random operations, and peers that are killed, stopped and resumed under load."""
 
-import asyncio
 import contextlib
 import hashlib
 import os
@@ -293,7 +292,7 @@ def test_buffer_is_released_while_writer_is_stopped(crew: Crew, transport: str) 
             assert memory == b"mine" * (1 << 18)
 
 
-def test_connections_leak_no_resources(partner: Partner) -> None:
+def test_connections_leak_no_resources(crew: Crew, partner: Partner) -> None:
     def resources_of(process: int) -> tuple[int, int, int]:
         home = Path(f"/proc/{process}")
         fds = len(list((home / "fd").iterdir()))
@@ -301,26 +300,19 @@ def test_connections_leak_no_resources(partner: Partner) -> None:
         pages = int((home / "statm").read_text().split()[1])
         return fds, threads, pages
 
-    sides = {"this side": os.getpid(), "the peer": partner.child.pid}
+    # The resident size of pytest's own process depends on earlier tests: once NumPy has advised huge pages for its
+    # heap, it grows in steps of 2 MiB, also while the process is idle.
+    metadata = Metadata(host=partner.peer.address[0], port=partner.peer.address[1]).encode()
+    arguments = (partner.peer.transport, metadata.hex(), partner.advert.encode().hex())
+    client = crew.start("client", str(PROGRAM.with_name("reconnecting.py")), *arguments)
+    sides = {"the client": client.pid, "the peer": partner.child.pid}
 
-    address = partner.peer.address
-
-    def connect_and_read() -> None:
-        with partner.endpoint.connect(address) as peer:
-            peer.read_now(partner.advert, bytearray(100))
-
-    async def connect_and_read_async() -> None:
-        with partner.endpoint.connect(address) as peer:
-            await peer.read(partner.advert, bytearray(100))
-
-    for _ in range(50):
-        connect_and_read()
-        asyncio.run(connect_and_read_async())
+    client.say("50")
+    client.line_with("done", 60)
     time.sleep(0.3)
     before = {side: resources_of(process) for side, process in sides.items()}
-    for _ in range(500):
-        connect_and_read()
-        asyncio.run(connect_and_read_async())
+    client.say("500")
+    client.line_with("done", 100)
     deadline = time.monotonic() + 10
     for side, process in sides.items():
         fds, threads, pages = before[side]
