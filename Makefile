@@ -303,7 +303,10 @@ test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processe
 	  else echo "weft: no GPU here; testing on a double of its driver, and skipping what needs a real one"; fi; \
 	  $(PYTHON) -m pytest -q -m 'long or not long' tests/hardware tests/dataplane/test_gpu_transfers.py tests/process/test_gpu_processes.py
 
-sim: build $(BUILD)/tools  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
+$(BUILD)/stress:
+	@$(call NEED,command -v stress-ng,stress-ng,lenders under memory pressure)
+
+sim: build $(BUILD)/tools $(BUILD)/stress  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
