@@ -88,6 +88,11 @@ def test_jobs_benchmark_compares_a_job_with_its_ordinary_run(tmp_path: Path) -> 
     assert paged["runs"][0]["digest"] == ordinary["runs"][0]["digest"]
 
 
+def test_array_growth_benchmark_measures_both_sizes() -> None:
+    program = "from benches.arrays.growth import main; print({(len(row.floor), len(row.weft)) for row in main(2)})"
+    assert run("-c", program, WEFT_BENCH_ROUNDS="1").splitlines()[-1] == "{(1, 1)}"
+
+
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
 def test_many_threads_benchmark_measures_faults_beside_a_stopped_lender(tmp_path: Path) -> None:
     floor = ["cc", "-O2", "-pthread", "-shared", "-fPIC", "benches/floor/threads.c", "-o", tmp_path / "threads.so"]
