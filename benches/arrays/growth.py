@@ -9,7 +9,6 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import asdict
-from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
@@ -18,6 +17,7 @@ import pyarrow.compute
 import weft
 from benches.arrays.comparison import COLUMNS, TABLE_COLUMNS, timed
 from benches.far.suite import two_lenders
+from benches.far.swap import meminfo_bytes
 from benches.rounds import ROUNDS, Row, Sample, end_run, heading, in_turn
 
 TIMES = 10
@@ -29,8 +29,7 @@ _MEMORY = "memory of all processes"
 
 def _used_bytes() -> int:
     """The anonymous and shared memory of the machine."""
-    report = Path("/proc/meminfo").read_text()
-    return sum(int(report.partition(f"\n{name}:")[2].split()[0]) << 10 for name in ("AnonPages", "Shmem", "PageTables"))
+    return sum(map(meminfo_bytes, ("AnonPages", "Shmem", "PageTables")))
 
 
 def _seconds(count: int, work: Callable[[], object]) -> float:

@@ -75,7 +75,7 @@ def zswap(group: Path, pool_bytes: int) -> Iterator[None]:
     if (group / "memory.zswap.max").exists():
         (group / "memory.zswap.max").write_text(str(pool_bytes))
     elif pool_bytes:
-        wanted["max_pool_percent"] = str(max(1, round(100 * pool_bytes / _meminfo_bytes("MemTotal"))))
+        wanted["max_pool_percent"] = str(max(1, round(100 * pool_bytes / meminfo_bytes("MemTotal"))))
     before = {name: value for name in wanted if (value := (_ZSWAP / name).read_text().strip()) != wanted[name]}
     if before and not os.access(_ZSWAP / "enabled", os.W_OK):
         raise Unavailable("zswap's settings cannot be changed here")
@@ -91,10 +91,11 @@ def zswap(group: Path, pool_bytes: int) -> Iterator[None]:
 
 def zswap_pool_bytes() -> int:
     """The memory that zswap takes on this machine."""
-    return _meminfo_bytes("Zswap")
+    return meminfo_bytes("Zswap")
 
 
-def _meminfo_bytes(name: str) -> int:
+def meminfo_bytes(name: str) -> int:
+    """A field of `/proc/meminfo`."""
     return int(Path("/proc/meminfo").read_text().partition(f"{name}:")[2].split()[0]) << 10
 
 
