@@ -24,7 +24,7 @@ TIMES = 10
 _BOUND = "≤ 1.20"
 _ROW = np.random.default_rng(1).random(COLUMNS, "f4")
 _TIMED = ("first write", "write all", "read all", "read 1% of rows", "read a column", "share", "sum a column")
-_MEMORY = "memory of all processes"
+_MEMORY = "memory of the arrays"
 
 
 def _used_bytes() -> int:
@@ -41,6 +41,7 @@ def arrays(cluster: weft.Cluster, count: int, out: np.ndarray) -> Sample:
     shape, before = (len(out) * TIMES // count, COLUMNS), _used_bytes()
     picks = np.random.default_rng(2).integers(shape[0], size=(count, shape[0] // 100))
     made: list[weft.Array] = []
+    out.fill(0)  # What the previous sample read must not pass the check below.
 
     def create() -> None:
         made.append(cluster.array(f"x{len(made)}", shape, "f4"))
