@@ -1,5 +1,6 @@
 """Detecting from another process whether the holder of an attachment still runs."""
 
+import fcntl
 import secrets
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from weft.client.regions.holder_lock import HolderLock
 lock = HolderLock(sys.argv[1])
 print("held", flush=True)
 sys.stdin.readline()
+lock.release()
 """
 
 
@@ -31,6 +33,33 @@ def test_killed_holder_abandons_attachment() -> None:
     assert attachment_id in all_abandoned()
     forget(attachment_id)
     assert not is_abandoned(attachment_id)
+
+
+def test_lock_released_during_the_check_is_not_abandoned(monkeypatch):
+    """A node would delete the region of a running program."""
+    key, query = f"test-{secrets.token_hex(8)}", fcntl.fcntl
+    with subprocess.Popen([sys.executable, "-c", HOLD, key], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline() == b"held\n"
+
+        def query_after_release(*arguments):
+            holder.communicate(b"\n", timeout=30)
+            return query(*arguments)
+
+        monkeypatch.setattr(fcntl, "fcntl", query_after_release)
+        assert not is_abandoned(key)
+        assert holder.returncode == 0
+
+
+def test_scan_by_another_thread_does_not_release_a_new_lock(monkeypatch):
+    key, rename, found = f"test-{secrets.token_hex(8)}", holder_lock.Path.rename, []
+
+    def rename_and_scan(draft, path):
+        rename(draft, path)
+        found.append(key in all_abandoned())
+
+    monkeypatch.setattr(holder_lock.Path, "rename", rename_and_scan)
+    HolderLock(key).release()
+    assert found == [False]
 
 
 def test_lock_outlives_logout() -> None:

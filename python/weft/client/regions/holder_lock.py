@@ -46,6 +46,8 @@ class HolderLock:
         self._attachment_id = attachment_id
         self._descriptor: int | None = None
         self._path: Path | None = None
+        # Before the file appears, because another thread may be scanning.
+        _held.add(attachment_id)
         for path in _paths_of(attachment_id):
             with contextlib.suppress(OSError):
                 path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -60,8 +62,8 @@ class HolderLock:
                     os.close(descriptor)
                     raise
                 self._descriptor, self._path = descriptor, path
-                _held.add(attachment_id)
                 return
+        _held.discard(attachment_id)
 
     def release(self) -> None:
         """Release the lock when the attachment has ended. Releasing twice is harmless."""
@@ -127,11 +129,12 @@ def _is_unlocked(path: Path) -> bool:
             return False
         wanted = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
         kind, *_ = struct.unpack(_FLOCK, fcntl.fcntl(descriptor, fcntl.F_GETLK, wanted))
+        # The holder may have released it since it was opened. It unlinks before it unlocks, so check in reverse order.
+        return bool(kind == fcntl.F_UNLCK) and os.fstat(descriptor).st_nlink > 0
     except OSError:
         return False
     finally:
         os.close(descriptor)
-    return bool(kind == fcntl.F_UNLCK)
 
 
 def _paths_of(attachment_id: str) -> list[Path]:
