@@ -16,6 +16,7 @@ from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
 from weft.cli.run.shares import share_out
 from weft.cli.run.unservable_programs import find_obstacle
+from weft.client.regions.region_of_other_process import RemotePlace
 
 pytestmark = [
     pytest.mark.process,
@@ -154,6 +155,18 @@ def test_program_outlives_a_lender_with_replicas(pool: Pool) -> None:
     for _ in range(2):
         child.line_with("again whole", WHOLE_S)
     child.end()
+
+
+def test_report_that_crosses_a_new_layout_does_not_confirm_it(pool):
+    """Otherwise a copy would begin while the program still writes to the old replica alone."""
+    place = RemotePlace(pool.cluster, "place", 8 * MIB, replicas=1, number=0, say=lambda *_: None)
+    try:
+        place.set_layout([], [], [], [])
+        for layouts, is_settled, is_confirmed in ((0, True, False), (1, False, False), (1, True, True)):
+            place.note_state(layouts=layouts, is_settled=is_settled, is_failing=False, refusing=[])
+            assert place.is_settled == is_confirmed
+    finally:
+        place.end()
 
 
 def test_program_ends_with_its_killed_supervisor(pool: Pool) -> None:

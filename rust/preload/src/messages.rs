@@ -22,8 +22,8 @@ pub enum Said {
     Use(Use),
     /// It needs a place of this many bytes for pages that leave.
     Place { size_bytes: u64 },
-    /// How a place fares.
-    PlaceState { number: usize, is_settled: bool, is_failing: bool, refusing: Vec<String> },
+    /// How a place fares. `layouts` counts the [`Heard::Layout`] it has taken, and `is_settled` is about the last of them.
+    PlaceState { number: usize, layouts: u64, is_settled: bool, is_failing: bool, refusing: Vec<String> },
     /// The userfaultfd that comes with this record is that of a forked child, whose memory may be missing here.
     Child { number: u64, address: u64, size_bytes: u64 },
     /// That child has ended, or has all its pages.

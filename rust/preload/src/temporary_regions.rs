@@ -20,6 +20,8 @@ pub struct Places(Mutex<Vec<Place>>);
 struct Place {
     source: Arc<RegionSource>,
     grant: Arc<[u8]>,
+    /// How often its layout was replaced.
+    layouts: u64,
     /// Lenders that took no pages since the last report.
     refusing: Arc<RefusingLenders>,
 }
@@ -43,7 +45,7 @@ impl Places {
         let refusing = Arc::<RefusingLenders>::default();
         let sink = Box::new(PlaceSink { sink: source.sink(), refusing: Arc::clone(&refusing) });
         pages.add_place(Arc::clone(&source) as Arc<_>, sink, info.size_bytes / PAGE_BYTES);
-        self.0.lock_unpoisoned().push(Place { source, grant, refusing });
+        self.0.lock_unpoisoned().push(Place { source, grant, layouts: 0, refusing });
         Ok(())
     }
 
@@ -60,8 +62,9 @@ impl Places {
     /// # Errors
     /// It is not one.
     pub fn set_layout(&self, number: usize, region: RegionInfo) -> io::Result<()> {
-        if let Some(place) = self.0.lock_unpoisoned().get(number) {
+        if let Some(place) = self.0.lock_unpoisoned().get_mut(number) {
             place.source.set_layout(spec_of(region, Arc::clone(&place.grant))?);
+            place.layouts += 1;
         }
         Ok(())
     }
@@ -78,6 +81,7 @@ impl Places {
         let places = self.0.lock_unpoisoned();
         let state = |(number, place): (usize, &Place)| Said::PlaceState {
             number,
+            layouts: place.layouts,
             is_settled: place.source.is_settled(),
             is_failing: place.source.take_failing(),
             refusing: place.refusing.take(),

@@ -41,8 +41,7 @@ class RemotePlace:
         """Make the region. `number` tells the places of a process apart. Raises as `Region.attach` does."""
         self.region = name
         self.closed = False
-        self.is_settled = True
-        """What the other process said last."""
+        self._sent_layouts = self._settled_layouts = 0
         self._faults = FaultsBody()
         self._refusing: set[str] = set()
         self._is_failing = False
@@ -89,9 +88,15 @@ class RemotePlace:
         counts = (use["compressed_faults"], use["remote_faults"], use["remote_fault_us"])
         self._faults = FaultsBody(*counts, local_bytes, use["here_bytes"], use["evicted_pages"], compressed=compressed)
 
-    def note_state(self, *, is_settled: bool, is_failing: bool, refusing: Sequence[str]) -> None:
-        """Take what the other process says about the region."""
-        self.is_settled = is_settled
+    @property
+    def is_settled(self) -> bool:
+        """Whether the other process uses the last layout, and no earlier one. Its reports may cross a new layout."""
+        return self._settled_layouts == self._sent_layouts
+
+    def note_state(self, *, layouts: int, is_settled: bool, is_failing: bool, refusing: Sequence[str]) -> None:
+        """Take what the other process says about the region, after it has taken so many `layouts`."""
+        if is_settled:
+            self._settled_layouts = layouts
         self._is_failing |= is_failing
         self._refusing.update(refusing)
 
@@ -112,7 +117,7 @@ class RemotePlace:
 
     def set_layout(self, bands: Bands, replicas: Extents, copies: Extents, lenders: Sequence[Lender]) -> None:
         """Pass another layout on. It is in use once the other process says so."""
-        self.is_settled = False
+        self._sent_layouts += 1
         self._say("layout", {"number": self._number, "region": _region(bands, replicas, copies, lenders)})
 
     def reads(self) -> list[tuple[int, int, int]]:
