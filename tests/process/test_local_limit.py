@@ -2,12 +2,15 @@
 
 import os
 import re
+import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
 
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
+from tests.waiting import wait_until
 from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = [
@@ -44,6 +47,37 @@ def test_limit_holds_without_a_warning(large_pool, spender, habit):
     *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
     assert warnings == []
     # Without the limit it is 192.
+    assert int(peak_mib) <= 1.1 * 48 + 64
+
+
+def extents_on(pool, node):
+    extents = (
+        extent for region in pool.cluster.regions() for band in region.info.layout.bands for extent in band.extents
+    )
+    return sum(replica.node_id == node for extent in extents for replica in extent.replicas)
+
+
+@needs_root
+def test_limit_holds_for_a_child_while_a_lender_is_drained(large_pool, spender, tmp_path):
+    """The drained lender refuses writes from when it releases an extent until the program has the next layout."""
+    until = tmp_path / "drained"
+    job = ("env", f"UNTIL={until}", spender, "child-churns", "192")
+    child = large_pool.run_module("weft.cli", "run", "--local", "48MiB", "--remote", "600MiB", "--", *job)
+    child.line_with("churning", 4 * DEADLINE_S)
+    large_pool.lend("other", 640)
+    assert large_pool.command("node", "drain", "large").exit_code == 0
+    assert (held := extents_on(large_pool, "large")) > 0
+    while held:
+        wait_until(lambda held=held: extents_on(large_pool, "large") < held, deadline_s=4 * DEADLINE_S)
+        # As on a busy machine, `weft run` passes the next layout on late.
+        child.process.send_signal(signal.SIGSTOP)
+        time.sleep(1.5)
+        held = extents_on(large_pool, "large")
+        child.process.send_signal(signal.SIGCONT)
+    until.touch()
+    assert child.wait(4 * DEADLINE_S) == 0, child.lines
+    *said, peak_mib = lines_of_program(child)
+    assert said == ["churning"]
     assert int(peak_mib) <= 1.1 * 48 + 64
 
 

@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_sys::memory::Span;
 
@@ -121,10 +121,11 @@ pub trait ForkedPages: Send {
     fn dropped(&mut self, first: u64, end: u64);
 
     /// Stores pages that the child has modified and evicted, each span with its offset. All of them arrive, or none.
+    /// `patience` bounds each attempt.
     ///
     /// # Errors
     /// Why not, for people.
-    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String>;
+    fn store(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<(), String>;
 
     /// The first page from `page` on that is not zeros.
     fn next_page(&self, page: u64) -> Option<u64>;

@@ -60,6 +60,13 @@ static void in_child(void (*body)(void)) {
 static void read_first(void) { check(0), check(0); }
 static void read_second(void) { check(1); }
 static void rewrite(void) { fill(1), check(1), in_child(read_second), check(1); }
+/* Rewrites everything until the file named by UNTIL exists. */
+static void churn(void) {
+    uint64_t version = 1;
+    fill(version), puts("churning"), fflush(stdout);
+    while (access(getenv("UNTIL"), F_OK)) check(version), fill(++version);
+    check(version), fill(0);
+}
 /* The child has a hole where the parent has the last pages of the data, and maps other memory there. */
 enum { HOLE = 4 * MIB };
 static char *hole(void) { return (char *)((uintptr_t)(data + mibs * WORDS) & -4096) - HOLE; }
@@ -97,6 +104,7 @@ int main(int count, char **arguments) {
         madvise(data, mibs * MIB, MADV_DONTNEED);
     }
     fill(0);
+    if (!strcmp(habit, "child-churns")) in_child(churn);
     if (!strcmp(habit, "child-reads")) in_child(read_first);
     if (!strcmp(habit, "child-writes")) in_child(rewrite);
     if (!strcmp(habit, "child-has-hole")) madvise(hole(), HOLE, MADV_DONTFORK), in_child(use_hole);

@@ -143,7 +143,7 @@ impl ChildEviction {
             faults.pages.charge(*block, *pages, |index| sums[index as usize]);
         }
         let writes: Vec<_> = modified.iter().map(|(run, content)| (run.first * PAGE_BYTES, *content)).collect();
-        let stored = faults.child.memory.store(&writes, clock::now() + self.write_patience);
+        let stored = faults.child.memory.store(&writes, self.write_patience);
         if stored.is_err() {
             faults.put_back(&modified);
         }

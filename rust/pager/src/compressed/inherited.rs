@@ -3,7 +3,7 @@
 //! A fork copies no page. A child reads from the parent's tier, and gets a copy of a page only when that leaves the tier.
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
@@ -74,8 +74,8 @@ impl ForkedPages for InheritedPages {
         self.beneath.dropped(first, end);
     }
 
-    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String> {
-        self.beneath.store(writes, deadline)?;
+    fn store(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<(), String> {
+        self.beneath.store(writes, patience)?;
         for (offset, span) in writes {
             let first = offset / PAGE_BYTES;
             self.tier.lock_unpoisoned().heirs().dropped(self.number, first, first + (span.len() / PAGE) as u64);

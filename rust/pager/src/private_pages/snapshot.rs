@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
@@ -12,6 +13,10 @@ use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::slots::{ForkedSlots, slot_in};
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::{PrivateSink, pages_in};
+use crate::refusing_lenders::REFUSAL_GRACE;
+
+/// The pause before a refused write is repeated.
+const RETRY: Duration = Duration::from_millis(50);
 
 /// The pages of one child. Those without a slot are zeros: only windows over memory that begins as zeros are passed on to
 /// children.
@@ -22,6 +27,8 @@ pub(crate) struct Snapshot {
     leaving: BTreeMap<u64, Arc<[u8]>>,
     /// The slots of pages that the child, or the child that forked it, has modified and evicted.
     own: BTreeMap<u64, Arc<OwnSlot>>,
+    /// Since when lenders have refused every write.
+    refused_since: Option<Instant>,
 }
 
 /// A slot that no page of the parent has. It is free again when no child needs it.
@@ -39,7 +46,7 @@ impl Drop for OwnSlot {
 impl Snapshot {
     pub fn of(pages: &Arc<PrivatePages>) -> Self {
         let slots = Arc::new(Mutex::new(pages.slots.lock_unpoisoned().share()));
-        Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new(), own: BTreeMap::new() }
+        Self { pages: Arc::clone(pages), slots, leaving: BTreeMap::new(), own: BTreeMap::new(), refused_since: None }
     }
 
     /// Takes `count` free slots, and waits for another place if there are too few.
@@ -60,13 +67,28 @@ impl Snapshot {
             }
         }
     }
+
+    /// Writes pages to their slots. A lender that has released an extent, or has failed, refuses them until the next layout
+    /// arrives. The child waits for that, as its parent does, but only once until a write succeeds again.
+    fn write(&mut self, writes: &[(u64, Span)], stored: &[(usize, u64)], patience: Duration) -> Result<(), String> {
+        let sink = PrivateSink(Arc::clone(&self.pages));
+        while let Err(errors) = sink.write_plain(writes, stored, clock::now() + patience) {
+            if clock::since(*self.refused_since.get_or_insert_with(clock::now)) > REFUSAL_GRACE {
+                return Err(errors.first().map(ToString::to_string).unwrap_or_default());
+            }
+            std::thread::sleep(RETRY);
+        }
+        self.refused_since = None;
+        Ok(())
+    }
 }
 
 impl ForkedPages for Snapshot {
     fn again(&self) -> Box<dyn ForkedPages> {
         self.pages.slots.lock_unpoisoned().share_again();
         let slots = Arc::new(Mutex::new(self.slots.lock_unpoisoned().clone()));
-        Box::new(Self { pages: Arc::clone(&self.pages), slots, leaving: self.leaving.clone(), own: self.own.clone() })
+        let (leaving, own) = (self.leaving.clone(), self.own.clone());
+        Box::new(Self { pages: Arc::clone(&self.pages), slots, leaving, own, refused_since: None })
     }
 
     fn keep(&mut self, page: u64, content: Arc<[u8]>) {
@@ -84,13 +106,12 @@ impl ForkedPages for Snapshot {
         }
     }
 
-    fn store(&mut self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), String> {
+    fn store(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<(), String> {
         let pages = pages_in(writes);
         let Some(last) = pages.iter().max() else { return Ok(()) };
         let taken = self.take_slots(pages.len())?;
         let stored: Vec<_> = taken.iter().map(|own| self.pages.slots.lock_unpoisoned().find(own.slot)).collect();
-        let written = PrivateSink(Arc::clone(&self.pages)).write_plain(writes, &stored, deadline);
-        written.map_err(|errors| errors.first().map(ToString::to_string).unwrap_or_default())?;
+        self.write(writes, &stored, patience)?;
         let mut slots = self.slots.lock_unpoisoned();
         let len = slots.len().max(*last as usize + 1);
         slots.resize(len, 0);
