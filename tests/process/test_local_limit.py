@@ -66,7 +66,8 @@ def test_limit_holds_for_a_child_while_a_lender_is_drained(large_pool, spender, 
     child.line_with("churning", 4 * DEADLINE_S)
     large_pool.lend("other", 640)
     assert large_pool.command("node", "drain", "large").exit_code == 0
-    assert (held := extents_on(large_pool, "large")) > 0
+    held = extents_on(large_pool, "large")
+    assert held > 0
     while held:
         wait_until(lambda held=held: extents_on(large_pool, "large") < held, deadline_s=4 * DEADLINE_S)
         # As on a busy machine, `weft run` passes the next layout on late.
