@@ -19,7 +19,7 @@ use weft_wire::{
 
 use super::index::{Caches, Reserved};
 use super::pages::Block;
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 use crate::lender::serving::Answer;
 
 /// How long a client may pause within a request.

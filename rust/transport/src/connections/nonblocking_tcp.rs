@@ -16,7 +16,7 @@ use weft_wire::{Flags, HEADER_BYTES, Header, Kind, WireError};
 use crate::connections::compression::LinkWatch;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 use crate::{PeerIdentity, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 

@@ -9,7 +9,7 @@ use weft_sys::socket::{self, Options};
 use weft_wire::{ClientHello, ClientProof, FEATURE_COMPRESSION, Header, Hello, Kind, ServerHello, WireError};
 
 use crate::connections::compression::LinkWatch;
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 use crate::connections::tcp_answers::InputBuffer;
 use crate::connections::waiting_for_answers::BlockingLane;
 use crate::{Identity, Lane, PeerIdentity, Spin, TcpDriven, TransportError};

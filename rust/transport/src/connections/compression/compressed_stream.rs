@@ -8,7 +8,7 @@ use weft_sys::socket::Wait;
 use super::LinkWatch;
 use super::reader::RecordReader;
 use super::writer::RecordWriter;
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 
 /// A connection whose two directions are compressed independently. As under TLS, accepted bytes may still be here, and
 /// more may have arrived than a receive had room for.

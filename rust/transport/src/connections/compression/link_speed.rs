@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_sys::socket::{self, SendProgress};
 
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 
 /// When this process compresses what it sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! frame's header has the flag `COMPRESSED`. Everything after that header is sent as records of up to 64 KiB, and
 //! [`Gain`] decides for each record whether compressing it saves time. Fast links never see any of this.
 //!
-//! Like TLS, it is a layer of [`crate::connections::plain_tls_or_compressed::Stream`], so that pages, evictions,
+//! Like TLS, it is a layer of [`crate::connections::stream::Stream`], so that pages, evictions,
 //! replicas, files and objects share it without knowing of it. Records are independent of each other: a page that is
 //! compressed together with another's content could tell a listener something about it, and a server needs no memory
 //! for each connection's past.

@@ -7,8 +7,8 @@ use weft_sys::socket::Wait;
 use weft_wire::{RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 
 use super::codecs;
-use crate::connections::plain_tls_or_compressed::Stream;
 use crate::connections::record_buffers::Room;
+use crate::connections::stream::Stream;
 
 /// Room for a few records, so that one system call brings several.
 const INPUT_BYTES: usize = 256 << 10;

@@ -9,8 +9,8 @@ use weft_wire::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 
 use super::gain::Gain;
 use super::{LinkWatch, codecs};
-use crate::connections::plain_tls_or_compressed::Stream;
 use crate::connections::record_buffers::{Output, Source};
+use crate::connections::stream::Stream;
 
 /// Most bytes of records kept while the kernel has no room: the link then never waits for the CPU.
 const AHEAD_BYTES_MAX: usize = 256 << 10;

@@ -15,7 +15,7 @@ use weft_wire::HEADER_BYTES;
 use crate::connections::nonblocking_lane::{Finished, Outcome};
 use crate::connections::nonblocking_tcp::{Receiver, TcpConnection};
 use crate::connections::pending_requests::{Sink, Waiting};
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 use crate::connections::tcp_connect::{ConnectOptions, TcpLane};
 use crate::connections::tls;
 use crate::connections::waiting_for_answers::BlockingLane;

@@ -9,7 +9,7 @@
 //! machine it is.
 //!
 //! Code above does not know whether a connection is plain or under TLS: see
-//! [`Stream`](crate::connections::plain_tls_or_compressed::Stream). Reading order: [`Tls`], [`TlsStream`];
+//! [`Stream`](crate::connections::stream::Stream). Reading order: [`Tls`], [`TlsStream`];
 //! [`Authority`] creates certificates.
 
 mod authority;

@@ -25,7 +25,7 @@ use super::outgoing::{Outgoing, stage, unsent};
 use super::requests::{Answer, Intake, Session};
 use super::server_state::Shared;
 use crate::connections::compression::LinkWatch;
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 use crate::connections::tls::{self, TlsFault};
 
 /// Holds a header, the longest range list, and small payloads that follow them.

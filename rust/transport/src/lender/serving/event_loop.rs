@@ -22,7 +22,7 @@ use super::Counters;
 use super::connection::{Connection, Turn};
 use super::server_state::Shared;
 use crate::Spin;
-use crate::connections::plain_tls_or_compressed::Stream;
+use crate::connections::stream::Stream;
 
 /// Tokens of descriptors that are not connections.
 const TOKEN_WAKER: u64 = 0;
