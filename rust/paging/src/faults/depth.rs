@@ -35,6 +35,10 @@ impl Depth {
         Self { delivered: 0, pages_per_second: 0.0, round_trip: None, batches: BATCHES_AHEAD, batches_max }
     }
 
+    pub fn round_trip(&self) -> Option<Duration> {
+        self.round_trip
+    }
+
     pub fn sent(&self, now: Instant) -> Sent {
         Sent { at: now, delivered: self.delivered }
     }

@@ -22,6 +22,7 @@
 mod buffers;
 mod depth;
 mod load_split;
+mod read_around;
 mod replies;
 mod requests;
 
@@ -34,6 +35,7 @@ pub use buffers::BUFFER_PAGES_MIN;
 use buffers::Buffers;
 use depth::Depth;
 pub use load_split::LoadSplit;
+use read_around::ReadAround;
 
 /// How often deadlines are checked while anything is pending.
 const TICK: Duration = Duration::from_millis(10);
@@ -113,6 +115,10 @@ pub trait Memory {
 
     /// What to fetch for a fault. Its page is `under_way` if it was requested ahead.
     fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice;
+    /// Whether a fault for which only its own page is advised may fetch its neighbours too, if the link is slow to answer.
+    fn may_read_around(&mut self) -> bool {
+        false
+    }
     /// How many pages from `page` on one read may cover.
     fn run_at(&mut self, page: u64) -> u32;
     /// Pages to fetch although no thread waits for them.
@@ -214,6 +220,7 @@ pub struct FaultTable<R> {
     parked: VecDeque<(u32, Instant)>,
     buffers: Buffers,
     depth: Depth,
+    read_around: ReadAround,
     /// How many faults wait for a fetch.
     waiting: usize,
     next_tick: Option<Instant>,
@@ -235,6 +242,7 @@ impl<R> FaultTable<R> {
             unawaited: VecDeque::new(),
             parked: VecDeque::new(),
             depth: Depth::new(buffers.batches_ahead_max()),
+            read_around: ReadAround::new(),
             buffers,
             waiting: 0,
             next_tick: None,

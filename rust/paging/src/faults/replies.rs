@@ -31,6 +31,7 @@ impl<R> FaultTable<R> {
                     (None, Some(_)) => self.parked.push_back((id, now)),
                 }
                 memory.note(Event::Arrived(pages, now.saturating_duration_since(sent.at)));
+                self.read_around.arrived(pages, now.saturating_duration_since(sent.at), self.depth.round_trip());
                 if let Some(batches) = self.depth.arrived(sent, pages, now) {
                     memory.note(Event::Depth(batches));
                 }

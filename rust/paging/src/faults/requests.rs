@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::buffers::Use;
 use super::{Event, Fault, FaultTable, Fetch, Memory, Need, Planned, Queued, Read, Stage};
 use crate::inflight::RUN_PAGES_MAX;
-use crate::readahead::{Ahead, Run};
+use crate::readahead::{Advice, Ahead, Run};
 
 /// How long a fault waits for the room and the buffer of a whole batch, before it reads only its own page.
 const BATCH_PATIENCE: Duration = Duration::from_millis(20);
@@ -66,7 +66,13 @@ impl<R> FaultTable<R> {
             return true;
         }
         if queued.count == 0 {
-            let advice = pass.memory.advise(&fault, false);
+            let mut advice = pass.memory.advise(&fault, false);
+            if advice == Advice::ONE && !is_restorable && pass.memory.may_read_around() {
+                advice = self.read_around.advise(fault.page, self.depth.round_trip());
+                // The pages before it belong to no stream, so they are installed as soon as they arrive.
+                let before = std::mem::replace(&mut advice.ahead, Ahead::NONE).runs();
+                self.planned.extend(before.map(|run| Planned { run, round: None, write: fault.write }));
+            }
             queued.count = if is_restorable { 1 } else { advice.now };
             if is_restorable && advice.now > 1 {
                 let run = Run { first: fault.page + 1, count: advice.now - 1 };

@@ -131,6 +131,10 @@ impl Prefetcher for DenseReadahead {
         Advice { now: 1, ahead: Ahead::one(Run { first, count: limit(first) }) }
     }
 
+    fn may_read_around(&self) -> bool {
+        true
+    }
+
     fn set_batches_ahead(&mut self, batches: usize) {
         self.scans.set_batches_ahead(batches);
     }

@@ -121,6 +121,11 @@ pub trait Prefetcher: Send {
         self.advise(touch.page, touch.under_way, touch.limit)
     }
 
+    /// Whether the neighbours of an unpredicted page may be fetched on a link with a long round trip.
+    fn may_read_around(&self) -> bool {
+        false
+    }
+
     /// Sets how many batches are requested ahead of a walk without others beside it. Far home nodes need more than
     /// [`BATCHES_AHEAD`], or the link is empty while each request travels.
     fn set_batches_ahead(&mut self, _batches: usize) {}
