@@ -3,15 +3,18 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use ureq::http::{Response, StatusCode, Uri};
+use ureq::http::request::Builder;
+use ureq::http::{self, Request, Response, StatusCode, Uri};
 use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 use ureq::{Agent, Body};
+use weft_transport::{COORDINATOR_NAME, Encryption};
 use weft_verbs::{EndpointRecord, gid_text, parse_gid};
 
-use crate::variables;
+use crate::{coordinator_tls, variables};
 
 /// How long one request may take, connecting included.
 const REQUEST: Duration = Duration::from_secs(5);
@@ -22,7 +25,14 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A coordinator, with the token that its requests need.
 pub struct Coordinator {
     agent: Agent,
+    /// For an http:// coordinator while the cluster is encrypted. The rules are in `weft/coordinator_client/encryption.py`.
+    encrypted_agent: Agent,
+    encryption: Arc<Encryption>,
+    /// Whether its answers change that setting, and whether one has come yet.
+    follows: bool,
+    has_answered: AtomicBool,
     url: String,
+    address: Uri,
     authorization: String,
 }
 
@@ -98,20 +108,27 @@ impl Coordinator {
             Some(token) => token.to_owned(),
             None => weft_wire::http_token(secret),
         };
-        let tls = TlsConfig::builder()
-            .provider(TlsProvider::Rustls)
-            .root_certs(RootCerts::PlatformVerifier)
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .build();
-        // A web proxy must not come between machines of a cluster, and a refusal says why in its body.
-        let config = Agent::config_builder()
-            .timeout_global(Some(REQUEST))
-            .proxy(None)
-            .http_status_as_error(false)
-            .tls_config(tls)
-            .build();
+        let config_with = |roots| {
+            let tls = TlsConfig::builder()
+                .provider(TlsProvider::Rustls)
+                .root_certs(roots)
+                .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+                .build();
+            // A web proxy must not come between machines of a cluster, and a refusal says why in its body.
+            Agent::config_builder().proxy(None).http_status_as_error(false).tls_config(tls).build()
+        };
         let url = url.trim_end_matches('/').to_owned();
-        Ok(Self { agent: config.into(), url, authorization: format!("Bearer {token}") })
+        let address: Uri = url.parse().map_err(|error| format!("{url:?} is not a coordinator's URL: {error}"))?;
+        Ok(Self {
+            agent: config_with(RootCerts::PlatformVerifier).into(),
+            encrypted_agent: coordinator_tls::agent(address.clone(), secret, config_with),
+            encryption: variables::encryption(secret)?,
+            follows: variables::switch("WEFT_ENCRYPTION")?.is_none(),
+            has_answered: AtomicBool::new(false),
+            url,
+            address,
+            authorization: format!("Bearer {token}"),
+        })
     }
 
     /// The id of its cluster, in hexadecimal.
@@ -122,9 +139,10 @@ impl Coordinator {
 
     /// The address from which this machine reaches it. Nothing is sent: connecting a UDP socket only chooses a route.
     pub fn own_address(&self) -> Option<IpAddr> {
-        let url: Uri = self.url.parse().ok()?;
-        let theirs =
-            (url.host()?.trim_matches(['[', ']']), 9).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
+        let theirs = (self.address.host()?.trim_matches(['[', ']']), 9)
+            .to_socket_addrs()
+            .ok()?
+            .min_by_key(SocketAddr::is_ipv6)?;
         let socket = UdpSocket::bind(if theirs.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
         socket.connect(theirs).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
     }
@@ -172,18 +190,56 @@ impl Coordinator {
 
     fn get<T: for<'a> Deserialize<'a>>(&self, path: &str) -> Result<T, String> {
         let url = format!("{}{path}", self.url);
-        let mut answer = self.accepted(self.agent.get(&url).header("authorization", &self.authorization).call())?;
+        let mut answer = self.accepted(self.send(Request::get(&url), Vec::new(), REQUEST))?;
         answer.body_mut().read_json().map_err(|error| format!("{url} is not a Weft coordinator's answer: {error}"))
     }
 
     fn post(&self, path: &str, body: &impl Serialize, deadline: Duration) -> Result<Response<Body>, ureq::Error> {
-        let request = self.agent.post(format!("{}{path}", self.url)).header("authorization", &self.authorization);
-        request.config().timeout_global(Some(deadline)).build().send_json(body)
+        let request = Request::post(format!("{}{path}", self.url)).header("content-type", "application/json");
+        self.send(request, serde_json::to_vec(body)?, deadline)
+    }
+
+    /// Sends a request with the token. First it learns, without the token, whether the cluster is encrypted.
+    fn send(&self, request: Builder, body: Vec<u8>, deadline: Duration) -> Result<Response<Body>, ureq::Error> {
+        let is_local = || self.own_address().is_some_and(|address| address.is_loopback());
+        let is_known = self.has_answered.load(Ordering::Relaxed) || self.encryption.is_required() || !self.follows;
+        if !is_known && self.url.starts_with("http://") && !is_local() {
+            self.exchange(Request::get(format!("{}/health", self.url)).body(Vec::new())?, deadline)?;
+        }
+        self.exchange(request.header("authorization", &self.authorization).body(body)?, deadline)
+    }
+
+    fn exchange(&self, mut request: Request<Vec<u8>>, deadline: Duration) -> Result<Response<Body>, ureq::Error> {
+        let is_wrapped = self.encryption.is_required() && self.url.starts_with("http://");
+        if is_wrapped {
+            let target = request.uri().path_and_query().map_or("/", |target| target.as_str());
+            *request.uri_mut() = format!("https://{COORDINATOR_NAME}{target}").parse().map_err(http::Error::from)?;
+            let host = self.address.authority().map_or("", |authority| authority.as_str());
+            request.headers_mut().insert("host", host.parse().map_err(http::Error::from)?);
+        }
+        let agent = if is_wrapped { &self.encrypted_agent } else { &self.agent };
+        let answer = agent.run(agent.configure_request(request).timeout_global(Some(deadline)).build())?;
+        match answer.headers().get("weft-encryption").filter(|_| self.follows).map(|said| said == "on") {
+            Some(true) => self.encryption.set_required(true),
+            Some(false) if is_wrapped || self.url.starts_with("https://") => self.encryption.set_required(false),
+            _ => {}
+        }
+        self.has_answered.store(true, Ordering::Relaxed);
+        Ok(answer)
     }
 
     /// The answer, if it is a success; otherwise what the coordinator said.
     fn accepted(&self, answer: Result<Response<Body>, ureq::Error>) -> Result<Response<Body>, String> {
-        let mut answer = answer.map_err(|error| format!("no coordinator answers at {}: {error}", self.url))?;
+        let mut answer = answer.map_err(|error| {
+            let is_refused = self.encryption.is_required() && error.to_string().contains("invalid peer certificate");
+            if is_refused && self.url.starts_with("http://") {
+                return format!(
+                    "the coordinator at {} has another secret; `weft join` there prints the right one",
+                    self.url
+                );
+            }
+            format!("no coordinator answers at {}: {error}", self.url)
+        })?;
         if answer.status().is_success() {
             return Ok(answer);
         }

@@ -55,8 +55,10 @@ pub fn random() -> Result<u64, String> {
 impl Settings {
     /// Listens at any free port.
     pub fn listen(&self, name: String, incarnation: u64) -> Result<Endpoint, String> {
+        weft_sys::guarded_copy::enable();
         let identity = Identity::new(self.cluster_id, &self.secret, name, incarnation);
         let identity = identity.with_tls(self.tls.clone()).with_compression(self.compression);
+        let identity = identity.with_process_encryption().with_checksums(self.has_checksums);
         let connect = ConnectOptions { spin: SPIN, ..ConnectOptions::default() };
         let server = Some(ServerConfig::new(self.host, 0..=0, &connect));
         let config =

@@ -19,6 +19,7 @@ macro_rules! with {
 }
 
 mod coordinator;
+mod coordinator_tls;
 mod handles;
 mod notifications;
 mod own_address;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use weft_sys::secret_files;
-use weft_transport::{Compression, Tls, TlsPart};
+use weft_transport::{Compression, Encryption, Identity, Tls, TlsPart};
 
 const INVISIBLE: &[char] = &['\u{feff}', '\u{200b}', '\u{200e}', '\u{200f}', '\u{2060}'];
 const QUOTES: &[(char, char)] = &[
@@ -82,6 +82,27 @@ pub fn coordinator_url() -> Result<String, String> {
     Ok(machine["coordinator"].as_str().map_or_else(here, str::to_owned))
 }
 
+/// A variable that is on or off; `None` if it is not set.
+pub fn switch(variable: &str) -> Result<Option<bool>, String> {
+    match text_of(variable)?.to_lowercase().as_str() {
+        "" => Ok(None),
+        "1" | "true" | "yes" | "on" => Ok(Some(true)),
+        "0" | "false" | "no" | "off" => Ok(Some(false)),
+        other => Err(format!("{variable} is true or false, not {other:?}")),
+    }
+}
+
+/// This process's setting for the cluster with this secret, after `WEFT_ENCRYPTION` or the file `encryption` was applied.
+pub fn encryption(secret: &[u8]) -> Result<Arc<Encryption>, String> {
+    let encryption = Encryption::of_process(weft_wire::hello_key(secret));
+    let digest: String = weft_wire::cluster_of_secret(secret).iter().map(|byte| format!("{byte:02x}")).collect();
+    let stored = data_file("encryption")?.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+    if let Some(is_on) = switch("WEFT_ENCRYPTION")?.or(stored.split_whitespace().eq(["on", &digest]).then_some(true)) {
+        encryption.set_required(is_on);
+    }
+    Ok(encryption)
+}
+
 /// A path, with ~ for the home directory.
 pub fn path(text: &str) -> PathBuf {
     match (text.strip_prefix("~/"), std::env::var_os("HOME")) {
@@ -119,6 +140,7 @@ pub struct Settings {
     pub secret: Vec<u8>,
     pub tls: Option<Arc<Tls>>,
     pub compression: Compression,
+    pub has_checksums: bool,
     pub host: IpAddr,
     pub ipc: bool,
     pub rdma: RdmaChoice,
@@ -140,17 +162,19 @@ impl Settings {
             "tcp" => (false, false),
             other => return Err(format!("WEFT_TRANSPORT is one of ipc, rdma, tcp, not {other:?}")),
         };
-        let tls = tls(text_of)?;
+        let (tls, is_encrypted) = (tls(text_of)?, encryption(&secret)?.is_required());
         let rdma = match text_of("WEFT_RDMA")?.as_str() {
-            // RDMA does not encrypt.
+            // RDMA does not encrypt. An encrypted cluster uses it only if one of the two variables asks for it.
             _ if tls.is_some() || !may_use_rdma => RdmaChoice::Off,
             "off" => RdmaChoice::Off,
-            "" | "auto" => RdmaChoice::Any,
+            "" | "auto" if is_encrypted && ipc => RdmaChoice::Off,
+            "" | "auto" | "on" => RdmaChoice::Any,
             name => RdmaChoice::Named(name.to_owned()),
         };
         let compression = Compression::parse(&text_of(Compression::VARIABLE)?)?;
         let cluster_id = cluster_id.unwrap_or_else(|| weft_wire::cluster_of_secret(&secret));
-        Ok(Self { cluster_id, secret, tls, compression, host, ipc, rdma })
+        let has_checksums = switch(Identity::CHECKSUMS_VARIABLE)?.unwrap_or(true);
+        Ok(Self { cluster_id, secret, tls, compression, has_checksums, host, ipc, rdma })
     }
 }
 

@@ -40,10 +40,13 @@ pub fn identity(cluster_id: &[u8], secret: &[u8], name: String, incarnation: u64
     if name.is_empty() || name.len() > weft_wire::NAME_BYTES_MAX {
         return Err(errors::argument("name must have 1 to 256 bytes"));
     }
+    weft_sys::guarded_copy::enable();
     let compression = Compression::parse(&std::env::var(Compression::VARIABLE).unwrap_or_default())
         .map_err(|what| errors::raise("misconfigured", &what, &[("variable", Compression::VARIABLE.to_owned())]))?;
     Ok(Identity::new(cluster_id, secret, name, incarnation)
         .with_tls(crate::tls::current())
+        .with_process_encryption()
+        .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"))
         .with_compression(compression))
 }
 

@@ -66,7 +66,10 @@ mod _native {
         report::{limits, machine_report, measure_memory, measure_stalls, wire_vectors},
         server::Server,
         threshold::{KeyGeneration, KeyShare, Nonces, check_commitment, combine_shares},
-        tls::{issue_certificate, leave_tls, make_authority, renew_tls, tls_names, use_tls},
+        tls::{
+            coordinator_certificate, issue_certificate, leave_tls, make_authority, renew_tls, require_encryption,
+            tls_names, use_tls,
+        },
         transfer::{Notifier, Transfer},
         unpack::{BounceConnection, UnpackBlock},
         window::Window,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use pyo3::prelude::*;
 use weft_sys::lock::MutexExt;
-use weft_transport::{Authority, Tls, TlsConfigError};
+use weft_transport::{Authority, Derived, Encryption, Tls, TlsConfigError};
 
 use crate::errors;
 
@@ -75,4 +75,17 @@ pub fn issue_certificate(
         .and_then(|authority| authority.issue(&names, now_s, lasts_s))
         .map_err(|what| errors::argument(&what))?;
     Ok((issued.certificate, issued.key))
+}
+
+/// Sets whether this process requires encryption within the cluster that has this secret, also on its open connections.
+#[pyfunction]
+pub fn require_encryption(secret: &[u8], is_required: bool) {
+    Encryption::of_process(weft_wire::hello_key(secret)).set_required(is_required);
+}
+
+/// The coordinator's certificate, derived from the secret: its authority, itself and its key, in PEM.
+#[pyfunction]
+pub fn coordinator_certificate(secret: &[u8]) -> (String, String, String) {
+    let Derived { authority, issued } = Derived::of_coordinator(secret);
+    (authority, issued.certificate, issued.key)
 }

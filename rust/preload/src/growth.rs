@@ -447,7 +447,7 @@ impl Heap {
                 places.add(*info, pages).inspect_err(|error| pages.refuse_place(&error.to_string()))?
             }
             Heard::NoPlace { reason } => pages.refuse_place(&reason),
-            Heard::Grant { number, grant } => places.renew(number, &grant),
+            Heard::Grant { number, grant, is_encrypted } => places.renew(number, &grant, is_encrypted),
             Heard::Layout { number, region } => places.set_layout(number, region)?,
             Heard::Address { number, lender } => places.set_address(number, &lender),
             Heard::Local { .. } | Heard::File {} => {}

@@ -70,6 +70,8 @@ pub enum Heard {
     Grant {
         number: usize,
         grant: Vec<u8>,
+        #[serde(default)]
+        is_encrypted: bool,
     },
     /// The extents of a place are elsewhere from now on.
     Layout {
@@ -93,6 +95,9 @@ pub struct PlaceInfo {
     pub holder: String,
     pub incarnation: u64,
     pub tls: Option<TlsInfo>,
+    /// Whether the cluster requires encryption. `weft run` may be of an earlier version, which omits it.
+    #[serde(default)]
+    pub is_encrypted: bool,
     pub grant: Vec<u8>,
     pub region: RegionInfo,
 }

@@ -9,7 +9,9 @@ use weft_pager::{FetchError, PrivatePages, RefusingLenders};
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_transport::{Compression, ConnectOptions, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout};
+use weft_transport::{
+    Compression, ConnectOptions, Encryption, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout,
+};
 
 use crate::messages::{LenderInfo, PlaceInfo, RegionInfo, Said};
 
@@ -20,6 +22,7 @@ pub struct Places(Mutex<Vec<Place>>);
 struct Place {
     source: Arc<RegionSource>,
     grant: Arc<[u8]>,
+    encryption: Arc<Encryption>,
     /// How often its layout was replaced.
     layouts: u64,
     /// Lenders that took no pages since the last report.
@@ -38,20 +41,24 @@ impl Places {
         let compression = std::env::var(Compression::VARIABLE).unwrap_or_default();
         let identity = Identity::of_borrower(info.cluster_id, info.hello_key, info.holder, info.incarnation)
             .with_tls(tls.transpose().map_err(io::Error::other)?)
-            .with_compression(Compression::parse(&compression).unwrap_or_default());
+            .with_compression(Compression::parse(&compression).unwrap_or_default())
+            .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"));
+        let encryption = Arc::clone(identity.encryption());
+        encryption.set_required(info.is_encrypted);
         let grant: Arc<[u8]> = info.grant.as_slice().into();
         let spec = spec_of(info.region, Arc::clone(&grant))?;
         let source = Arc::new(RegionSource::new(spec, Arc::new(identity), ConnectOptions::default()));
         let refusing = Arc::<RefusingLenders>::default();
         let sink = Box::new(PlaceSink { sink: source.sink(), refusing: Arc::clone(&refusing) });
         pages.add_place(Arc::clone(&source) as Arc<_>, sink, info.size_bytes / PAGE_BYTES);
-        self.0.lock_unpoisoned().push(Place { source, grant, layouts: 0, refusing });
+        self.0.lock_unpoisoned().push(Place { source, grant, encryption, layouts: 0, refusing });
         Ok(())
     }
 
-    /// Uses a renewed grant.
-    pub fn renew(&self, number: usize, grant: &[u8]) {
+    /// Uses a renewed grant, and follows the cluster's encryption setting.
+    pub fn renew(&self, number: usize, grant: &[u8], is_encrypted: bool) {
         if let Some(place) = self.0.lock_unpoisoned().get_mut(number) {
+            place.encryption.set_required(is_encrypted);
             place.grant = grant.into();
             place.source.renew(&place.grant);
         }

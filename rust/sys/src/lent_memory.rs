@@ -16,6 +16,7 @@
 //!
 //! What if the disk fails to write? A caller that has time waits for the disk before a piece's memory is freed, and loses
 //! nothing. Otherwise, or if the piece is changed later, the content [is lost](LentMemory::is_lost), and must not be served.
+//! It is lost too if a page fails its checksum when it is [verified](LentMemory::verify).
 
 use std::fs::File;
 use std::io;
@@ -33,11 +34,10 @@ use crate::lock::{MutexExt, RwLockExt};
 use crate::memory::{Mapping, PAGE_BYTES, Span, kernel_page_bytes};
 use crate::promised_memory::Promise;
 use crate::scratch_file::ScratchFile;
+pub use crate::spilled_checksums::PIECE_BYTES;
+use crate::spilled_checksums::SpilledChecksums;
 use crate::view::POPULATE_BYTES_MAX;
 use crate::write_errors::WriteErrors;
-
-/// How much moves at once. Stores wait for that long: a few milliseconds.
-pub const PIECE_BYTES: usize = 4 << 20;
 
 /// The size of one write. The kernel caches a larger one in huge pages, and so cannot reuse the small pages that the last
 /// piece freed. In a virtual machine that returns free huge pages to its host, that makes spilling five times slower.
@@ -70,6 +70,7 @@ pub struct LentMemory {
     /// Counts stores and moves, and has the count up to which the disk is known to have all of them.
     change_count: AtomicU64,
     synced_count: AtomicU64,
+    checksums: SpilledChecksums,
     is_lost: AtomicBool,
 }
 
@@ -150,6 +151,7 @@ impl LentMemory {
             write_errors: RwLock::new(mapping.write_errors.clone()),
             change_count: AtomicU64::new(0),
             synced_count: AtomicU64::new(0),
+            checksums: SpilledChecksums::new(),
             is_lost: AtomicBool::new(false),
             mapping,
             content,
@@ -160,7 +162,7 @@ impl LentMemory {
         }
     }
 
-    /// The content. Hold [`storing`](Self::storing) to change it.
+    /// The content. Hold [`storing`](Self::storing) to [change](Self::change) it.
     pub fn span(&self) -> Span {
         self.mapping.span().part(0, self.content).expect("the content comes first")
     }
@@ -175,6 +177,25 @@ impl LentMemory {
         let guard = self.stores.read_unpoisoned();
         self.change_count.fetch_add(1, Ordering::Relaxed);
         guard
+    }
+
+    /// Lets `store` change a range of the content, and updates the checksums of what has spilled.
+    pub fn change<T>(&self, offset: usize, len: usize, store: impl FnOnce() -> T) -> T {
+        let (result, was_intact) = self.checksums.change(self.span(), &(offset..offset + len), store);
+        self.lose_unless(was_intact);
+        result
+    }
+
+    /// Whether what has spilled of a range is as it was stored. If not, the content [is lost](Self::is_lost).
+    pub fn verify(&self, offset: usize, len: usize) -> bool {
+        self.lose_unless(self.checksums.verify(self.span(), &(offset..offset + len)))
+    }
+
+    fn lose_unless(&self, is_intact: bool) -> bool {
+        if !is_intact {
+            self.is_lost.store(true, Ordering::Release);
+        }
+        is_intact
     }
 
     /// Backs a range of the content, if it is only promised so far. Call it before a system call stores bytes there.
@@ -306,6 +327,7 @@ impl LentMemory {
                 Some(_) => write_all_at(file.as_fd(), self.part(&piece), piece.start)?,
             }
             self.change_count.fetch_add(u64::from(haste == Haste::Urgent), Ordering::Relaxed);
+            self.checksums.add(self.span(), &piece, |page| self.is_written(page));
             self.map_in_place(&piece, file.as_fd())?;
             *self.write_errors.write_unpoisoned() = Some(Arc::clone(&file.1));
         }
@@ -334,7 +356,11 @@ impl LentMemory {
                 if self.is_lost() {
                     return Err(io::Error::other("the disk has failed to write"));
                 }
+                if !self.verify(piece.start, piece.len()) {
+                    return Err(io::Error::other("the disk has corrupted a page"));
+                }
                 self.map_in_place(&piece, memfd.as_fd())?;
+                self.checksums.remove(&piece);
             }
             self.set_in_memory(piece.end);
             self.part(&piece).populate().unwrap_or_else(|_| self.part(&piece).touch());
@@ -379,12 +405,16 @@ impl LentMemory {
     /// Copies a piece to the same offset of `target`, which has zeros there.
     fn copy_written(&self, piece: &Range<usize>, target: BorrowedFd<'_>) -> io::Result<()> {
         let pages = piece.start / PAGE_BYTES..piece.end / PAGE_BYTES;
-        let is_written = |page: &usize| self.written()[page / 64].load(Ordering::Acquire) >> (page % 64) & 1 != 0;
+        let is_written = |page: &usize| self.is_written(*page);
         let Some((first, last)) = pages.clone().find(is_written).zip(pages.rev().find(is_written)) else {
             return Ok(());
         };
         let used = first * PAGE_BYTES..(last + 1) * PAGE_BYTES;
         write_all_at(target, self.part(&used), used.start)
+    }
+
+    fn is_written(&self, page: usize) -> bool {
+        self.written()[page / 64].load(Ordering::Acquire) >> (page % 64) & 1 != 0
     }
 
     /// Maps `target`, which has the piece's content, in its place. The caller keeps stores out.
@@ -468,7 +498,8 @@ mod tests {
     fn store(memory: &LentMemory, page: usize, value: u64) {
         let _storing = memory.storing();
         memory.written()[page / 64].fetch_or(1 << (page % 64), Ordering::Release);
-        memory.part(&(page * PAGE_BYTES..memory.content)).copy_from(&value.to_le_bytes());
+        let target = memory.part(&(page * PAGE_BYTES..memory.content));
+        memory.change(page * PAGE_BYTES, 8, || target.copy_from(&value.to_le_bytes()));
     }
 
     fn load(memory: &LentMemory, page: usize) -> u64 {
@@ -493,6 +524,27 @@ mod tests {
         unspill(&memory);
         assert!(allocated(&memory) > CONTENT && memory.is_shared());
         assert_eq!([4, 5, 1500, last].map(|page| load(&memory, page)), [0, 55, 66, 77]);
+    }
+
+    #[test]
+    fn corrupted_page_on_the_disk_loses_the_content() {
+        let uses: [fn(&LentMemory); 3] = [
+            |memory| assert!(!memory.verify(5 * PAGE_BYTES, 1)),
+            |memory| store(memory, 5, 56),
+            |memory| assert!(memory.unspill().is_err()),
+        ];
+        for (use_page, is_stored_late) in uses.into_iter().flat_map(|one| [(one, false), (one, true)]) {
+            let memory = memory();
+            store(&memory, if is_stored_late { 6 } else { 5 }, 55);
+            spill(&memory);
+            store(&memory, if is_stored_late { 5 } else { 6 }, 66);
+            assert!(memory.verify(0, CONTENT) && !memory.is_lost());
+            let file = memory.file.lock_unpoisoned();
+            file.as_ref().expect("it has spilled").write(5 * PAGE_BYTES as u64 + 100, &[1]).expect("a disk");
+            drop(file);
+            use_page(&memory);
+            assert!(memory.is_lost());
+        }
     }
 
     #[test]

@@ -19,45 +19,73 @@ pub fn on_missing_memory(provide: MissingMemory) -> io::Result<()> {
     if ON_MISSING_MEMORY.get().is_some() {
         return Ok(());
     }
-    // SAFETY: zeroed structures are valid arguments; the handler has the signature that `SA_SIGINFO` asks for, and it is
-    // set only after what it reads.
+    let _ = ON_MISSING_MEMORY.set((provide, bus_error_action()?));
+    set_bus_error_handler(handle_missing_memory, 0)
+}
+
+/// The signature that `SA_SIGINFO` asks for.
+type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut libc::c_void);
+
+/// What happens on SIGBUS now.
+pub(crate) fn bus_error_action() -> io::Result<libc::sigaction> {
+    // SAFETY: a zeroed structure is valid, and the kernel only writes to it.
     unsafe {
-        let mut before: libc::sigaction = std::mem::zeroed();
-        if libc::sigaction(libc::SIGBUS, std::ptr::null(), &raw mut before) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        let _ = ON_MISSING_MEMORY.set((provide, before));
         let mut action: libc::sigaction = std::mem::zeroed();
-        action.sa_sigaction = handle_missing_memory as *const () as usize;
-        action.sa_flags = libc::SA_SIGINFO;
-        if libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut()) != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let result = libc::sigaction(libc::SIGBUS, std::ptr::null(), &raw mut action);
+        if result == 0 { Ok(action) } else { Err(io::Error::last_os_error()) }
     }
-    Ok(())
+}
+
+/// Call it only after setting what the handler reads. `flags` are added to `SA_SIGINFO`.
+pub(crate) fn set_bus_error_handler(handler: Handler, flags: c_int) -> io::Result<()> {
+    // SAFETY: a zeroed structure is valid, and the handler has the right signature.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        (action.sa_sigaction, action.sa_flags) = (handler as usize, libc::SA_SIGINFO | flags);
+        let result = libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut());
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    }
 }
 
 extern "C" fn handle_missing_memory(signal: c_int, info: *mut libc::siginfo_t, context: *mut libc::c_void) {
     let (provide, before) = ON_MISSING_MEMORY.get().expect("set before the handler");
-    // SAFETY: the kernel passes valid pointers, and the thread's own errno is put back. The earlier action is called as
-    // the kernel would.
+    // SAFETY: the kernel passes valid pointers, and the thread's own errno is put back.
     unsafe {
         let errno = *libc::__errno_location();
         let provided = (*info).si_code == libc::BUS_ADRERR && provide((*info).si_addr() as u64);
         *libc::__errno_location() = errno;
-        if provided {
-            return;
+        if !provided {
+            pass_on(before, signal, info, context);
         }
+    }
+}
+
+/// Takes the earlier action, as the kernel would.
+///
+/// # Safety
+/// The last three arguments are those of a running signal handler.
+pub(crate) unsafe fn pass_on(
+    before: &libc::sigaction,
+    signal: c_int,
+    info: *mut libc::siginfo_t,
+    context: *mut libc::c_void,
+) {
+    // SAFETY: the flags say which signature the earlier handler has.
+    unsafe {
+        let was_sent = (*info).si_code <= 0;
         match before.sa_sigaction {
-            // The touch is repeated, and then ends the process.
+            libc::SIG_IGN if was_sent => {}
+            // The touch or the signal is repeated, and then ends the process.
             libc::SIG_DFL | libc::SIG_IGN => {
                 let mut action: libc::sigaction = std::mem::zeroed();
                 action.sa_sigaction = libc::SIG_DFL;
                 libc::sigaction(signal, &raw const action, std::ptr::null_mut());
+                if was_sent {
+                    libc::raise(signal);
+                }
             }
             handler if before.sa_flags & libc::SA_SIGINFO != 0 => {
-                let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut libc::c_void) =
-                    std::mem::transmute(handler);
+                let handler: Handler = std::mem::transmute(handler);
                 handler(signal, info, context);
             }
             handler => {

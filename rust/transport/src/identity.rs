@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use weft_wire::{grant_key, hello_key, ipc_socket};
 
-use crate::{Compression, Tls};
+use crate::{Compression, Encryption, Tls};
 
 /// This process as its peers know it. Only keys derived from the secret are kept, not the secret itself.
 #[derive(Clone)]
@@ -20,21 +20,40 @@ pub struct Identity {
     /// Signs and checks grants.
     pub grant_key: [u8; 32],
     pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) encryption: Arc<Encryption>,
     pub(crate) compression: Compression,
+    pub(crate) has_checksums: bool,
 }
 
 impl Identity {
+    /// The variable that turns checksums `off`.
+    pub const CHECKSUMS_VARIABLE: &str = "WEFT_CHECKSUMS";
+
     /// An identity whose keys come from the cluster's `secret`.
     pub fn new(cluster_id: [u8; 16], secret: &[u8], name: impl Into<String>, incarnation: u64) -> Self {
         let (hello_key, grant_key) = (hello_key(secret), grant_key(secret));
-        let compression = Compression::default();
-        Self { cluster_id, name: name.into(), incarnation, hello_key, grant_key, tls: None, compression }
+        let (compression, encryption) = (Compression::default(), Encryption::new(hello_key));
+        Self {
+            cluster_id,
+            name: name.into(),
+            incarnation,
+            hello_key,
+            grant_key,
+            tls: None,
+            encryption,
+            compression,
+            has_checksums: true,
+        }
     }
 
     /// The identity of a process that only borrows: it can prove to lenders that it belongs to the cluster, but cannot sign
     /// grants that they accept.
     pub fn of_borrower(cluster_id: [u8; 16], hello_key: [u8; 32], name: impl Into<String>, incarnation: u64) -> Self {
-        Self { hello_key, ..Self::new(cluster_id, &hello_key, name, incarnation) }
+        Self {
+            hello_key,
+            encryption: Encryption::new(hello_key),
+            ..Self::new(cluster_id, &hello_key, name, incarnation)
+        }
     }
 
     /// The same identity, which compresses as told.
@@ -54,7 +73,24 @@ impl Identity {
         self
     }
 
-    /// Whether it speaks TLS.
+    /// The same identity, which uses checksums on connections without TLS only if told to.
+    #[must_use]
+    pub fn with_checksums(self, has_checksums: bool) -> Self {
+        Self { has_checksums, ..self }
+    }
+
+    /// The same identity, which requires encryption whenever [this process](Encryption::of_process) does.
+    #[must_use]
+    pub fn with_process_encryption(self) -> Self {
+        Self { encryption: Encryption::of_process(self.hello_key), ..self }
+    }
+
+    /// Whether it requires encryption. Its clones share this.
+    pub fn encryption(&self) -> &Arc<Encryption> {
+        &self.encryption
+    }
+
+    /// Whether it has certificate files.
     pub fn speaks_tls(&self) -> bool {
         self.tls.is_some()
     }

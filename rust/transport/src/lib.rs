@@ -34,7 +34,9 @@ pub use connections::spans::{gather, parts, scatter, zero};
 pub use connections::tcp_answers::TcpDriven;
 pub use connections::tcp_connect::{ConnectOptions, TcpLane};
 pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOptions};
-pub use connections::tls::{Authority, CertificateFault, Issued, Tls, TlsConfigError, TlsFault, TlsPart};
+pub use connections::tls::{
+    Authority, COORDINATOR_NAME, CertificateFault, Derived, Encryption, Issued, Tls, TlsConfigError, TlsFault, TlsPart,
+};
 pub use identity::{Identity, PeerIdentity};
 pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::partial_pages::FILL_BYTES_MAX;

@@ -6,9 +6,12 @@ use std::io;
 use weft_wire::{Code, Refusal, WireError};
 
 use crate::TlsFault;
+use crate::connections::damage::{ChecksumMismatch, is_damage};
 
 /// The code of [`TransportError::Unreachable`]. The errors of the pager and of the engine keep only such codes.
 pub(crate) const UNREACHABLE: &str = "unreachable";
+/// The code of corrupted bytes, among others.
+pub(crate) const BAD_FRAME: &str = Code::BadFrame.name();
 /// The code of a refusal that a renewal of the grant ends.
 pub(crate) const GRANT_EXPIRED: &str = Code::GrantExpired.name();
 
@@ -54,6 +57,11 @@ pub enum TransportError {
         /// What is wrong with them.
         cause: WireError,
     },
+    /// A checksum shows that bytes were corrupted in transit.
+    Corrupted {
+        /// The peer that sent them.
+        peer: String,
+    },
     /// The peer does not know the cluster's secret.
     WrongSecret {
         /// The peer that answered.
@@ -80,6 +88,7 @@ impl TransportError {
     pub(crate) fn broken_by(peer: String, doing: &'static str, cause: Option<io::Error>) -> Self {
         match cause.as_ref().and_then(TlsFault::of_io) {
             Some(fault) => Self::Tls { peer, fault: fault.clone() },
+            None if cause.as_ref().is_some_and(is_damage) => Self::Corrupted { peer },
             None => Self::Disconnected { peer, doing, cause },
         }
     }
@@ -102,7 +111,7 @@ impl TransportError {
             Self::Disconnected { .. } => "disconnected",
             Self::Unreachable { .. } => UNREACHABLE,
             Self::Garbage { cause: WireError::Version(_), .. } => "unsupported_version",
-            Self::Garbage { .. } => "bad_frame",
+            Self::Garbage { .. } | Self::Corrupted { .. } => BAD_FRAME,
             Self::WrongSecret { .. } => "wrong_secret",
             Self::Tls { fault, .. } => fault.code(),
             Self::Closed { .. } => "closed",
@@ -114,7 +123,9 @@ impl TransportError {
     pub const fn temporary(&self) -> bool {
         match self {
             Self::Refused { code, .. } => code.temporary(),
-            Self::TimedOut { .. } | Self::Disconnected { .. } | Self::Unreachable { .. } => true,
+            Self::TimedOut { .. } | Self::Disconnected { .. } | Self::Unreachable { .. } | Self::Corrupted { .. } => {
+                true
+            }
             Self::Tls { fault, .. } => fault.temporary(),
             _ => false,
         }
@@ -133,6 +144,7 @@ impl TransportError {
             | Self::Disconnected { peer, .. }
             | Self::Unreachable { peer, .. }
             | Self::Garbage { peer, .. }
+            | Self::Corrupted { peer }
             | Self::WrongSecret { peer }
             | Self::Tls { peer, .. }
             | Self::Closed { peer } => peer,
@@ -158,6 +170,7 @@ impl fmt::Display for TransportError {
                 write!(f, "{peer} cannot be reached: {cause}; is the node running and its port open?")
             }
             Self::Garbage { peer, cause } => write!(f, "{peer} does not speak Weft's wire: {cause}"),
+            Self::Corrupted { peer } => write!(f, "a reply of {peer} was refused: {ChecksumMismatch}"),
             Self::WrongSecret { peer } => write!(
                 f,
                 "{peer} could not prove the cluster's secret; give both machines the same WEFT_SECRET (see `weft join`)"

@@ -27,6 +27,12 @@ pub const RESERVED_BLOCKS: u64 = u64::MAX;
 
 /// The tag of a reply to `Count` from a lender that takes requests with an epoch.
 pub const KNOWS_EPOCHS: u64 = 1;
+/// Set in the same tag by a lender that wants a grant before any request but a `Count` of cache 0.
+pub const CHECKS_GRANTS: u64 = 2;
+/// The topic of the message that presents this grant, once for each connection.
+pub const CACHE_GRANT_TOPIC: u64 = 0x5743_4120;
+/// What that grant has in place of a region's id. No region can have this one.
+pub const CACHES_GRANTED: &str = "*caches";
 
 const TOPIC_FIRST: u64 = 0x5743_4100;
 /// Added to the topic of a request that has an epoch.

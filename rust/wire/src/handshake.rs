@@ -13,12 +13,29 @@
 //!
 //! The `offset` of the client's last hello names the features that it supports, one bit each, and that of the final
 //! reply those of them that the server supports too. Earlier versions send zero there, and ignore what they receive.
+//!
+//! A client that encrypts with the certificates derived from the secret first sends a hello with tag 4 and no payload. TLS
+//! follows at once, and the handshake runs inside it.
 
 use crate::grant::{authenticate, verifies};
 use crate::{NAME_BYTES_MAX, Reader, WireError};
 
 /// Either side may compress what it sends; [`crate::Flags::COMPRESSED`] says from where on.
 pub const FEATURE_COMPRESSION: u64 = 1;
+/// Everything after the handshake travels in records with a [checksum](crate::ChecksummedHead). Not used under TLS.
+pub const FEATURE_CHECKSUMS: u64 = 2;
+/// This side can connect again with TLS when its cluster turns encryption on, and presents a grant for caches.
+pub const FEATURE_ENCRYPTION: u64 = 4;
+
+/// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
+pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";
+/// Asks a server for the connected peers that lack [`FEATURE_ENCRYPTION`]. The answer has a name on each line.
+pub const UNENCRYPTED_PEERS_TOPIC: u64 = 0x5745_4e00;
+
+/// The Ed25519 key of a `role` in the derived certificates for `name`.
+pub fn tls_seed(key: &[u8], role: &str, name: &str) -> [u8; 32] {
+    authenticate(key, format!("weft/1 tls {role} {name}").as_bytes())
+}
 
 /// The key for proofs, derived from the cluster's secret.
 pub fn hello_key(secret: &[u8]) -> [u8; 32] {
@@ -47,6 +64,8 @@ pub enum Hello {
     Server = 2,
     /// The client's proof.
     Proof = 3,
+    /// Before the others: TLS follows.
+    Encrypt = 4,
 }
 
 /// The client's opening.

@@ -8,6 +8,7 @@
 
 mod advert;
 mod cache_request;
+mod checksummed_record;
 mod code;
 mod compressed_record;
 mod control_message;
@@ -24,13 +25,18 @@ mod wire_error;
 
 pub use advert::{Advert, ExtentName};
 pub use cache_request::{
-    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, KEY_BYTES_MAX, KNOWS_EPOCHS, RESERVED_BLOCKS,
+    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CacheHead, CacheOperation,
+    KEY_BYTES_MAX, KNOWS_EPOCHS, RESERVED_BLOCKS,
 };
+pub use checksummed_record::ChecksummedHead;
 pub use code::{Code, Refusal};
 pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};
 pub use grant::{Grant, GrantError, Mode, Rights, cluster_of_secret, grant_key, http_token};
-pub use handshake::{ClientHello, ClientProof, FEATURE_COMPRESSION, Hello, ServerHello, hello_key, ipc_socket};
+pub use handshake::{
+    ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION, Hello,
+    ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
+};
 pub use header::{Flags, HEADER_BYTES, Header, Kind, MAGIC, VERSION};
 pub use item::{ITEM_BYTES, Item};
 pub use notification_size::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, NOTICE_PART_BYTES_MAX, check_notification};

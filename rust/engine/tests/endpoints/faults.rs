@@ -1,8 +1,8 @@
 //! Each frame between two endpoints in turn is lost, delayed, cut, truncated, duplicated or damaged. Every transfer
 //! must end by its deadline, completed ones must be correct, and afterwards everything must work as before.
 //!
-//! The network is a proxy that knows frames. It does not damage payloads: the protocol's checksum only covers the
-//! header, and payloads are protected by TCP, or by TLS.
+//! The network is a proxy that knows frames, so the endpoints send no checksummed records, as with earlier versions. With
+//! records, every such fault but a delay ends the connection; `protection.rs` of the transport tests that.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -122,7 +122,7 @@ fn meet(other: &Endpoint, address: SocketAddr, case: &str) -> Arc<Link> {
 /// buffer. Returns how many frames passed until the fault was over.
 fn life(fault: Fault, at: usize, bounced: bool) -> usize {
     let case = format!("{fault:?} at frame {at}{}", if bounced { ", bounced" } else { "" });
-    let (owner, other) = (endpoint("owner"), endpoint("other"));
+    let (owner, other) = (endpoint("owner"), endpoint_without_checksums("other"));
     if bounced {
         other.use_bounce_buffers(TcpxOptions { bounce_bytes: 64 << 10, order: Order::Shuffled(at as u64) });
     }
@@ -250,7 +250,7 @@ fn bounced_transfers_survive_frame_faults() {
 /// One run of two endpoints that send each other data, with a fault in the frames to the owner. Returns their number.
 fn exchange(fault: Fault, at: usize) -> usize {
     let case = format!("{fault:?} at frame {at}");
-    let (owner, other) = (endpoint("owner"), endpoint("other"));
+    let (owner, other) = (endpoint("owner"), endpoint_without_checksums("other"));
     let (address, count) = proxy(owner.address(), fault, at);
     let link = meet(&other, address, &case);
     // If the fault hit the greeting, the greeting was repeated.

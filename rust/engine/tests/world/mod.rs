@@ -75,6 +75,13 @@ pub fn endpoint_under_tls(name: &str, port: u16) -> Endpoint {
     endpoint_of(name, port, false, false, Some(Arc::new(tls.expect("they belong together"))))
 }
 
+/// An endpoint whose connections carry bare frames.
+pub fn endpoint_without_checksums(name: &str) -> Endpoint {
+    let config = config_of(name, 0, false, false, None);
+    let identity = config.identity.clone().with_checksums(false);
+    Endpoint::start(EndpointConfig { identity, ..config }).expect("a port is free")
+}
+
 /// An endpoint that keeps other messages for the test.
 pub fn endpoint_keeping_messages(name: &str) -> Endpoint {
     endpoint_of(name, 0, true, true, None)

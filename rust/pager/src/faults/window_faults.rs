@@ -243,6 +243,10 @@ impl Memory for WindowFaults {
         })
     }
 
+    fn may_read_around(&mut self) -> bool {
+        self.target.prefetcher().may_read_around()
+    }
+
     fn run_at(&mut self, page: u64) -> u32 {
         self.target.run_at(page)
     }

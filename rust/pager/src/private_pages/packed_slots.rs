@@ -3,13 +3,16 @@
 //! A lender knows nothing of this: it stores 4 KiB as for any page. Only the process that wrote a slot reads it.
 //!
 //! ```text
-//! page << 16 | length  u64   that many bytes of LZ4   page << 16 | length  u64   ...   zeros
+//! page << 16 | length  u64   checksum u32   that many bytes of LZ4   page << 16 | length  u64   ...   zeros
 //! ```
+//!
+//! LZ4 has no checksum of its own. This one also covers the page's number, and the time in the lender's memory.
 
 use crate::compressed::codec::decompress;
+use crate::page_hash::checksum;
 use crate::page_source::PAGE;
 
-const HEADER_BYTES: usize = size_of::<u64>();
+const HEADER_BYTES: usize = size_of::<u64>() + size_of::<u32>();
 const LENGTH_BITS: u32 = 16;
 
 /// Compressed pages, in order, packed into as many slots as they need.
@@ -34,7 +37,8 @@ impl Packed {
         }
         let start = self.bytes.len() - PAGE + self.used;
         let (header, content) = self.bytes[start..start + len].split_at_mut(HEADER_BYTES);
-        header.copy_from_slice(&(page << LENGTH_BITS | compressed.len() as u64).to_le_bytes());
+        header[..8].copy_from_slice(&(page << LENGTH_BITS | compressed.len() as u64).to_le_bytes());
+        header[8..].copy_from_slice(&checksum_of(page, compressed));
         content.copy_from_slice(compressed);
         self.used += len;
         self.pages.push(page);
@@ -63,16 +67,23 @@ impl Packed {
 /// Decompresses `page` out of the content of a slot. Returns `false` if it is not there, or is damaged.
 #[must_use]
 pub(crate) fn unpack(mut slot: &[u8], page: u64, into: &mut [u8]) -> bool {
-    while let Some((header, rest)) = slot.split_first_chunk() {
+    while let Some((header, rest)) = slot.split_first_chunk::<HEADER_BYTES>() {
+        let (header, sum) = header.split_first_chunk().expect("the checksum follows");
         let header = u64::from_le_bytes(*header);
         let len = (header & ((1 << LENGTH_BITS) - 1)) as usize;
         match rest.split_at_checked(len).filter(|_| len > 0) {
-            Some((compressed, _)) if header >> LENGTH_BITS == page => return decompress(compressed, into),
+            Some((compressed, _)) if header >> LENGTH_BITS == page => {
+                return sum == checksum_of(page, compressed) && decompress(compressed, into);
+            }
             Some((_, rest)) => slot = rest,
             None => break,
         }
     }
     false
+}
+
+fn checksum_of(page: u64, compressed: &[u8]) -> [u8; 4] {
+    ((checksum(compressed) ^ page) as u32).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -96,6 +107,16 @@ mod tests {
                     prop_assert!(!members.contains(&page) || into[..] == content(*len));
                 }
             }
+        }
+
+        #[test]
+        fn changed_byte_never_gives_other_content(at in any::<prop::sample::Index>(), change in 1u8..) {
+            let content: Vec<_> = (0..PAGE).map(|at| (at % 251) as u8).collect();
+            let mut packed = Packed::default();
+            packed.push(7, &lz4::block::compress(&content, None, false).expect("a page"));
+            let mut slot = packed.bytes().to_vec();
+            slot[at.index(packed.used)] ^= change;
+            prop_assert!((0..300).all(|page| !unpack(&slot, page, &mut [0; PAGE])));
         }
 
         #[test]

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
-    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, Header, KNOWS_EPOCHS, Kind, PAYLOAD_BYTES_MAX,
-    RESERVED_BLOCKS, WireError,
+    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CacheHead, CacheOperation, Grant,
+    Header, KNOWS_EPOCHS, Kind, Mode, PAYLOAD_BYTES_MAX, RESERVED_BLOCKS, Rights, WireError,
 };
 
-use crate::{Lane, Reply, Request, TcpLane, TransportError, parts, question};
+use crate::{Identity, Lane, Reply, Request, TcpLane, TransportError, ask, parts, question};
 
 /// Most keys of one look-up. With the longest keys, that is about half of the largest message.
 const KEYS_ASKED_MAX: usize = 8192;
@@ -40,15 +40,19 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Learns whether the lender takes requests with an epoch.
-    pub fn probe(&mut self) -> Result<(), TransportError> {
+    /// Learns whether the lender takes requests with an epoch, and presents a grant if it wants one.
+    pub fn probe(&mut self, identity: &Identity) -> Result<(), TransportError> {
         let mut counts = [0; 8 * 7];
         let into = [Span::of(&mut counts)];
         // The cache with id 0 is never retired.
         let head = std::mem::take(&mut self.head);
         let reply = self.ask(CacheOperation::Count, &[], &into)?;
         (self.head, self.knows_epochs) = (head, reply.header.tag & KNOWS_EPOCHS != 0);
-        self.receive(reply, &into)
+        self.receive(reply, &into)?;
+        if reply.header.tag & CHECKS_GRANTS != 0 {
+            ask(self.lane, CACHE_GRANT_TOPIC, Span::of_const(&grant_of(identity)), 0, self.deadline)?;
+        }
+        Ok(())
     }
 
     pub fn counts(&mut self) -> Result<Vec<u64>, TransportError> {
@@ -155,6 +159,20 @@ impl Call<'_> {
         self.deadline += Duration::from_secs_f64(SLOWER_MAX * self.moved_bytes as f64 / self.bytes_per_s);
         (spans, self.moved_bytes)
     }
+}
+
+/// A grant for the caches. Their clients have the secret and sign it themselves, so it needs no expiry.
+fn grant_of(identity: &Identity) -> Vec<u8> {
+    let grant = Grant {
+        cluster_id: identity.cluster_id,
+        region_id: CACHES_GRANTED.to_owned(),
+        generation: 0,
+        mode: Mode::Shared,
+        rights: Rights::READ_WRITE,
+        holder: identity.name.clone(),
+        expires_at_ms: u64::MAX,
+    };
+    grant.mint(&identity.grant_key)
 }
 
 /// The last blocks that fit one frame, and at least one. A lender keeps them in place until all have moved.

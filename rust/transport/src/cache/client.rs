@@ -314,7 +314,7 @@ impl CacheClient {
             let (knows_epochs, deadline) = (known == Some(true), began + patience);
             let mut call = Call { lane: &mut lane, head, knows_epochs, deadline, bytes_per_s, moved_bytes: 0 };
             if known.is_none() {
-                call.probe()?;
+                call.probe(&self.identity)?;
             }
             let (result, moved_bytes, knows_epochs) = (request(&mut call)?, call.moved_bytes, call.knows_epochs);
             Ok((result, moved_bytes, (lane, knows_epochs)))

@@ -13,8 +13,8 @@ use weft_sys::clock;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::socket::Wait;
 use weft_wire::{
-    BLOCKS_MOVED_MAX, BlockName, CacheHead, CacheOperation, Code, Header, KNOWS_EPOCHS, Kind, PAYLOAD_BYTES_MAX,
-    Refusal,
+    BLOCKS_MOVED_MAX, BlockName, CHECKS_GRANTS, CacheHead, CacheOperation, Code, Header, KNOWS_EPOCHS, Kind,
+    PAYLOAD_BYTES_MAX, Refusal,
 };
 
 use super::index::{Caches, Reserved};
@@ -55,12 +55,15 @@ impl CacheSession {
     pub fn answer(
         &mut self,
         caches: &Arc<Caches>,
-        operation: CacheOperation,
-        has_epoch: bool,
+        (operation, has_epoch): (CacheOperation, bool),
+        is_granted: bool,
         request: u64,
         payload: &[u8],
     ) -> Result<Answer, Refusal> {
         let (head, names) = CacheHead::decode(payload, has_epoch)?;
+        if !is_granted && (operation, head) != (CacheOperation::Count, CacheHead::default()) {
+            return Err(Refusal::new(Code::GrantForged, "caches need a grant, which takes the cluster's secret"));
+        }
         if operation != CacheOperation::More || self.found.is_empty() {
             *self = Self::default();
             caches.admit(head)?;
@@ -82,7 +85,7 @@ impl CacheSession {
             CacheOperation::Count => {
                 let counts = caches.counts().remove(&head.cache).unwrap_or_default();
                 body.extend(counts.to_array().into_iter().flat_map(u64::to_le_bytes));
-                reply.tag = KNOWS_EPOCHS;
+                reply.tag = KNOWS_EPOCHS | CHECKS_GRANTS;
             }
             CacheOperation::Retire => caches.retire(head.cache),
             CacheOperation::Reserve | CacheOperation::Replace => {

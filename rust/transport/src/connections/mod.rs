@@ -3,13 +3,15 @@
 //! ```text
 //! peer                reconnects, remembers opened grants      fast_path: a faster way beside TCP
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
-//! nonblocking_tcp     frames and replies; pending_requests     tls, tcpx: other ways to move the bytes
+//! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes; tcpx
 //! tcp_connect,
 //! tcp_answers         the socket                               compression: fewer bytes on slow links
 //! ```
 
 pub(crate) mod batch;
+pub(crate) mod checksummed_stream;
 pub(crate) mod compression;
+pub(crate) mod damage;
 pub(crate) mod fast_path;
 pub(crate) mod lane;
 pub(crate) mod nonblocking_lane;

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 use weft_sys::memory::Span;
@@ -14,10 +15,11 @@ use weft_sys::socket::{self, Wait};
 use weft_wire::{Flags, HEADER_BYTES, Header, Kind, WireError};
 
 use crate::connections::compression::LinkWatch;
+use crate::connections::damage;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::stream::Stream;
-use crate::{PeerIdentity, TransportError};
+use crate::{Encryption, PeerIdentity, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 
 /// Most bytes one turn moves in each direction, because other lanes of the same driver wait meanwhile.
@@ -52,6 +54,8 @@ pub struct TcpConnection<R: Receiver> {
     compression_agreed: bool,
     /// Decides when to compress requests; `None` if that is settled.
     watch: Option<LinkWatch>,
+    /// Set on a connection in clear text, which sends nothing more once this requires encryption.
+    pub(crate) unless_encrypted: Option<Arc<Encryption>>,
     open: bool,
 }
 
@@ -60,7 +64,17 @@ impl<R: Receiver> TcpConnection<R> {
     pub(crate) fn before_handshake(stream: Stream, label: &str, receiver: R) -> Self {
         let peer = PeerIdentity { name: label.to_owned(), incarnation: 0 };
         let requests = PendingRequests::default();
-        Self { stream, peer, requests, body: None, receiver, compression_agreed: false, watch: None, open: true }
+        Self {
+            stream,
+            peer,
+            requests,
+            body: None,
+            receiver,
+            compression_agreed: false,
+            watch: None,
+            unless_encrypted: None,
+            open: true,
+        }
     }
 
     /// Both sides may compress what they send from now on.
@@ -84,11 +98,30 @@ impl<R: Receiver> TcpConnection<R> {
         let (stream, requests) =
             (std::mem::replace(&mut self.stream, Stream::Gone), std::mem::take(&mut self.requests));
         let (peer, compression_agreed, watch) = (self.peer.clone(), self.compression_agreed, self.watch.take());
-        TcpConnection { stream, peer, requests, body: None, receiver, compression_agreed, watch, open: true }
+        TcpConnection {
+            stream,
+            peer,
+            requests,
+            body: None,
+            receiver,
+            compression_agreed,
+            watch,
+            unless_encrypted: self.unless_encrypted.take(),
+            open: true,
+        }
+    }
+
+    fn must_reconnect(&self) -> bool {
+        self.unless_encrypted.as_ref().is_some_and(|encryption| encryption.is_required())
     }
 
     fn send(&mut self, budget: &mut usize, wait: Wait) -> Result<bool, TransportError> {
         let sent = if self.requests.is_unsent() {
+            if self.must_reconnect() {
+                return Err(
+                    self.disconnected("sending", Some(io::Error::other("the cluster has turned encryption on")))
+                );
+            }
             let stream = &mut self.stream;
             self.requests.send((*budget).max(1), |spans| stream.send(spans, wait))
         } else if self.stream.is_unflushed() {
@@ -127,6 +160,7 @@ impl<R: Receiver> TcpConnection<R> {
 
     pub(crate) fn disconnected(&mut self, doing: &'static str, cause: Option<io::Error>) -> TransportError {
         self.close();
+        cause.iter().for_each(|cause| damage::note(&self.peer.name, cause));
         TransportError::broken_by(self.peer.name.clone(), doing, cause)
     }
 
@@ -178,7 +212,7 @@ impl<R: Receiver> Driven for TcpConnection<R> {
     }
 
     fn try_read_now(&mut self, id: u64, handle: u64, offset: u64, into: Span) -> bool {
-        if !self.open || self.requests.outstanding() > 0 || self.is_unsent() {
+        if !self.open || self.requests.outstanding() > 0 || self.is_unsent() || self.must_reconnect() {
             return false;
         }
         let header = Header { handle, offset, length: into.len() as u64, ..Header::new(Kind::Read, 0) };

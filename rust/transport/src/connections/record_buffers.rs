@@ -1,7 +1,11 @@
-//! Buffers for records, of TLS or compressed: the caller's memory, read and filled in order, and records that the kernel
+//! Buffers for records, of TLS, checksummed or compressed: the caller's memory, read and filled in order, and records that the kernel
 //! had no room for.
 
+use std::io;
+use std::net::TcpStream;
+
 use weft_sys::memory::Span;
+use weft_sys::socket::{self, Wait};
 
 /// Records on their way to the kernel.
 #[derive(Default)]
@@ -25,6 +29,15 @@ impl Output {
         if self.is_empty() {
             (self.start, self.end) = (0, 0);
         }
+    }
+
+    /// Gives the waiting bytes to the kernel, in one call. Fails with `WouldBlock` if some of them are left.
+    pub fn flush(&mut self, socket: &TcpStream, wait: Wait) -> io::Result<()> {
+        if !self.is_empty() {
+            let sent = socket::send(socket, &[Span::of_const(self.waiting())], wait)?;
+            self.sent(sent);
+        }
+        if self.is_empty() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
     /// Lets `write` append after the waiting bytes; it returns how much it wrote, or how much room it needs. Returns
@@ -59,17 +72,24 @@ pub(crate) struct Room<'a> {
     offset: usize,
     /// Bytes stored so far.
     pub filled: usize,
+    /// Why no more can be stored.
+    fault: Option<io::Error>,
 }
 
 impl<'a> Room<'a> {
     pub fn new(spans: &'a [Span]) -> Self {
-        let mut room = Self { spans, index: 0, offset: 0, filled: 0 };
+        let mut room = Self { spans, index: 0, offset: 0, filled: 0, fault: None };
         room.skip_full();
         room
     }
 
     pub fn is_full(&self) -> bool {
-        self.index == self.spans.len()
+        self.index == self.spans.len() || self.fault.is_some()
+    }
+
+    /// Fails if some of the memory could not be written.
+    pub fn check(&mut self) -> io::Result<()> {
+        self.fault.take().map_or(Ok(()), Err)
     }
 
     fn skip_full(&mut self) {
@@ -85,7 +105,11 @@ impl<'a> Room<'a> {
         while done < bytes.len() && !self.is_full() {
             let span = self.spans[self.index];
             let length = (span.len() - self.offset).min(bytes.len() - done);
-            span.part(self.offset, length).expect("within the span").copy_from(&bytes[done..done + length]);
+            let target = span.part(self.offset, length).expect("within the span");
+            if let Err(fault) = target.try_copy_from(&bytes[done..done + length]) {
+                self.fault = Some(fault);
+                break;
+            }
             self.offset += length;
             done += length;
             self.skip_full();
@@ -107,13 +131,13 @@ impl<'a> Source<'a> {
         Self { spans, index: 0, offset: 0 }
     }
 
-    /// Copies the next bytes into `stage`; returns how many.
-    pub fn take(&mut self, stage: &mut [u8]) -> usize {
+    /// Copies the next bytes into `stage`; returns how many. Fails if they cannot be read.
+    pub fn take(&mut self, stage: &mut [u8]) -> io::Result<usize> {
         let mut done = 0;
         while done < stage.len() && self.index < self.spans.len() {
             let span = self.spans[self.index];
             let length = (span.len() - self.offset).min(stage.len() - done);
-            span.part(self.offset, length).expect("within the span").copy_to(&mut stage[done..done + length]);
+            span.part(self.offset, length).expect("within the span").try_copy_to(&mut stage[done..done + length])?;
             self.offset += length;
             done += length;
             if self.offset == span.len() {
@@ -121,6 +145,6 @@ impl<'a> Source<'a> {
                 self.offset = 0;
             }
         }
-        done
+        Ok(done)
     }
 }

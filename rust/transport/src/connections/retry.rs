@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 
-use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
+use crate::transport_error::{BAD_FRAME, GRANT_EXPIRED, UNREACHABLE};
 
 /// First pause between two attempts; each next one is twice as long.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
@@ -47,8 +47,23 @@ impl Retry {
             GRANT_EXPIRED => self.deadline.min(self.started + RENEWAL_MAX),
             _ => self.deadline,
         };
-        let pause = self.pause;
+        // A peer whose reply was corrupted does answer, so waiting longer would only use up the deadline.
+        let pause = if code == BAD_FRAME { PAUSE_FIRST } else { self.pause };
         self.pause = (pause * 2).min(PAUSE_MAX);
         (clock::now() + pause < end).then_some(pause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_corrupted_replies_are_retried_without_back_off() {
+        let tenth_pause = |code| {
+            let mut retry = Retry::until(clock::now() + Duration::from_secs(600));
+            (0..10).map(|_| retry.next_pause(code)).last().flatten()
+        };
+        assert_eq!([BAD_FRAME, "disconnected"].map(tenth_pause), [PAUSE_FIRST, PAUSE_MAX].map(Some));
     }
 }

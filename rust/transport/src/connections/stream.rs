@@ -1,4 +1,4 @@
-//! A connection that is plain, under TLS, or compressed above either. Everything above sees only bytes.
+//! A connection that is plain, checksummed or under TLS, and may be compressed above that. Everything above sees only bytes.
 
 use std::io;
 use std::net::{Shutdown, TcpStream};
@@ -8,15 +8,18 @@ use std::time::Instant;
 use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
 
-use crate::TransportError;
+use crate::connections::checksummed_stream::ChecksummedStream;
 use crate::connections::compression::{CompressedStream, LinkWatch};
 use crate::connections::tls::verify::covers;
-use crate::connections::tls::{CertificateFault, Tls, TlsFault, TlsStream};
+use crate::connections::tls::{CertificateFault, Encryption, Tls, TlsFault, TlsStream};
+use crate::{Identity, TransportError};
 
 /// A connection. The choice costs one comparison per system call, and plain bytes are passed on unchanged.
 pub(crate) enum Stream {
     /// Without TLS.
     Plain(TcpStream),
+    /// Without TLS, in records with a checksum.
+    Checksummed(Box<ChecksummedStream>),
     /// Under TLS.
     Tls(Box<TlsStream>),
     /// Compressed in at least one direction.
@@ -26,20 +29,22 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// The client's end of a new connection.
+    /// The client's end of a new connection. Certificate files come before derived certificates.
     ///
     /// # Errors
     /// As [`TlsStream::connect`].
     pub fn connect(
         socket: TcpStream,
-        tls: Option<&Tls>,
+        identity: &Identity,
+        encrypts: bool,
         label: &str,
         deadline: Instant,
     ) -> Result<Self, TransportError> {
-        Ok(match tls {
-            None => Self::Plain(socket),
-            Some(tls) => Self::Tls(Box::new(TlsStream::connect(socket, tls, label, deadline)?)),
-        })
+        Ok(Self::Tls(Box::new(match &identity.tls {
+            Some(tls) => TlsStream::connect(socket, tls, label, deadline)?,
+            None if encrypts => TlsStream::connect_derived(socket, &identity.encryption, label, deadline)?,
+            None => return Ok(Self::Plain(socket)),
+        })))
     }
 
     /// The server's end of a connection that was just accepted.
@@ -53,6 +58,50 @@ impl Stream {
         })
     }
 
+    /// Continues an accepted plain connection under TLS, of which `arrived` was received already.
+    pub fn accept_encryption(&mut self, encryption: &Encryption, arrived: &[u8]) {
+        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_plain(), encryption, arrived)));
+    }
+
+    /// Continues a plain connection in records with a checksum.
+    pub fn add_checksums(&mut self) {
+        *self = Self::Checksummed(Box::new(ChecksummedStream::new(self.take_plain())));
+    }
+
+    fn take_plain(&mut self) -> TcpStream {
+        match std::mem::replace(self, Self::Gone) {
+            Self::Plain(socket) => socket,
+            other => unreachable!("only a plain connection is converted, not {other:?}"),
+        }
+    }
+
+    /// Whether it is under TLS.
+    pub fn is_encrypted(&self) -> bool {
+        match self {
+            Self::Compressed(compressed) => compressed.inner.is_encrypted(),
+            other => matches!(other, Self::Tls(_)),
+        }
+    }
+
+    /// Whether a receive that did not fill its memory has left nothing behind, so that the socket announces what follows.
+    pub fn is_drained(&self) -> bool {
+        match self {
+            Self::Plain(_) | Self::Gone => true,
+            Self::Checksummed(checksummed) => checksummed.is_drained(),
+            Self::Tls(tls) => tls.is_drained(),
+            Self::Compressed(compressed) => !compressed.receives_records() && compressed.inner.is_drained(),
+        }
+    }
+
+    /// The records that arrive, if their content may be used in place.
+    pub fn checksummed(&mut self) -> Option<&mut ChecksummedStream> {
+        match self {
+            Self::Checksummed(checksummed) => Some(checksummed),
+            Self::Compressed(compressed) if !compressed.receives_records() => compressed.inner.checksummed(),
+            _ => None,
+        }
+    }
+
     /// Receives into `spans`, in order. Zero means that the peer closed.
     ///
     /// # Errors
@@ -61,6 +110,7 @@ impl Stream {
     pub fn receive(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
         match self {
             Self::Plain(socket) => socket::receive(&*socket, spans, wait),
+            Self::Checksummed(checksummed) => checksummed.receive(spans, wait),
             Self::Tls(tls) => tls.receive(spans, wait),
             Self::Compressed(compressed) => compressed.receive(spans, wait),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
@@ -75,6 +125,7 @@ impl Stream {
     pub fn send(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
         match self {
             Self::Plain(socket) => socket::send(&*socket, spans, wait),
+            Self::Checksummed(checksummed) => checksummed.send(spans, wait),
             Self::Tls(tls) => tls.send(spans, wait),
             Self::Compressed(compressed) => compressed.send(spans, wait),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
@@ -86,6 +137,7 @@ impl Stream {
     pub fn is_unflushed(&self) -> bool {
         match self {
             Self::Plain(_) | Self::Gone => false,
+            Self::Checksummed(checksummed) => checksummed.is_unflushed(),
             Self::Tls(tls) => tls.is_unflushed(),
             Self::Compressed(compressed) => compressed.is_unflushed(),
         }
@@ -97,6 +149,7 @@ impl Stream {
     /// As [`TlsStream::flush`].
     pub fn flush(&mut self, wait: Wait) -> io::Result<()> {
         match self {
+            Self::Checksummed(checksummed) => checksummed.flush(wait),
             Self::Tls(tls) => tls.flush(wait),
             Self::Compressed(compressed) => compressed.flush(wait),
             Self::Plain(_) | Self::Gone => Ok(()),
@@ -108,7 +161,7 @@ impl Stream {
         match self {
             Self::Plain(socket) => Some(socket),
             Self::Compressed(compressed) if !compressed.receives_records() => compressed.inner.plain(),
-            Self::Tls(_) | Self::Compressed(_) | Self::Gone => None,
+            Self::Checksummed(_) | Self::Tls(_) | Self::Compressed(_) | Self::Gone => None,
         }
     }
 
@@ -164,25 +217,19 @@ impl Stream {
         match self {
             Self::Tls(tls) => tls.send_close_alert(),
             Self::Compressed(compressed) => return compressed.inner.shutdown(how),
-            Self::Plain(_) | Self::Gone => {}
+            Self::Plain(_) | Self::Checksummed(_) | Self::Gone => {}
         }
         self.socket()?.shutdown(how)
     }
 
-    /// Checks that the peer may use `name`. On a plain connection any peer may, because the secret is the only proof.
+    /// Checks that the peer may use `name`. Without certificate files any peer may, because the secret is the only proof.
     ///
     /// # Errors
     /// The peer's certificate is for another name.
     pub fn check_name(&self, name: &str) -> Result<(), TlsFault> {
-        match self {
-            Self::Tls(tls) if !covers(tls.peer_names(), name) => {
-                Err(TlsFault::TheirCertificate(CertificateFault::WrongName {
-                    claimed: name.to_owned(),
-                    held: tls.peer_names().to_vec(),
-                }))
-            }
-            _ => Ok(()),
-        }
+        let held = if let Self::Tls(tls) = self { tls.peer_names() } else { None };
+        let Some(held) = held.filter(|held| !covers(held, name)) else { return Ok(()) };
+        Err(TlsFault::TheirCertificate(CertificateFault::WrongName { claimed: name.to_owned(), held: held.to_vec() }))
     }
 
     /// Turns a connection into a plain one after its peer began without TLS; returns what the peer has sent.
@@ -203,6 +250,7 @@ impl Stream {
     fn socket(&self) -> io::Result<&TcpStream> {
         match self {
             Self::Plain(socket) => Ok(socket),
+            Self::Checksummed(checksummed) => Ok(checksummed.socket()),
             Self::Tls(tls) => Ok(tls.socket()),
             Self::Compressed(compressed) => compressed.inner.socket(),
             Self::Gone => Err(io::ErrorKind::NotConnected.into()),
@@ -214,6 +262,7 @@ impl std::fmt::Debug for Stream {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Plain(_) => "Plain",
+            Self::Checksummed(_) => "Checksummed",
             Self::Tls(_) => "Tls",
             Self::Compressed(_) => "Compressed",
             Self::Gone => "Gone",
@@ -225,6 +274,7 @@ impl AsFd for Stream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Plain(socket) => socket.as_fd(),
+            Self::Checksummed(checksummed) => checksummed.socket().as_fd(),
             Self::Tls(tls) => tls.socket().as_fd(),
             Self::Compressed(compressed) => compressed.inner.as_fd(),
             Self::Gone => unreachable!("what was handed on is not asked"),

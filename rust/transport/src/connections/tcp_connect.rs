@@ -2,13 +2,18 @@
 //! the secret.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
 use weft_sys::socket::{self, Options};
-use weft_wire::{ClientHello, ClientProof, FEATURE_COMPRESSION, Header, Hello, Kind, ServerHello, WireError};
+use weft_wire::{
+    ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION,
+    Header, Hello, Kind, ServerHello, WireError,
+};
 
 use crate::connections::compression::LinkWatch;
+use crate::connections::damage;
 use crate::connections::stream::Stream;
 use crate::connections::tcp_answers::InputBuffer;
 use crate::connections::waiting_for_answers::BlockingLane;
@@ -62,10 +67,29 @@ impl TcpLane {
         options: &ConnectOptions,
     ) -> Result<Self, TransportError> {
         let deadline = clock::now() + options.timeout;
+        let is_required = identity.encryption.is_required();
+        match Self::connect_once(address, label, identity, options, is_required) {
+            Err(TransportError::Refused { code: Code::TlsMismatch, detail, .. })
+                if !is_required && detail.starts_with(ENCRYPTION_REQUIRED) =>
+            {
+                Self::connect_once(address, label, identity, &options.until(deadline, label)?, true)
+            }
+            connected => connected,
+        }
+    }
+
+    fn connect_once(
+        address: SocketAddr,
+        label: &str,
+        identity: &Identity,
+        options: &ConnectOptions,
+        encrypts: bool,
+    ) -> Result<Self, TransportError> {
+        let deadline = clock::now() + options.timeout;
         let unreachable = |cause| TransportError::Unreachable { peer: label.to_owned(), cause };
         let stream = socket::connect(address, &options.socket, options.timeout).map_err(unreachable)?;
         socket::set_waits(&stream, SLEEP_SLICE).map_err(unreachable)?;
-        let stream = Stream::connect(stream, identity.tls.as_deref(), label, deadline)?;
+        let stream = Stream::connect(stream, identity, encrypts, label, deadline)?;
         let mut lane = Self::over(
             TcpDriven::before_handshake(stream, label, InputBuffer::new()),
             Spin::new(options.spin).that_takes_turns(),
@@ -84,14 +108,14 @@ impl TcpLane {
             incarnation: identity.incarnation,
             name: identity.name.clone(),
         };
-        let (head, payload) = self.send_hello(Hello::Client, &hello.encode(), 0, deadline)?;
+        let (head, payload) = self.call(hello_header(Hello::Client), &hello.encode(), deadline)?;
         if head.kind != Kind::Hello || head.tag != Hello::Server as u64 {
             return Err(self.garbage(WireError::Payload("the answer to a hello is not a hello")));
         }
         let server = ServerHello::decode(&payload).map_err(|cause| self.garbage(cause))?;
         if !server.verifies(&identity.hello_key, &hello) {
             // The server counts a wrong proof as a refused peer; an empty one tells it why this side disconnects.
-            let _ = self.send_hello(Hello::Proof, &[0; 32], 0, deadline);
+            let _ = self.call(hello_header(Hello::Proof), &[0; 32], deadline);
             self.close();
             return Err(TransportError::WrongSecret { peer: server.name });
         }
@@ -100,28 +124,33 @@ impl TcpLane {
         }
         let proof = ClientProof::prove(&identity.hello_key, &hello, &server);
         let watch = LinkWatch::new(&self.connection.stream, identity.compression);
-        let features = if watch.is_some() { FEATURE_COMPRESSION } else { 0 };
-        let (head, _) = self.send_hello(Hello::Proof, &proof.proof, features, deadline)?;
+        let is_plain = !self.connection.stream.is_encrypted();
+        let features = FEATURE_ENCRYPTION
+            | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
+            | if is_plain && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };
+        let last =
+            Header { offset: features, handle: damage::take_unreported(&server.name), ..hello_header(Hello::Proof) };
+        let (head, _) = self.call(last, &proof.proof, deadline)?;
         if head.kind != Kind::Reply {
             return Err(self.garbage(WireError::Payload("the answer to a proof is not a reply")));
         }
         self.connection.peer = PeerIdentity { name: server.name, incarnation: server.incarnation };
-        if head.offset & features != 0 {
+        let agreed = head.offset & features;
+        if agreed & FEATURE_CHECKSUMS != 0 {
+            self.connection.stream.add_checksums();
+        }
+        if agreed & FEATURE_COMPRESSION != 0 {
             self.connection.agree_on_compression(watch);
+        }
+        if is_plain {
+            self.connection.unless_encrypted = Some(Arc::clone(&identity.encryption));
         }
         Ok(())
     }
+}
 
-    fn send_hello(
-        &mut self,
-        hello: Hello,
-        payload: &[u8],
-        features: u64,
-        deadline: Instant,
-    ) -> Result<(Header, Vec<u8>), TransportError> {
-        let header = Header { tag: hello as u64, offset: features, ..Header::new(Kind::Hello, 0) };
-        self.call(header, payload, deadline)
-    }
+fn hello_header(hello: Hello) -> Header {
+    Header { tag: hello as u64, ..Header::new(Kind::Hello, 0) }
 }
 
 impl TcpDriven {

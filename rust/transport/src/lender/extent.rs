@@ -246,14 +246,41 @@ impl Extent {
         Storing { _in_place, turn: self.is_incomplete().then(|| self.copying.storing.lock_unpoisoned()) }
     }
 
-    /// Stores bytes of a writer that are all in one page. Call it inside the gate, for a range that was checked.
-    pub(crate) fn store(&self, offset: u64, bytes: &[u8]) {
+    /// Stores bytes of a writer; while it is incomplete, of one page only. Call it inside the gate, for a range that was
+    /// checked. Fails if its memory cannot be written.
+    pub(crate) fn store(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let range = Range { offset, length: bytes.len() as u64 };
         let mut storing = self.storing();
         if storing.turn.as_mut().is_none_or(|partial| partial.admit(offset, bytes.len(), self.is_zero(range))) {
             self.mark_written(range);
-            self.part(range).expect("the ranges were checked before the write was accepted").copy_from(bytes);
+            let target = self.part(range).expect("the ranges were checked before the write was accepted");
+            if bytes.len() > PAGE_BYTES {
+                self.back(range);
+            }
+            self.change(range, || target.try_copy_from(bytes))?;
         }
+        Ok(())
+    }
+
+    /// Lets `store` change a range; see [`LentMemory::change`].
+    pub(crate) fn change<T>(&self, range: Range, store: impl FnOnce() -> T) -> T {
+        match self.lent_memory() {
+            Some(memory) => memory.change(range.offset as usize, range.length as usize, store),
+            None => store(),
+        }
+    }
+
+    /// Checks what has spilled of a valid range.
+    ///
+    /// # Errors
+    /// `ExtentLost` if the disk has corrupted it.
+    pub(crate) fn verify(&self, range: Range) -> Result<(), Refusal> {
+        if self.lent_memory().is_none_or(|memory| memory.verify(range.offset as usize, range.length as usize)) {
+            return Ok(());
+        }
+        let (index, region) = (self.index, &self.region_id);
+        let detail = format!("the lender's disk has corrupted spilled pages of extent {index} of region {region}");
+        Err(Refusal::new(Code::ExtentLost, detail))
     }
 
     /// Backs a range that a system call is about to write; see [`LentMemory::back`].
@@ -307,12 +334,13 @@ impl Extent {
             let mut partial = self.copying.storing.lock_unpoisoned();
             if let Some(unwritten) = partial.fill(page) {
                 let mut merged = [0; PAGE_BYTES];
+                self.verify(range_of(page))?;
                 target.copy_to(&mut merged);
                 unwritten.for_each(|byte| merged[byte] = bytes[byte]);
-                target.copy_from(&merged);
+                self.change(range_of(page), || target.copy_from(&merged));
             } else if self.page(page) == PageState::Zero && bytes.iter().any(|byte| *byte != 0) {
-                target.copy_from(bytes);
-                self.mark_written(Range { offset: page * PAGE_BYTES as u64, length: PAGE_BYTES as u64 });
+                self.change(range_of(page), || target.copy_from(bytes));
+                self.mark_written(range_of(page));
             }
         }
         Ok(())
@@ -325,6 +353,7 @@ impl Extent {
     pub fn digest(&self, stripe: u32) -> Result<u64, Refusal> {
         let offset = u64::from(stripe) * STRIPE_BYTES;
         let span = self.part(Range { offset, length: STRIPE_BYTES })?;
+        self.verify(Range { offset, length: STRIPE_BYTES })?;
         let (mut digest, mut bytes) = (0_u64, [0; PAGE_BYTES]);
         for index in 0..span.len() / PAGE_BYTES {
             if self.page(offset / PAGE_BYTES as u64 + index as u64) == PageState::Present {
@@ -462,18 +491,23 @@ impl Extent {
     }
 }
 
+fn range_of(page: u64) -> Range {
+    Range { offset: page * PAGE_BYTES as u64, length: PAGE_BYTES as u64 }
+}
+
 impl Content for Extent {
     fn pages(&self) -> u64 {
         self.size_bytes() / PAGE_BYTES as u64
     }
 
-    fn page(&self, page: u64) -> Span {
-        let start = usize::try_from(page).expect("a page index fits") * PAGE_BYTES;
-        self.span().part(start, PAGE_BYTES).expect("inside the extent")
+    fn read_page(&self, page: u64, into: &mut [u8; PAGE_BYTES]) -> Result<(), Refusal> {
+        self.verify(range_of(page))?;
+        self.part(range_of(page)).map(|span| span.copy_to(into))
     }
 
-    fn storing(&self) -> Option<RwLockReadGuard<'_, ()>> {
-        self.lent_memory().map(LentMemory::storing)
+    fn write_page(&self, page: u64, bytes: &[u8; PAGE_BYTES]) {
+        let _in_place = self.lent_memory().map(LentMemory::storing);
+        self.change(range_of(page), || self.part(range_of(page)).expect("inside the extent").copy_from(bytes));
     }
 
     fn is_empty(&self) -> bool {

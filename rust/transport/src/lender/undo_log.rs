@@ -10,13 +10,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, RwLockReadGuard};
+use std::sync::Arc;
 
-use weft_sys::memory::{PAGE_BYTES, Span};
+use weft_sys::memory::PAGE_BYTES;
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
 use crate::lender::undo_log_file::{Kept, UndoLogFile};
-use crate::zero;
 
 /// Pages in a stripe.
 const STRIPE_PAGES: u64 = STRIPE_BYTES / PAGE_BYTES as u64;
@@ -25,10 +24,10 @@ const STRIPE_PAGES: u64 = STRIPE_BYTES / PAGE_BYTES as u64;
 pub(crate) trait Content {
     /// The size in pages.
     fn pages(&self) -> u64;
-    /// The memory of one page.
-    fn page(&self, page: u64) -> Span;
-    /// Keeps pages from moving to or from the disk, while bytes are stored.
-    fn storing(&self) -> Option<RwLockReadGuard<'_, ()>>;
+    /// Copies one page. Fails if the disk has corrupted it.
+    fn read_page(&self, page: u64, into: &mut [u8; PAGE_BYTES]) -> Result<(), Refusal>;
+    /// Overwrites one page.
+    fn write_page(&self, page: u64, bytes: &[u8; PAGE_BYTES]);
     /// Whether no page was ever written.
     fn is_empty(&self) -> bool;
     /// Whether the page was ever written.
@@ -82,7 +81,7 @@ impl UndoLog {
         let (mut kept, mut bytes) = (Stripe::default(), Vec::new());
         let mut page_bytes = [0; PAGE_BYTES];
         for page in (first..end).filter(|page| content.is_written(*page)) {
-            content.page(page).copy_to(&mut page_bytes);
+            content.read_page(page, &mut page_bytes)?;
             // Pages of zeros need no copy: `restore` empties every page that has none.
             if page_bytes.iter().any(|byte| *byte != 0) {
                 kept.pages.push(u16::try_from(page - first).expect("a stripe has 512 pages"));
@@ -116,10 +115,7 @@ impl UndoLog {
                     continue;
                 };
                 match kept.content.as_ref().expect("it has pages").read_page(index, &mut bytes) {
-                    Ok(()) => {
-                        let _storing = content.storing();
-                        content.page(page).copy_from(&bytes);
-                    }
+                    Ok(()) => content.write_page(page, &bytes),
                     Err(error) => result = Err(error),
                 }
             }
@@ -130,8 +126,7 @@ impl UndoLog {
 
 fn empty(page: u64, content: &dyn Content) {
     if content.is_written(page) {
-        let _storing = content.storing();
-        zero(content.page(page));
+        content.write_page(page, &[0; PAGE_BYTES]);
         content.clear_written(page);
     }
 }

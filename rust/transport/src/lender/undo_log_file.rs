@@ -10,6 +10,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use twox_hash::XxHash3_64;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, trim_heap};
 use weft_sys::promised_memory::unpromised_memory;
@@ -58,6 +59,8 @@ enum Content {
 #[derive(Debug)]
 struct Slot {
     number: u64,
+    /// Of each page, in case the disk corrupts it.
+    checksums: Vec<u64>,
     slots: Arc<Slots>,
 }
 
@@ -137,7 +140,8 @@ fn run_jobs(jobs: &Receiver<Job>, slots: &Arc<Slots>) {
             count += 1;
             count - 1
         });
-        let slot = Slot { number, slots: Arc::clone(slots) };
+        let checksums = bytes.chunks(PAGE_BYTES).map(XxHash3_64::oneshot).collect();
+        let slot = Slot { number, checksums, slots: Arc::clone(slots) };
         if slots.file.write(number * STRIPE_BYTES, bytes).is_ok() {
             *content = Content::File(slot);
         }
@@ -166,6 +170,9 @@ impl Kept {
             Content::Memory(bytes) => into.copy_from_slice(&bytes[index * PAGE_BYTES..][..PAGE_BYTES]),
             Content::File(slot) => {
                 slot.slots.file.read(slot.number * STRIPE_BYTES + (index * PAGE_BYTES) as u64, into)?;
+                if XxHash3_64::oneshot(into) != slot.checksums[index] {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "the disk has corrupted a page"));
+                }
             }
         }
         Ok(())

@@ -22,7 +22,7 @@ use crate::connections::retry::Retry;
 use crate::region::lender_connections::fetch_error;
 use crate::region::lender_link::{Ended, Link, Part};
 use crate::region::routes::{Route, Routes};
-use crate::transport_error::GRANT_EXPIRED;
+use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
 
 /// How often the timers of the reads are checked, while there are any.
 const CHECKED: Duration = Duration::from_millis(10);
@@ -186,7 +186,7 @@ impl Channel {
         }
         let has_next = reconnects || failures.tries < replicas || may_be_elsewhere && router.look_for_newer();
         // With replicas, one that cannot be connected to does not end the retries: another may only have been slow.
-        let code = if replicas > 1 && !is_expired { "" } else { error.code };
+        let code = if replicas > 1 && error.code == UNREACHABLE { "" } else { error.code };
         pending.stage = if now >= read.deadline {
             return done.push((read.id, Err(error)));
         } else if has_next {

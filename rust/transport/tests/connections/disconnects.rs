@@ -84,7 +84,9 @@ fn retries_to_dead_lender_are_bounded() {
 
 #[test]
 fn interrupted_write_tears_no_page() {
-    for cut_at in [1, 4095, 4096, 5000, 100_000, 999_999] {
+    for (cut_at, has_checksums) in
+        [1, 4095, 4096, 5000, 100_000, 999_999].into_iter().flat_map(|at| [(at, false), (at, true)])
+    {
         let server = lender();
         let mut steady = peer(server.address());
         let opened = steady.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
@@ -93,7 +95,7 @@ fn interrupted_write_tears_no_page() {
         steady.write(opened, &whole, &[Span::of_const(&old)], soon()).unwrap();
         // A proxy passes on the handshake and the head of the write, and cuts the connection after so many bytes of
         // payload.
-        let mut cut = peer(cutting_middleman(server.address(), cut_at));
+        let mut cut = peer_as(borrower().with_checksums(has_checksums), cutting_middleman(server.address(), cut_at));
         let through = cut.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
         let deadline = Instant::now() + Duration::from_millis(500);
         cut.write(through, &whole, &[Span::of_const(&new)], deadline).unwrap_err();
@@ -130,9 +132,12 @@ fn cutting_middleman(to: SocketAddr, payload: usize) -> SocketAddr {
             if got == 0 {
                 break;
             }
-            // The head of the write starts the first read that holds a frame of kind 4.
-            if left.is_none() && got >= 64 && buffer[..4] == *b"WEFT" && buffer[5] == 4 {
-                left = Some(payload + 64);
+            // The head of the write starts the first read that holds a frame of kind 4, after the head of a record.
+            let is_write = |at: &usize| got >= at + 64 && buffer[*at..].starts_with(b"WEFT") && buffer[at + 5] == 4;
+            if let Some(at) =
+                [0, weft_wire::ChecksummedHead::BYTES].into_iter().find(is_write).filter(|_| left.is_none())
+            {
+                left = Some(at + 64 + payload);
             }
             let pass = left.map_or(got, |left| left.min(got));
             if server.write_all(&buffer[..pass]).is_err() {

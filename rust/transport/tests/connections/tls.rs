@@ -28,7 +28,7 @@ fn refusal(address: SocketAddr, identity: &Identity) -> (&'static str, String) {
 }
 
 /// A complete exchange: a write, and a read of it.
-fn exchange(peer: &mut Peer, bytes: &[u8], deadline: Instant) -> Result<Vec<u8>, TransportError> {
+pub(crate) fn exchange(peer: &mut Peer, bytes: &[u8], deadline: Instant) -> Result<Vec<u8>, TransportError> {
     let opened = peer.open(&grant(), 0, LENDER_LIFE, deadline)?;
     let ranges = [Range { offset: 0, length: bytes.len() as u64 }];
     peer.write(opened, &ranges, &[Span::of_const(bytes)], deadline)?;
@@ -43,7 +43,7 @@ fn peer_at(address: SocketAddr, identity: Identity) -> Peer {
 
 /// What a proxy does to the bytes in one direction, at byte `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
+pub(crate) enum Harm {
     None,
     Cut,
     Flip,
@@ -51,21 +51,21 @@ enum Harm {
     Leave,
 }
 
-struct Proxy {
-    address: SocketAddr,
+pub(crate) struct Proxy {
+    pub address: SocketAddr,
     /// Everything that passed through, in both directions.
-    seen: Arc<Mutex<Vec<u8>>>,
+    pub seen: Arc<Mutex<Vec<u8>>>,
     /// Connections made through it.
-    connections: Arc<AtomicUsize>,
+    pub connections: Arc<AtomicUsize>,
 }
 
 /// Forwards to `target`, and applies `harm` at byte `at` of what the first connection returns.
-fn proxy(target: SocketAddr, harm: Harm, at: usize) -> Proxy {
+pub(crate) fn proxy(target: SocketAddr, harm: Harm, at: usize) -> Proxy {
     proxy_both(target, Harm::None, harm, at)
 }
 
 /// The same, for both directions.
-fn proxy_both(target: SocketAddr, there: Harm, back: Harm, at: usize) -> Proxy {
+pub(crate) fn proxy_both(target: SocketAddr, there: Harm, back: Harm, at: usize) -> Proxy {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
     let seen = Arc::new(Mutex::new(Vec::new()));

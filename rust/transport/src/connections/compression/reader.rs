@@ -59,10 +59,12 @@ impl RecordReader {
     pub fn receive(&mut self, inner: &mut Stream, spans: &[Span], wait: Wait) -> io::Result<usize> {
         let mut room = Room::new(spans);
         self.read(&mut room)?;
+        room.check()?;
         if room.filled == 0 && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(inner, wait)?;
             self.read(&mut room)?;
+            room.check()?;
         }
         match room.filled {
             0 if self.over => Ok(0),

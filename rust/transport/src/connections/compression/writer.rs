@@ -75,12 +75,12 @@ impl RecordWriter {
         }
         let (mut taken, mut source) = (0, Source::new(spans));
         if self.plain_left > 0 {
-            taken = source.take(&mut self.stage[..self.plain_left]);
+            taken = source.take(&mut self.stage[..self.plain_left])?;
             self.plain_left -= taken;
             put(&mut self.output, &self.stage[..taken]);
         }
         if self.plain_left == 0 {
-            let length = source.take(&mut self.stage);
+            let length = source.take(&mut self.stage)?;
             if length > 0 {
                 self.write(inner, length);
             }

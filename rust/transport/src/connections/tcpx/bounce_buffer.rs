@@ -172,7 +172,7 @@ impl TcpxDriven {
     ///
     /// # Errors
     /// As [`TcpLane::connect`], `Unreachable` if there is no memory for the bounce buffer, and `BadArgument` if this
-    /// process uses TLS.
+    /// process has certificate files.
     pub fn connect(
         address: SocketAddr,
         label: &str,
@@ -185,7 +185,7 @@ impl TcpxDriven {
         // Blocks are gathered from the buffer as they came, so nothing may be compressed.
         let identity = identity.clone().with_compression(Compression::Off);
         let tcp = TcpLane::connect(address, label, &identity, options)?.connection;
-        if tcp.stream.plain().is_none() {
+        if identity.speaks_tls() {
             return Err(TransportError::BadArgument(format!(
                 "tcpx cannot be used with TLS, which this process requires; unset {} or leave tcpx out",
                 tls::VARIABLES

@@ -22,10 +22,10 @@ use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, Insufficien
 use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
-use weft_wire::{HEADER_BYTES, Header, Kind};
+use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
 
 use super::verify::names;
-use super::{Tls, TlsFault};
+use super::{CertificateFault, Encryption, Tls, TlsFault};
 use crate::TransportError;
 use crate::connections::record_buffers::{Output, Room, Source};
 
@@ -93,6 +93,10 @@ pub(crate) struct TlsStream {
     stage: Vec<u8>,
     output: Output,
     peer_names: Vec<String>,
+    /// Whether the certificates are derived from the secret, and so name no machine.
+    is_derived: bool,
+    /// Whether the last receive emptied the socket.
+    is_socket_empty: bool,
 }
 
 impl TlsStream {
@@ -102,17 +106,48 @@ impl TlsStream {
     /// # Errors
     /// `Tls`, `TimedOut`, `Disconnected`.
     pub fn connect(socket: TcpStream, tls: &Tls, label: &str, deadline: Instant) -> Result<Self, TransportError> {
+        Self::client(socket, tls, label)?.shake_hands(label, deadline)
+    }
+
+    /// The same with the certificates derived from the secret, which a hello announces.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect), and `WrongSecret`.
+    pub fn connect_derived(
+        socket: TcpStream,
+        encryption: &Encryption,
+        label: &str,
+        deadline: Instant,
+    ) -> Result<Self, TransportError> {
+        let mut stream = Self { is_derived: true, ..Self::client(socket, encryption.tls(), label)? };
+        stream.output.append(HEADER_BYTES, |room| {
+            room[..HEADER_BYTES]
+                .copy_from_slice(&Header { tag: Hello::Encrypt as u64, ..Header::new(Kind::Hello, 0) }.encode());
+            Ok(HEADER_BYTES)
+        });
+        stream.shake_hands(label, deadline).map_err(|error| match error {
+            TransportError::Tls { peer, fault: TlsFault::TheirCertificate(CertificateFault::UnknownAuthority) } => {
+                TransportError::WrongSecret { peer }
+            }
+            other => other,
+        })
+    }
+
+    fn client(socket: TcpStream, tls: &Tls, label: &str) -> Result<Self, TransportError> {
         // This name is not checked: the server names itself in its hello.
         let name = ServerName::DnsName(DnsName::try_from("weft").expect("a name"));
         let client = UnbufferedClientConnection::new(tls.client(), name)
             .map_err(|error| TransportError::Tls { peer: label.to_owned(), fault: error.into() })?;
-        let mut stream = Self::new(socket, Side::Client(Box::new(client)));
-        while !stream.ready {
+        Ok(Self::new(socket, Side::Client(Box::new(client))))
+    }
+
+    fn shake_hands(mut self, label: &str, deadline: Instant) -> Result<Self, TransportError> {
+        while !self.ready {
             // Check even if something arrived: a peer that sends a byte now and then must not extend the wait.
             if clock::now() >= deadline {
                 return Err(TransportError::TimedOut { peer: label.to_owned(), doing: "performing the TLS handshake" });
             }
-            match stream.agree(Wait::Yes) {
+            match self.agree(Wait::Yes) {
                 Ok(()) => {}
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -123,7 +158,7 @@ impl TlsStream {
                     });
                 }
                 Err(error) => {
-                    let fault = stream.explain_plain_peer(error, deadline);
+                    let fault = self.explain_plain_peer(error, deadline);
                     return Err(TransportError::broken_by(
                         label.to_owned(),
                         "performing the TLS handshake",
@@ -132,7 +167,7 @@ impl TlsStream {
                 }
             }
         }
-        Ok(stream)
+        Ok(self)
     }
 
     /// Prepares to answer a client's handshake; each receive continues it.
@@ -143,6 +178,13 @@ impl TlsStream {
         let server =
             UnbufferedServerConnection::new(tls.server()).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self::new(socket, Side::Server(Box::new(server))))
+    }
+
+    /// The same for a client that has announced derived certificates. `arrived` came with its hello.
+    pub fn accept_derived(socket: TcpStream, encryption: &Encryption, arrived: &[u8]) -> Self {
+        let accepted = Self::accept(socket, encryption.tls()).expect("the derived configuration is valid");
+        let input = [arrived, &accepted.input].concat();
+        Self { is_derived: true, begun: true, input, end: arrived.len(), ..accepted }
     }
 
     fn new(socket: TcpStream, side: Side) -> Self {
@@ -161,6 +203,8 @@ impl TlsStream {
             stage: Vec::new(),
             output: Output::default(),
             peer_names: Vec::new(),
+            is_derived: false,
+            is_socket_empty: false,
         }
     }
 
@@ -169,9 +213,14 @@ impl TlsStream {
         &self.socket
     }
 
-    /// The names in the peer's certificate; empty until the handshake is complete.
-    pub fn peer_names(&self) -> &[String] {
-        &self.peer_names
+    /// The names in the peer's certificate; empty until the handshake is complete, and `None` if it is derived.
+    pub fn peer_names(&self) -> Option<&[String]> {
+        (!self.is_derived).then_some(&self.peer_names)
+    }
+
+    /// Whether everything that had arrived at the last receive was returned.
+    pub fn is_drained(&self) -> bool {
+        self.is_socket_empty && self.start == self.end && self.surplus.is_empty() && !self.over
     }
 
     /// Whether bytes that a send accepted still wait for the kernel.
@@ -198,10 +247,12 @@ impl TlsStream {
         let mut room = Room::new(spans);
         self.take_surplus(&mut room);
         self.decrypt(&mut room)?;
+        room.check()?;
         if room.filled == 0 && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(wait)?;
             self.decrypt(&mut room)?;
+            room.check()?;
         }
         match room.filled {
             0 if self.over => Ok(0),
@@ -225,7 +276,7 @@ impl TlsStream {
         stage.resize(RECORD_BYTES_MAX, 0);
         let (mut taken, mut source) = (0, Source::new(spans));
         let encrypted = loop {
-            let length = source.take(&mut stage[..RECORD_BYTES_MAX.min(SEND_BYTES_MAX - taken)]);
+            let length = source.take(&mut stage[..RECORD_BYTES_MAX.min(SEND_BYTES_MAX - taken)])?;
             if length == 0 {
                 break Ok(taken);
             }
@@ -248,12 +299,7 @@ impl TlsStream {
     /// # Errors
     /// The socket's; `WouldBlock` if some of them are left.
     pub fn flush(&mut self, wait: Wait) -> io::Result<()> {
-        if self.output.is_empty() {
-            return Ok(());
-        }
-        let sent = socket::send(&self.socket, &[Span::of_const(self.output.waiting())], wait)?;
-        self.output.sent(sent);
-        if self.output.is_empty() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+        self.output.flush(&self.socket, wait)
     }
 
     /// Sends the closing alert, if that is possible without waiting.
@@ -348,7 +394,7 @@ impl TlsStream {
         }
         let got = socket::receive(&self.socket, &[Span::of(&mut self.input[self.end..])], wait)?;
         self.end += got;
-        self.over = got == 0;
+        (self.over, self.is_socket_empty) = (got == 0, self.end < self.input.len());
         if self.end == self.input.len() && self.input.len() < INPUT_BYTES_MAX {
             self.input.resize((self.input.len() * 2).min(INPUT_BYTES_MAX), 0);
         }
@@ -408,8 +454,13 @@ impl TlsStream {
             if header.kind != Kind::Refusal || length > DETAIL_BYTES_MAX {
                 return error;
             }
+            if self.is_derived && header.tag == Code::BadFrame as u64 {
+                return TlsFault::PeerIsTooOld.into_io();
+            }
             if let Some(detail) = bytes.get(HEADER_BYTES..HEADER_BYTES + length) {
-                return TlsFault::PeerIsPlain(String::from_utf8_lossy(detail).into_owned()).into_io();
+                let said = String::from_utf8_lossy(detail).into_owned();
+                return if self.is_derived { TlsFault::PeerHasCertificates(said) } else { TlsFault::PeerIsPlain(said) }
+                    .into_io();
             }
             let pulled = self.pull(Wait::Yes);
             let waits = pulled.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);

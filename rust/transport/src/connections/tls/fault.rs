@@ -7,11 +7,17 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use super::VARIABLES;
 
+const ALERT: &str = "it ended TLS with the alert";
+
 /// Why TLS with a peer failed. The display text is a sentence without its subject, the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TlsFault {
     /// The peer uses no TLS, and this side requires it. Holds the peer's explanation, if it gave one.
     PeerIsPlain(String),
+    /// The peer's version cannot use the certificates derived from the secret.
+    PeerIsTooOld,
+    /// The peer has certificate files, and this side has none. Holds the peer's explanation.
+    PeerHasCertificates(String),
     /// This side rejected the peer's certificate.
     TheirCertificate(CertificateFault),
     /// The peer rejected this side's certificate.
@@ -46,7 +52,7 @@ impl TlsFault {
     /// The stable code.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::PeerIsPlain(_) => "tls_mismatch",
+            Self::PeerIsPlain(_) | Self::PeerIsTooOld | Self::PeerHasCertificates(_) => "tls_mismatch",
             Self::TheirCertificate(_) | Self::OurCertificate(_) => "certificate_refused",
             Self::Damaged(_) => "bad_frame",
         }
@@ -55,6 +61,11 @@ impl TlsFault {
     /// Whether a new connection may succeed: damage on one need not occur on the next.
     pub const fn temporary(&self) -> bool {
         matches!(self, Self::Damaged(_))
+    }
+
+    /// Whether the peer has found the damage, and not this side.
+    pub(crate) fn is_alert(&self) -> bool {
+        matches!(self, Self::Damaged(what) if what.starts_with(ALERT))
     }
 
     /// Wraps it in an `io::Error`, for callers that return those.
@@ -90,7 +101,7 @@ fn of_alert(alert: AlertDescription) -> TlsFault {
         | AlertDescription::CertificateRevoked
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => CertificateFault::Bad(format!("{alert:?}")),
-        other => return TlsFault::Damaged(format!("it ended TLS with the alert {other:?}")),
+        other => return TlsFault::Damaged(format!("{ALERT} {other:?}")),
     })
 }
 
@@ -112,6 +123,10 @@ impl fmt::Display for TlsFault {
                 write!(f, "does not use TLS, but this process does; set {VARIABLES} on both machines or on neither")
             }
             Self::PeerIsPlain(said) => write!(f, "does not use TLS, but this process does ({said})"),
+            Self::PeerHasCertificates(said) => write!(f, "has certificates, and this process has none ({said})"),
+            Self::PeerIsTooOld => {
+                f.write_str("runs a version of Weft that cannot join an encrypted cluster; upgrade it")
+            }
             Self::TheirCertificate(fault) => write!(f, "showed a certificate that is refused: {fault}"),
             Self::OurCertificate(fault) => write!(f, "refused the certificate of this process: {fault}"),
             Self::Damaged(what) => write!(f, "sent invalid TLS data: {what}"),

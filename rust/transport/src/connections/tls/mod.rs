@@ -1,10 +1,10 @@
 //! TLS 1.3 beneath the wire protocol, for clusters whose traffic must be unreadable on the network.
 //!
-//! The [`Tls`] in a process's [`crate::Identity`] decides at start whether it uses TLS, and both ends must agree. If
-//! only one of them has certificates, the connection is refused in plain text with a message that names the variables.
-//! There is no fallback to plain connections.
+//! Certificates come from files ([`Tls`] in a process's [`crate::Identity`]) or from the cluster's secret ([`Encryption`]).
+//! With files, both ends must have them; otherwise the connection is refused in plain text with a message that names the
+//! variables. There is no fallback to plain connections.
 //!
-//! Both sides show a certificate signed by the cluster's authority, and are known by a name in it. The hellos of the
+//! With files, both sides show a certificate signed by the cluster's authority, and are known by a name in it. The hellos of the
 //! wire protocol follow as without TLS: the secret proves membership in the cluster, the certificate proves which
 //! machine it is.
 //!
@@ -14,11 +14,13 @@
 
 mod authority;
 mod config;
+mod derived;
 mod encrypted_stream;
 mod fault;
 pub(crate) mod verify;
 
 pub use authority::{Authority, Issued};
 pub use config::{Tls, TlsConfigError, TlsPart, VARIABLES};
+pub use derived::{COORDINATOR_NAME, Derived, Encryption};
 pub(crate) use encrypted_stream::TlsStream;
 pub use fault::{CertificateFault, TlsFault};

@@ -14,7 +14,8 @@ use weft_sys::memory::{Span, Spans};
 use weft_sys::readiness::Interest;
 use weft_sys::socket::Wait;
 use weft_wire::{
-    ClientHello, Code, Flags, HEADER_BYTES, Header, Hello, Kind, RANGE_BYTES, Refusal, WireError, decode_ranges,
+    ClientHello, Code, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, Flags, HEADER_BYTES, Header, Hello, Kind, RANGE_BYTES,
+    Refusal, WireError, decode_ranges,
 };
 
 use super::Counters;
@@ -25,6 +26,7 @@ use super::outgoing::{Outgoing, stage, unsent};
 use super::requests::{Answer, Intake, Session};
 use super::server_state::Shared;
 use crate::connections::compression::LinkWatch;
+use crate::connections::damage::is_damage;
 use crate::connections::stream::Stream;
 use crate::connections::tls::{self, TlsFault};
 
@@ -109,9 +111,11 @@ pub struct Connection {
 impl Connection {
     /// A connection whose peer has until `deadline` to prove the secret.
     pub fn new(stream: Stream, event_loop: usize, token: u64, deadline: Instant) -> Self {
+        let mut session = Session::new(event_loop, token);
+        session.is_encrypted = stream.is_encrypted();
         Self {
             stream,
-            session: Session::new(event_loop, token),
+            session,
             phase: Phase::Head,
             input: vec![0; INPUT_BYTES].into_boxed_slice(),
             start: 0,
@@ -216,10 +220,17 @@ impl Connection {
         match self.receive(shared) {
             Ok(moved) => Ok(moved),
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Ok(false),
-            Err(error) => match TlsFault::of_io(&error) {
-                Some(fault) => self.refuse_tls(shared, fault),
-                None => Err(error),
-            },
+            Err(error) => {
+                // After an alert, the client reports the damage itself.
+                let fault = TlsFault::of_io(&error);
+                if self.session.is_known() && is_damage(&error) && !fault.is_some_and(TlsFault::is_alert) {
+                    Counters::add(&shared.counters.connections_corrupted, 1);
+                }
+                match fault {
+                    Some(fault) => self.refuse_tls(shared, fault),
+                    None => Err(error),
+                }
+            }
         }
     }
 
@@ -235,6 +246,12 @@ impl Connection {
                 let head: &[u8; HEADER_BYTES] =
                     self.input[self.start..self.start + HEADER_BYTES].try_into().expect("a head's worth");
                 match Header::decode(head) {
+                    Ok(_) if self.session.must_reconnect(shared) => return Err(io::ErrorKind::ConnectionAborted.into()),
+                    Ok(header) if self.begins_tls(&header) => {
+                        let arrived = &self.input[self.start + HEADER_BYTES..self.end];
+                        self.stream.accept_encryption(&shared.identity.encryption, arrived);
+                        (self.start, self.end, self.has_all, self.session.is_encrypted) = (0, 0, false, true);
+                    }
                     Ok(mut header) => {
                         self.start += HEADER_BYTES;
                         if header.flags.has(Flags::COMPRESSED) && !self.receive_records(&mut header) {
@@ -304,7 +321,7 @@ impl Connection {
                     None => self.session.collected(shared, &header, body),
                 };
                 self.answer(shared, header.request, answer);
-                if header.kind == Kind::Hello && self.session.is_compression_agreed() {
+                if header.kind == Kind::Hello && self.session.has(FEATURE_COMPRESSION) {
                     self.watch = LinkWatch::new(&self.stream, shared.identity.compression);
                 }
                 Ok(true)
@@ -342,6 +359,14 @@ impl Connection {
                 Ok(true)
             }
         }
+    }
+
+    /// Whether this is the hello with which a new plain connection announces TLS.
+    fn begins_tls(&self, header: &Header) -> bool {
+        self.session.is_fresh()
+            && !self.session.is_encrypted
+            && header.kind == Kind::Hello
+            && header.tag == Hello::Encrypt as u64
     }
 
     /// Refuses a client whose name is not in its certificate. The proof that follows covers the name.
@@ -390,7 +415,7 @@ impl Connection {
     fn receive_records(&mut self, header: &mut Header) -> bool {
         header.flags = header.flags.without(Flags::COMPRESSED);
         let arrived = &self.input[self.start..self.end];
-        if !self.session.is_compression_agreed() || !self.stream.receive_records(arrived) {
+        if !self.session.has(FEATURE_COMPRESSION) || !self.stream.receive_records(arrived) {
             return false;
         }
         // The records that came with it are in the stream now, where no socket event announces them.
@@ -401,10 +426,24 @@ impl Connection {
     fn receive(&mut self, shared: &Shared) -> io::Result<bool> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
+            self.has_all &= self.stream.plain().is_some();
+            let has_records = self.stream.checksummed().is_some();
             match &mut self.phase {
                 // Under TLS, bytes pass through the input buffer and are copied. Neither way tears a page.
                 Phase::Land { landing, .. } if self.stream.plain().is_some() && landing.is_in_place() => {
                     let landed = landing.receive(self.stream.plain().expect("looked at just now"))?;
+                    self.landed(shared, landed);
+                    return Ok(true);
+                }
+                Phase::Land { landing, .. } if has_records => {
+                    let records = self.stream.checksummed().expect("looked at just now");
+                    let content = records.peek(Wait::No)?;
+                    if content.is_empty() {
+                        return Err(io::ErrorKind::UnexpectedEof.into());
+                    }
+                    let (used, landed) = landing.take(content);
+                    records.consume(used);
+                    self.has_all = records.is_drained();
                     self.landed(shared, landed);
                     return Ok(true);
                 }
@@ -428,7 +467,7 @@ impl Connection {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.end += got;
-        self.has_all = self.end < self.input.len() && self.stream.plain().is_some();
+        self.has_all = self.end < self.input.len() && self.stream.is_drained();
         Ok(true)
     }
 
@@ -527,6 +566,10 @@ impl Connection {
                         self.deadline = Some(clock::now() + CLOSING_DEADLINE);
                     } else if self.session.is_known() {
                         self.deadline = None;
+                        // The reply that ends the handshake is the last frame without a checksum.
+                        if self.session.has(FEATURE_CHECKSUMS) && matches!(self.stream, Stream::Plain(_)) {
+                            self.stream.add_checksums();
+                        }
                     }
                 } else {
                     self.start_deadline();

@@ -37,6 +37,8 @@ counters! {
     connections_stalled,
     /// Connections ended because TLS failed.
     tls_refused,
+    /// Connections ended because a checksum or TLS found corrupted bytes, in either direction.
+    connections_corrupted,
     /// Grants opened.
     grants_opened,
     /// Reads answered.

@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use weft_wire::{Code, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents, decode_opening};
+use weft_wire::{
+    CACHES_GRANTED, Code, Grant, GrantError, Mode, Refusal, Rights, Unflushed, UnflushedExtents, decode_opening,
+};
 
 use super::server_state::Shared;
 use crate::{Extent, WriterAnswer};
@@ -46,8 +48,17 @@ impl Shared {
         })
     }
 
-    /// Checks a grant, and finds the extent that it is used for.
-    fn extent_of(&self, index: u64, incarnation: u64, grant: &[u8]) -> Result<(Grant, Arc<Extent>), Refusal> {
+    /// Checks a grant for the caches.
+    pub fn examine_cache_grant(&self, grant: &[u8]) -> Result<(), Refusal> {
+        let grant = self.verified(grant)?;
+        if grant.region_id == CACHES_GRANTED {
+            return Ok(());
+        }
+        Err(Refusal::new(Code::GrantForged, format!("the grant is for region {}, not for caches", grant.region_id)))
+    }
+
+    /// Checks a grant's signature, cluster and expiry.
+    fn verified(&self, grant: &[u8]) -> Result<Grant, Refusal> {
         let grant = Grant::verify(grant, &self.identity.grant_key).map_err(|error| match error {
             GrantError::Malformed(what) => Refusal::new(Code::GrantForged, format!("the grant is malformed: {what}")),
             GrantError::Forged => {
@@ -58,6 +69,12 @@ impl Shared {
             return Err(Refusal::new(Code::WrongCluster, "the grant belongs to another cluster"));
         }
         still_good(self, grant.expires_at_ms, &grant.region_id)?;
+        Ok(grant)
+    }
+
+    /// Checks a grant, and finds the extent that it is used for.
+    fn extent_of(&self, index: u64, incarnation: u64, grant: &[u8]) -> Result<(Grant, Arc<Extent>), Refusal> {
+        let grant = self.verified(grant)?;
         let lost = || lost(self, &grant.region_id, index);
         let index = u32::try_from(index).map_err(|_| lost())?;
         // A restarted lender has a new incarnation and none of its former extents: their memory would read as zeros.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::socket::{self, Wait};
-use weft_wire::{Range, Refusal};
+use weft_wire::{Code, Range, Refusal};
 
 use crate::Extent;
 use crate::lender::attachment_generation::Pass;
@@ -82,10 +82,11 @@ impl Landing {
             let Some(unit) = self.unit() else { return (used, Landed::All) };
             let rest = &bytes[used..];
             if self.staged == 0 && rest.len() >= unit {
-                if let Err(refusal) = self.land(&rest[..unit]) {
+                let whole = if self.target.extent.is_incomplete() { unit } else { self.whole_pages(rest.len()) };
+                if let Err(refusal) = self.land(&rest[..whole]) {
                     return (used, Landed::Refused(refusal));
                 }
-                used += unit;
+                used += whole;
             } else {
                 let part = rest.len().min(unit - self.staged);
                 self.stage.resize(PAGE_BYTES, 0);
@@ -140,17 +141,12 @@ impl Landing {
             Ok(pass) => pass,
             Err(refusal) => return Ok(Landed::Refused(refusal)),
         };
-        let range = self.current();
-        // Whole pages of this range that are waiting; the end of the range also completes a page.
-        let wanted = (waiting as u64).min(range.length);
-        let end = range.offset + wanted;
-        let cut = if wanted == range.length { 0 } else { end % PAGE_BYTES as u64 };
-        let landing = Range { offset: range.offset, length: wanted - cut };
+        let landing = Range { length: self.whole_pages(waiting) as u64, ..self.current() };
         let storing = extent.storing();
         self.target.extent.mark_written(landing);
         let span = self.target.extent.part(landing).expect("the ranges were checked before the write was accepted");
         extent.back(landing);
-        let got = socket::receive(stream, &[span], Wait::No)?;
+        let got = extent.change(landing, || socket::receive(stream, &[span], Wait::No))?;
         drop((storing, pass));
         if got < span.len() {
             // The memory of another program, of which a page cannot be provided. The rest of the write has no place.
@@ -161,6 +157,14 @@ impl Landing {
             self.look_at = Some(clock::now() + LANDING_PAUSE);
         }
         Ok(if self.unit().is_none() { Landed::All } else { Landed::Partial })
+    }
+
+    /// How many of `waiting` bytes are whole pages of the current range. Its end also completes a page.
+    fn whole_pages(&self, waiting: usize) -> usize {
+        let range = self.current();
+        let wanted = (waiting as u64).min(range.length);
+        let cut = if wanted == range.length { 0 } else { (range.offset + wanted) % PAGE_BYTES as u64 };
+        (wanted - cut) as usize
     }
 
     /// The rest of the current range.
@@ -192,10 +196,11 @@ impl Landing {
         Ok(())
     }
 
-    /// Copies one unit into the extent.
+    /// Copies whole units into the extent.
     fn land(&mut self, unit: &[u8]) -> Result<(), Refusal> {
         let pass = self.enter(&self.target.extent)?;
-        self.target.extent.store(self.current().offset, unit);
+        let stored = self.target.extent.store(self.current().offset, unit);
+        stored.map_err(|error| Refusal::new(Code::ExtentLost, format!("its memory cannot be written: {error}")))?;
         drop(pass);
         self.advance(unit.len() as u64);
         Ok(())

@@ -16,6 +16,7 @@ mod outgoing;
 mod requests;
 mod server;
 mod server_state;
+mod unencrypted_peers;
 mod without_rdma;
 
 pub use counters::Counters;

@@ -8,8 +8,9 @@ use std::sync::{Arc, Weak};
 use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
-    CacheOperation, ClientHello, ClientProof, Code, FEATURE_COMPRESSION, Flags, Header, Hello, Kind, PAGE_BYTES,
-    RESERVED_BLOCKS, Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_DIGEST_TOPIC, ServerHello, Unflushed,
+    CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
+    FEATURE_COMPRESSION, FEATURE_ENCRYPTION, Flags, Header, Hello, Kind, PAGE_BYTES, RESERVED_BLOCKS, Range, Refusal,
+    Rights, SPARSE_PAGES_MAX, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
 };
 
 use super::Counters;
@@ -113,7 +114,13 @@ pub struct Session {
     connection: u64,
     stage: Stage,
     handles: Vec<Handle>,
-    compression_agreed: bool,
+    /// Whether the connection is under TLS.
+    pub is_encrypted: bool,
+    /// What both sides support.
+    features: u64,
+    /// Lists a peer that cannot encrypt.
+    _unencrypted: Option<Arc<str>>,
+    has_cache_grant: bool,
     /// Its unfinished request for blocks.
     pub cache: CacheSession,
 }
@@ -126,7 +133,10 @@ impl Session {
             connection,
             stage: Stage::Fresh,
             handles: Vec::new(),
-            compression_agreed: false,
+            is_encrypted: false,
+            features: 0,
+            _unencrypted: None,
+            has_cache_grant: false,
             cache: CacheSession::default(),
         }
     }
@@ -136,9 +146,19 @@ impl Session {
         matches!(self.stage, Stage::Known(_))
     }
 
-    /// Whether either side may compress what it sends.
-    pub fn is_compression_agreed(&self) -> bool {
-        self.compression_agreed
+    /// Whether no hello was answered yet.
+    pub fn is_fresh(&self) -> bool {
+        matches!(self.stage, Stage::Fresh)
+    }
+
+    /// Whether the handshake has agreed on a feature.
+    pub fn has(&self, feature: u64) -> bool {
+        self.features & feature != 0
+    }
+
+    /// Whether this connection is in clear text, and its peer must open an encrypted one by now.
+    pub fn must_reconnect(&self, shared: &Shared) -> bool {
+        !self.is_encrypted && self.is_known() && shared.identity.encryption.is_required()
     }
 
     /// Checks a frame by its header and ranges.
@@ -183,6 +203,10 @@ impl Session {
     fn hello(&mut self, shared: &Shared, header: &Header, payload: &[u8]) -> Result<Answer, Refusal> {
         let identity = &shared.identity;
         match std::mem::replace(&mut self.stage, Stage::Fresh) {
+            Stage::Fresh if !self.is_encrypted && identity.encryption.is_required() => Err(Refusal::new(
+                Code::TlsMismatch,
+                format!("{ENCRYPTION_REQUIRED}, so {} accepts only TLS; upgrade Weft on this machine", identity.name),
+            )),
             Stage::Fresh if header.tag == Hello::Client as u64 => {
                 let client = ClientHello::decode(payload)?;
                 if client.cluster_id != identity.cluster_id {
@@ -216,13 +240,19 @@ impl Session {
                         "the proof does not match the cluster's secret; give both machines the same WEFT_SECRET",
                     ));
                 }
-                self.stage = Stage::Known(PeerIdentity { name: client.name, incarnation: client.incarnation });
-                let mut reply = Header::new(Kind::Reply, header.request);
-                if identity.compression != Compression::Off {
-                    reply.offset = header.offset & FEATURE_COMPRESSION;
-                    self.compression_agreed = reply.offset != 0;
+                let supported = FEATURE_ENCRYPTION
+                    | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
+                    | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
+                self.features = header.offset & supported;
+                if !self.is_encrypted && !self.has(FEATURE_ENCRYPTION) {
+                    self._unencrypted = Some(shared.unencrypted_peers.add(&client.name));
                 }
-                Ok(Answer::Frame(reply, Vec::new()))
+                Counters::add(&shared.counters.connections_corrupted, header.handle);
+                self.stage = Stage::Known(PeerIdentity { name: client.name, incarnation: client.incarnation });
+                Ok(Answer::Frame(
+                    Header { offset: self.features, ..Header::new(Kind::Reply, header.request) },
+                    Vec::new(),
+                ))
             }
             _ => Err(Refusal::new(Code::BadFrame, "this hello is out of order")),
         }
@@ -255,7 +285,24 @@ impl Session {
         let Stage::Known(peer) = &self.stage else { unreachable!("only known peers may send messages") };
         Counters::add(&shared.counters.messages, 1);
         if let Some((operation, has_epoch)) = CacheOperation::of_topic(header.tag) {
-            return self.cache.answer(shared.store.caches(), operation, has_epoch, header.request, &payload);
+            // Earlier versions present no grant. An encrypted cluster has none of them, so no peer can pose as one.
+            let needs_grant = self.has(FEATURE_ENCRYPTION) || shared.identity.encryption.is_required();
+            let is_granted = self.has_cache_grant || !needs_grant;
+            return self.cache.answer(
+                shared.store.caches(),
+                (operation, has_epoch),
+                is_granted,
+                header.request,
+                &payload,
+            );
+        }
+        if header.tag == CACHE_GRANT_TOPIC {
+            shared.examine_cache_grant(&payload)?;
+            self.has_cache_grant = true;
+            return Ok(Answer::reply(header.request, Vec::new()));
+        }
+        if header.tag == UNENCRYPTED_PEERS_TOPIC {
+            return Ok(Answer::reply(header.request, shared.unencrypted_peers.answer()));
         }
         if let Some(request) = Unflushed::of_topic(header.tag) {
             return Ok(Answer::reply(header.request, shared.answer_writer(request, &payload)?));
@@ -335,6 +382,7 @@ impl Session {
                 parts.clear();
                 Counters::add(&shared.counters.zero_pages, header.length.div_ceil(PAGE_BYTES));
             } else {
+                ranges.iter().try_for_each(|range| extent.verify(*range))?;
                 reply.length = header.length;
             }
         }
@@ -382,23 +430,22 @@ fn sparse(
             format!("a sparse read covers one run of 1 to {SPARSE_PAGES_MAX} whole pages"),
         ));
     }
-    let whole = extent.part(Range { offset: header.offset, length: header.length })?;
+    extent.part(Range { offset: header.offset, length: header.length })?;
     let first = header.offset / PAGE_BYTES;
     let mut zero_map = 0u64;
     let mut run_started: Option<u64> = None;
-    let mut close_run = |started: Option<u64>, end: u64| {
-        if let Some(started) = started {
-            let at = usize::try_from(started * PAGE_BYTES).expect("within an extent");
-            let len = usize::try_from((end - started) * PAGE_BYTES).expect("within an extent");
-            parts.push(whole.part(at, len).expect("within the range"));
-        }
+    let mut close_run = |started: Option<u64>, end: u64| -> Result<(), Refusal> {
+        let Some(started) = started else { return Ok(()) };
+        let run = Range { offset: header.offset + started * PAGE_BYTES, length: (end - started) * PAGE_BYTES };
+        parts.push(extent.part(run)?);
+        extent.verify(run)
     };
     for page in 0..pages {
         match extent.page(first + page) {
             PageState::Present => run_started = run_started.or(Some(page)),
             PageState::Zero => {
                 zero_map |= 1 << page;
-                close_run(run_started.take(), page);
+                close_run(run_started.take(), page)?;
             }
             PageState::Elsewhere => {
                 return Err(Refusal::new(
@@ -408,7 +455,7 @@ fn sparse(
             }
         }
     }
-    close_run(run_started, pages);
+    close_run(run_started, pages)?;
     reply.flags =
         if zero_map.count_ones() == u32::try_from(pages).expect("at most 64") { Flags::ZERO } else { Flags::SPARSE };
     reply.tag = zero_map;

@@ -8,6 +8,7 @@ use weft_wire::Refusal;
 
 use super::Counters;
 use super::inbox::{Inbox, Message, MessageSink};
+use super::unencrypted_peers::UnencryptedPeers;
 use super::without_rdma::{RESERVED_TOPICS, no_rdma};
 use crate::{Identity, Store};
 
@@ -19,6 +20,8 @@ pub struct Shared {
     pub store: Store,
     /// Its counters.
     pub counters: Counters,
+    /// Its peers that cannot encrypt.
+    pub unencrypted_peers: UnencryptedPeers,
     /// Messages from peers.
     pub inbox: Inbox,
     /// Dedicated queues, by the topics they receive instead of the inbox.
@@ -36,6 +39,7 @@ impl Shared {
             identity,
             store: Store::default(),
             counters: Counters::default(),
+            unencrypted_peers: UnencryptedPeers::default(),
             inbox: Inbox::default(),
             topic_queues: RwLock::default(),
             sink,

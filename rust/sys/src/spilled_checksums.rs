@@ -1,0 +1,96 @@
+//! A checksum for each page that has spilled, so that what a disk has corrupted is never served.
+//!
+//! They stay in memory, and take a 1,024th of what has spilled. Stores hold the lock for writing, so that a page and its
+//! checksum change together.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::RwLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use twox_hash::XxHash3_64;
+
+use crate::lock::RwLockExt;
+use crate::memory::{PAGE_BYTES, Span};
+
+/// How much spills at once. Stores wait for that long: a few milliseconds.
+pub const PIECE_BYTES: usize = 4 << 20;
+const PIECE_PAGES: usize = PIECE_BYTES / PAGE_BYTES;
+/// Stands for a page that was never written, which is not read either.
+const UNWRITTEN: u32 = 0;
+/// Matches no content.
+const UNREADABLE: u32 = 1;
+
+type Pieces = BTreeMap<usize, Vec<u32>>;
+
+/// The checksums of one extent, by piece. All ranges are bytes of its `content`.
+#[derive(Debug)]
+pub(crate) struct SpilledChecksums {
+    pieces: RwLock<Pieces>,
+    /// Where the first of them begins. Earlier ranges need no lock.
+    start: AtomicUsize,
+}
+
+impl SpilledChecksums {
+    pub fn new() -> Self {
+        Self { pieces: RwLock::default(), start: AtomicUsize::new(usize::MAX) }
+    }
+
+    /// Adds a piece that spills. The caller keeps stores out.
+    pub fn add(&self, content: Span, piece: &Range<usize>, is_written: impl Fn(usize) -> bool) {
+        let sums = pages_of(piece)
+            .map(|page| if is_written(page) { checksum(content, page).unwrap_or(UNREADABLE) } else { UNWRITTEN });
+        let sums = sums.collect();
+        self.pieces.write_unpoisoned().insert(piece.start / PIECE_BYTES, sums);
+        self.start.store(piece.start, Ordering::Relaxed);
+    }
+
+    /// Removes a piece that is in memory again. The caller keeps stores out.
+    pub fn remove(&self, piece: &Range<usize>) {
+        let mut pieces = self.pieces.write_unpoisoned();
+        pieces.remove(&(piece.start / PIECE_BYTES));
+        self.start.store(pieces.keys().next().map_or(usize::MAX, |first| first * PIECE_BYTES), Ordering::Relaxed);
+    }
+
+    /// Whether the spilled pages of a range have the content that was stored.
+    pub fn verify(&self, content: Span, range: &Range<usize>) -> bool {
+        if range.end <= self.start.load(Ordering::Relaxed) {
+            return true;
+        }
+        let pieces = self.pieces.read_unpoisoned();
+        pages_of(range).all(|page| is_intact(&pieces, content, page))
+    }
+
+    /// Lets `store` change a range. Also returns whether the pages that it covers only partly were intact before.
+    pub fn change<T>(&self, content: Span, range: &Range<usize>, store: impl FnOnce() -> T) -> (T, bool) {
+        if range.end <= self.start.load(Ordering::Relaxed) {
+            return (store(), true);
+        }
+        let mut pieces = self.pieces.write_unpoisoned();
+        let mut edges = [range.start, range.end].into_iter().filter(|edge| edge % PAGE_BYTES != 0);
+        let was_intact = edges.all(|edge| is_intact(&pieces, content, edge / PAGE_BYTES));
+        let result = store();
+        for page in pages_of(range) {
+            if let Some(sum) = pieces.get_mut(&(page / PIECE_PAGES)).and_then(|sums| sums.get_mut(page % PIECE_PAGES)) {
+                *sum = checksum(content, page).unwrap_or(UNREADABLE);
+            }
+        }
+        (result, was_intact)
+    }
+}
+
+fn is_intact(pieces: &Pieces, content: Span, page: usize) -> bool {
+    let sum = pieces.get(&(page / PIECE_PAGES)).and_then(|sums| sums.get(page % PIECE_PAGES));
+    sum.is_none_or(|sum| *sum == UNWRITTEN || Some(*sum) == checksum(content, page))
+}
+
+fn pages_of(range: &Range<usize>) -> Range<usize> {
+    range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES)
+}
+
+/// `None` if the disk cannot read the page.
+fn checksum(content: Span, page: usize) -> Option<u32> {
+    let mut bytes = [0; PAGE_BYTES];
+    content.part(page * PAGE_BYTES, PAGE_BYTES).expect("only whole pages spill").try_copy_to(&mut bytes).ok()?;
+    Some((XxHash3_64::oneshot(&bytes) as u32).max(UNREADABLE + 1))
+}

@@ -1,0 +1,115 @@
+//! Certificates that follow from the cluster's secret, so that a cluster is encrypted without an authority or any file.
+//!
+//! Every holder of the secret derives the same Ed25519 keys with HMAC-SHA256: one for an authority, and one for a
+//! certificate that it signs. TLS then verifies them like any others. They never expire, so clocks do not matter, and they
+//! prove membership only: all members share one identity.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ED25519,
+};
+use weft_sys::lock::MutexExt;
+use weft_wire::tls_seed;
+
+use super::{Issued, Tls};
+
+/// The name in the coordinator's certificate. Its address changes, and `.invalid` never resolves (RFC 6761).
+pub const COORDINATOR_NAME: &str = "coordinator.weft.invalid";
+const MEMBER_NAME: &str = "member.weft.invalid";
+/// What precedes the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 10.3).
+const PKCS8_PREFIX: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+/// An authority's certificate in PEM, and a certificate that it has signed.
+pub struct Derived {
+    /// What peers trust.
+    pub authority: String,
+    /// What the holder presents.
+    pub issued: Issued,
+}
+
+impl Derived {
+    /// The coordinator's, for HTTPS. It takes the secret itself, so a program under `weft run` cannot pose as it.
+    pub fn of_coordinator(secret: &[u8]) -> Self {
+        Self::new(secret, COORDINATOR_NAME)
+    }
+
+    fn new(key: &[u8], name: &str) -> Self {
+        let derive = || -> Result<Self, rcgen::Error> {
+            let key_of = |role: &str| {
+                let der = [&PKCS8_PREFIX[..], &tls_seed(key, role, name)].concat();
+                KeyPair::from_pkcs8_der_and_sign_algo(&der.into(), &PKCS_ED25519)
+            };
+            let (authority_key, own_key) = (key_of("authority")?, key_of("holder")?);
+            let mut authority = named(CertificateParams::default(), "Weft cluster secret");
+            authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+            authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+            let mut own = named(CertificateParams::new([name.to_owned()])?, name);
+            own.is_ca = IsCa::ExplicitNoCa;
+            own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+            let root = authority.self_signed(&authority_key)?.pem();
+            let certificate = own.signed_by(&own_key, &Issuer::new(authority, authority_key))?.pem();
+            Ok(Self { authority: root, issued: Issued { certificate, key: own_key.serialize_pem() } })
+        };
+        derive().expect("any 32 bytes are an Ed25519 key, and all else is constant")
+    }
+}
+
+fn named(mut params: CertificateParams, name: &str) -> CertificateParams {
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+/// Whether a process requires encryption within one cluster, which can change while it runs.
+///
+/// Servers accept TLS either way, and a client that is refused for lack of it connects again with it. So members need not
+/// switch at the same moment, and nothing on the network can make one that requires encryption send clear text.
+pub struct Encryption {
+    hello_key: [u8; 32],
+    is_required: AtomicBool,
+    tls: OnceLock<Tls>,
+}
+
+impl Encryption {
+    /// Not required so far.
+    pub fn new(hello_key: [u8; 32]) -> Arc<Self> {
+        Arc::new(Self { hello_key, is_required: AtomicBool::new(false), tls: OnceLock::new() })
+    }
+
+    /// The setting that this whole process shares for the cluster with this key.
+    pub fn of_process(hello_key: [u8; 32]) -> Arc<Self> {
+        static CLUSTERS: Mutex<Vec<Arc<Encryption>>> = Mutex::new(Vec::new());
+        let mut clusters = CLUSTERS.lock_unpoisoned();
+        if let Some(known) = clusters.iter().find(|known| known.hello_key == hello_key) {
+            return Arc::clone(known);
+        }
+        let new = Self::new(hello_key);
+        clusters.push(Arc::clone(&new));
+        new
+    }
+
+    /// Whether TCP connections must be encrypted.
+    #[inline]
+    pub fn is_required(&self) -> bool {
+        self.is_required.load(Ordering::Relaxed)
+    }
+
+    /// Changes that. Once it is required, unencrypted connections end at their next request, and are opened again.
+    pub fn set_required(&self, is_required: bool) {
+        self.is_required.store(is_required, Ordering::Relaxed);
+    }
+
+    pub(crate) fn tls(&self) -> &Tls {
+        if let Some(tls) = self.tls.get() {
+            return tls;
+        }
+        // Outside `get_or_init`, which would block a child forever if it were forked meanwhile.
+        let Derived { authority, issued } = Derived::new(&self.hello_key, MEMBER_NAME);
+        let tls = Tls::from_pem(authority.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes());
+        self.tls.get_or_init(|| tls.expect("the three parts were made together"))
+    }
+}
