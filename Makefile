@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -153,6 +153,9 @@ $(BUILD)/bus:
 $(BUILD)/guests:
 	@$(call NEED,command -v qemu-system-$$(uname -m) && command -v busybox,qemu-system-x86 busybox-static,guests)
 
+$(BUILD)/capture:
+	@$(call NEED,command -v tcpdump && command -v curl,tcpdump curl,encryption)
+
 $(BUILD)/allocators:
 	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
 
@@ -189,7 +192,7 @@ check: lint  ## format, lint, types, import rules
 $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 	@$(PYTHON) $(INSTALL) --no-deps --requirement constraints-gpu.txt && touch $@ || echo "weft: the compiler for the GPU's text is not to be had; its tests skip"
 
-test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators  ## everything: Rust, then Python, then a part of it with the lowest versions
+test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## everything: Rust, then Python, then a part of it with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
 	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
@@ -280,6 +283,12 @@ $(ARRAYS)/made: tests/process/array_engines.txt constraints.txt pyproject.toml $
 test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine; as root
 	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_array_engines.py tests/process/test_shared_values.py
 
+$(BUILD)/slurm:
+	@$(call NEED,command -v slurmctld && command -v slurmd && command -v sbatch,slurmctld slurmd slurm-client,batch jobs)
+
+test-slurm: build $(BUILD)/tools $(BUILD)/slurm  ## weft job under Debian's Slurm on three machines, for two users without privileges; as root
+	@$(PYTHON) -m pytest -q -m long tests/process/test_slurm.py
+
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)
 
@@ -308,6 +317,7 @@ $(BUILD)/stress:
 
 sim: build $(BUILD)/tools $(BUILD)/stress  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
+	@SEEDS=$$(( 100 * $(or $(SEEDS),$(if $(SEED),1,200)) )) SEED=$(SEED) cargo test --quiet --package weft-transport --test connections fuzzing
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions

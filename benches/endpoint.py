@@ -13,7 +13,7 @@ import numpy as np
 import weft
 from benches.rounds import beside
 from benches.timed_transfers import WALK_BYTES, content, time_transfers
-from weft.client.security import configure_tls
+from weft.client.security import configure_encryption, configure_tls
 from weft.dataplane.endpoint import Endpoint
 
 SECRET = b"a secret for figures"
@@ -26,6 +26,7 @@ def transport_of(way: str) -> str:
 
 def endpoint(name: str, way: str) -> Endpoint:
     configure_tls(os.environ)
+    configure_encryption(os.environ, SECRET)
     congestion = os.environ.get("WEFT_TCP_CONGESTION") or None
     return Endpoint.listen(secret=SECRET, name=name, transport=transport_of(way), congestion=congestion)
 

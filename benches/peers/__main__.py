@@ -1,6 +1,7 @@
 """`make bench-peers`: compares the floor, Weft and similar products (its peers) in one table.
 
 All of them move CPU memory over loopback TCP from Python, in their default configurations, under cubic and under bbr.
+None encrypts. Weft has checksums unless WEFT_CHECKSUMS=off, and the table says which.
 The machine's speed changes, so only figures of one run are compared, and all products run each operation in turn. Weft
 and the floor run several times in each round, because the bound for their ratio is the narrowest. The ratio is the
 median of the ratios of all turns; the other figures are medians too. In the lines marked busy, another process keeps
@@ -26,6 +27,7 @@ from benches.rounds import ROUNDS, Row, busy_process, end_run, figure, floor_pat
 
 KIB, MIB = 1 << 10, 1 << 20
 FLOOR = "floor"
+_CHECKSUMS = "without" if os.environ.get("WEFT_CHECKSUMS") == "off" else "with"
 NIXL_PLUGINS = Path(os.environ.get("WEFT_NIXL_PLUGINS", ".build/nixl/plugins")).absolute()
 HERE = Path(__file__).parent
 # Later than a program's own alarm, which ends it properly.
@@ -201,7 +203,7 @@ def judge(line: Line, measured_parties: list[Party]) -> tuple[float | None, list
 def compare(congestion: str, buffer_kib: int) -> dict[str, object]:
     measured_parties = parties(congestion, buffer_kib)
     buffers = f", floor with {buffer_kib} KiB buffers" if buffer_kib else ""
-    print(f"\n{congestion}{buffers}, {ROUNDS} rounds", flush=True)
+    print(f"\n{congestion}{buffers}, {ROUNDS} rounds; unencrypted, Weft {_CHECKSUMS} checksums", flush=True)
     for number in range(ROUNDS):
         for line in lines():
             with busy_process() if line.busy else nullcontext():

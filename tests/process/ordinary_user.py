@@ -26,7 +26,7 @@ def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> l
         f"mknod -m 600 /mnt/device c {os.major(number)} {os.minor(number)}",
         f"chown {USER if may_serve_faults else 0} /mnt/device",
         f"mount --bind /mnt/device {_DEVICE}",
-        *_reveal(
+        *reveal(
             [
                 Path(sys.base_prefix) if python is None else python.resolve().parents[1],
                 Path(sys.prefix),
@@ -39,7 +39,7 @@ def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> l
     return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join(steps), "sh"]
 
 
-def _reveal(folders: list[Path]) -> list[str]:
+def reveal(folders: list[Path]) -> list[str]:
     """Commands that replace closed parents of these folders, such as root's home, by open ones with nothing else."""
     closed = {parent for folder in folders for parent in folder.parents if not parent.stat().st_mode & stat.S_IXOTH}
     hidden = [shlex.quote(str(folder)) for folder in folders if closed & set(folder.parents)]

@@ -2,12 +2,15 @@
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
+from weft.dataplane.encryption import coordinator_authority
+from weft.receipts.coordinator_certificate import server_context
 from weft.serve import connection, server
 from weft.serve.connection import HEAD_BYTES_MAX
 from weft.serve.server import HttpServer, bind
@@ -72,18 +75,21 @@ def app() -> App:
     return App()
 
 
-@pytest.fixture
-async def connect(app: App) -> AsyncIterator[Connect]:
+@pytest.fixture(params=["http", "https"])
+async def connect(app: App, request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
     """Run a server on a free port, and yield a function that connects to it."""
+    trusted = ssl.create_default_context(cadata=coordinator_authority(b"a secret"))
+    trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    tls = {"ssl": trusted, "server_hostname": "coordinator.weft.invalid"} if request.param == "https" else {}
     listening = asyncio.Event()
     with bind("127.0.0.1", 0) as listener:
         port = listener.getsockname()[1]
-        running = HttpServer(app, listening.set, app.go_on.set)
+        running = HttpServer(app, listening.set, app.go_on.set, server_context(b"a secret"))
         task = asyncio.create_task(running.serve(sockets=[listener]))
         clients: list[Client] = []
 
         async def connect() -> Client:
-            clients.append(Client(*await asyncio.open_connection("127.0.0.1", port)))
+            clients.append(Client(*await asyncio.open_connection("127.0.0.1", port, **tls)))
             return clients[-1]
 
         try:
@@ -232,3 +238,11 @@ async def test_offer_of_an_upgrade_is_ignored(connect: Connect, protocol: bytes,
         await asyncio.sleep(0)
     answers.append(await client.answer())
     assert [(status, size) for status, _, size in answers] == [(200, b"5")] * 3
+
+
+@pytest.mark.parametrize("sent", [b"\x16\x03\x01\x02\x00", b"\x16" + bytes(100)], ids=["unfinished", "invalid"])
+async def test_broken_tls_handshake_is_closed(connect: Connect, monkeypatch: pytest.MonkeyPatch, sent: bytes) -> None:
+    monkeypatch.setattr(connection, "REQUEST_MS_MAX", 200)
+    client = await connect()
+    client.send(sent)
+    assert await client.is_closed()

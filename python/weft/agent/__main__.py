@@ -9,7 +9,6 @@ import secrets
 import signal
 import socket
 import sys
-from collections.abc import Callable
 from typing import Any
 
 if __name__ == "__main__":
@@ -19,6 +18,7 @@ import click
 
 from weft import config
 from weft.agent.certificate_watch import LOOK_S, CertificateWatch
+from weft.agent.encryption_watch import watch_encryption
 from weft.agent.following_http import FollowingHttp
 from weft.agent.gpu_meter import GpuMeter
 from weft.agent.load import LoadMeter
@@ -35,7 +35,7 @@ from weft.agent.status_log import StatusLog
 from weft.client.announced_address import find_host
 from weft.client.local_nodes import mark_local_node
 from weft.client.regions.holder_lock import all_abandoned
-from weft.client.security import configure_tls
+from weft.client.security import configure_encryption, configure_tls, rdma_choice
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import Lender, RdmaRecord, measure_memory, prepare_rdma
@@ -88,22 +88,30 @@ def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
         )
         config.clean_native_settings(os.environ)
         _use_tls(settings)
+        if (secret := config.find_secret(os.environ)) is not None:
+            configure_encryption(os.environ, secret)
         with contextlib.ExitStack() as stack:
             store = stack.enter_context(_open_store(settings)) if settings.objects is not None else None
             if store is not None:
                 stack.callback(Presence(store.directory / "lock").close)
-            asyncio.run(_run(settings, store, gpus, _remembered_url if remembered else lambda: settings.url))
+            asyncio.run(_run(settings, store, gpus, is_remembered=remembered))
     except WeftError as error:
         click.echo(f"weft node: {error}", err=True)
         sys.exit(1)
 
 
-async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, find_url: Callable[[], str]) -> None:
+async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, *, is_remembered: bool) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
-    http = FollowingHttp(settings.url, find_url, AsyncHttpxHttp)
+    http = FollowingHttp(
+        settings.url,
+        _remembered_url if is_remembered else lambda: settings.url,
+        functools.partial(AsyncHttpxHttp, is_member=True),
+    )
+    watch = functools.partial(watch_encryption, os.environ, _remark, is_remembered=is_remembered)
+    encrypting = asyncio.create_task(keep_running("watching the cluster's encryption", watch), name="encryption")
     renewing = asyncio.create_task(keep_running("watching the certificate", _renew_certificate), name="certificate")
     clock, logind = AsyncSystemClock(), Logind() if settings.lend_bytes else None
     following = asyncio.create_task(keep_running("watching logind", logind.run), name="logind") if logind else None
@@ -127,6 +135,7 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, find
         ).run(stop)
     finally:
         renewing.cancel()
+        encrypting.cancel()
         if following is not None:
             following.cancel()
         await http.close()
@@ -164,7 +173,7 @@ async def _renew_certificate() -> None:
 
 def _lend_rdma(lender: Lender) -> RdmaRecord | None:
     """Lend over RDMA too, if the machine has a device. Raises if the configured device is missing."""
-    state = prepare_rdma(config.rdma_choice(os.environ))
+    state = prepare_rdma(rdma_choice(os.environ))
     if state.device is None:
         return None
     try:
@@ -227,7 +236,7 @@ def _listener(settings: NodeSettings, store: Store | None) -> Listen:
                 marker = mark_local_node(settings.name, lender.port)
         mint = functools.partial(secrets.randbits, 64)
         stock = None if store is None else NativeStock(store, lender, mint=mint, now_ms=SystemClock().now_ms)
-        return NativeMemory(lender, stock, rdma, rdma_choice=config.rdma_choice(os.environ), marker=marker)
+        return NativeMemory(lender, stock, rdma, rdma_choice=rdma_choice(os.environ), marker=marker)
 
     return listen
 

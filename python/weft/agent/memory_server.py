@@ -8,12 +8,15 @@ This file only adapts the memory server to the node's event loop. `weft.dataplan
 
 import asyncio
 import contextlib
+import os
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
+from weft import config
 from weft.agent.objects.service import Stock
+from weft.api.heartbeat import PROTECTIONS
 from weft.dataplane import (
     Lender,
     PeerDistance,
@@ -21,9 +24,9 @@ from weft.dataplane import (
     RegisteredEndpoint,
     TransportReport,
     prepare_rdma,
-    tls_names,
 )
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.cache import CacheCounts
 from weft.model.errors import NotSupported
@@ -198,7 +201,14 @@ class NativeMemory:
     def counters(self) -> Mapping[str, int]:
         obstacle = self._lender.server.spill_obstacle() if self.rdma is None else "pinned"
         disk = {"spill_obstacle": obstacle_number(obstacle), "lost_extents": len(self.lost_extents())}
-        return {**self._lender.counters(), **{name: number for name, number in disk.items() if number}}
+        protection = (
+            "tls" if uses_tls() else "none" if config.text_of(os.environ, "WEFT_CHECKSUMS") == "off" else "checksums"
+        )
+        return {
+            **self._lender.counters(),
+            "protection": PROTECTIONS.index(protection),
+            **{name: number for name, number in disk.items() if number},
+        }
 
     def spill_report(self) -> tuple[int, str | None]:
         spilled_bytes, error = self._lender.spill_report()
@@ -212,8 +222,8 @@ class NativeMemory:
 
     @property
     def speaks_tls(self) -> bool:
-        """Whether TCP connections use TLS, which they do if this process has a certificate."""
-        return tls_names() is not None
+        """Whether TCP connections use TLS, with certificate files or as the cluster requires."""
+        return uses_tls()
 
     @property
     def looks_for_rdma(self) -> bool:

@@ -8,7 +8,7 @@ import msgspec
 
 from weft.api.errors import Family
 from weft.api.fields import Name
-from weft.api.heartbeat import PeerReport
+from weft.api.heartbeat import PROTECTIONS, PeerReport
 from weft.api.ledger import DaMetrics, StandingName
 from weft.api.nodes import STATUS_OF_MEMBER, MemberStatus, NodeBody, node_to_command
 from weft.api.route import WRITE_ERRORS, Route
@@ -61,6 +61,8 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     the same since `lends_since_ms`. The node has given back `given_back_bytes` of its extents since it started, and
     `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not say. `spill_trouble` says why it
     cannot move lent memory to its disk, and what to do; it is empty if it can.
+
+    `protection` is that of its TCP connections: "tls", "checksums" or "none"; it is empty for nodes that do not say.
     """
 
     node_id: str | int
@@ -81,6 +83,7 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
     spilled_bytes: int = 0
     on_battery: bool = False
     spill_trouble: str = ""
+    protection: str = ""
 
 
 class ClusterInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -215,6 +218,7 @@ def member_to_body(
         spilled_bytes=counters.get("spilled_bytes", 0),
         on_battery=bool(counters.get("on_battery")),
         spill_trouble=describe_obstacle(counters.get("spill_obstacle", 0)),
+        protection=dict(enumerate(PROTECTIONS)).get(counters.get("protection", 0), ""),
     )
 
 

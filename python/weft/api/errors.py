@@ -21,6 +21,8 @@ class Family(StrEnum):
     WEFT = "weft"
 
 
+ENCRYPTION_HEADER: Final = "weft-encryption"
+"""Says in every answer of a coordinator whether its cluster is encrypted: on or off."""
 VERSION_HEADER: Final = "weft-version"
 """The header of each refusal with the version of Weft that refused."""
 NO_SUCH_FIELD: Final = "there is no such field here"

@@ -22,9 +22,11 @@ _MODULES: Final = {
     "demo": "weft.cli.demo.command:demo",
     "doctor": "weft.cli.doctor.command:doctor",
     "down": "weft.cli.up.command:down",
+    "encryption": "weft.cli.encryption:encryption",
     "events": "weft.cli.events:events",
     "get": "weft.cli.object:get",
     "guest": "weft.cli.guest.command:guest",
+    "job": "weft.cli.job.command:job",
     "join": "weft.cli.join:join",
     "ledger": "weft.cli.ledger:ledger",
     "mount": "weft.cli.mount:mount",
@@ -45,10 +47,21 @@ _MODULES: Final = {
     "witness": "weft.cli.servers:witness",
 }
 _SECTIONS: Final = {
-    "Begin": ("demo", "up", "join", "down", "service", "doctor"),
+    "Begin": ("demo", "up", "join", "down", "job", "service", "doctor"),
     "Look": ("status", "top", "ui", "events"),
     "Data": ("run", "guest", "region", "cache", "put", "get", "object", "mount"),
-    "Operate": ("node", "coordinator", "witness", "ledger", "receipt", "tls", "placement", "schedule", "bench"),
+    "Operate": (
+        "node",
+        "coordinator",
+        "witness",
+        "ledger",
+        "receipt",
+        "encryption",
+        "tls",
+        "placement",
+        "schedule",
+        "bench",
+    ),
 }
 _MEANT: Final = {
     "drain": "`weft node drain NODE`",

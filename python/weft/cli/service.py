@@ -40,14 +40,16 @@ def service() -> None:
 
 @service.command("install")
 @up_options
-def install(invitation: str | None, lend: str | None, name: str | None, host: str | None, port: int | None) -> None:
+def install(
+    invitation: str | None, lend: str | None, name: str | None, host: str | None, port: int | None, no_encryption: bool
+) -> None:
     """Write a unit and start it, with the settings of this shell. The flags are those of `weft up`.
 
     If it does not start, everything is as it was before.
     """
     with failures_as_sentences():
         directory = config.data_directory(os.environ).absolute()
-        flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port)
+        flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
         invited = parse_flags(flags)
         # Without systemd, this fails before anything has changed.
         _systemctl("daemon-reload")

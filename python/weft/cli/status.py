@@ -11,6 +11,7 @@ from rich.table import Table
 from weft.cli.cache import cache_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.output import console, format_age, format_count, new_table, print_json
+from weft.cli.protection import describe_protection
 from weft.cli.state_words import given_back, node_state, region_state, region_title, troubles
 from weft.client import CacheSummary, Cluster, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
 from weft.config import join_address
@@ -55,7 +56,8 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         f"{format_size(shown.regions.free_bytes)} free"
     )
     out.print(_node_table(shown))
-    for trouble in (*troubles(shown.cluster), *given_back(shown.cluster)):
+    protection = describe_protection(cluster.url, shown.cluster, shown.endpoints)
+    for trouble in (protection.summary, *protection.gaps, *troubles(shown.cluster), *given_back(shown.cluster)):
         out.print(trouble, soft_wrap=True)
     if shown.regions.regions:
         out.print(_region_table(shown.regions.regions))

@@ -69,8 +69,9 @@ def connect(
     key = secret_bytes(secret)
     tokens = TokenSource(http_token(key) if token is None and key is not None else token)
     base_url = config.parse_web_address(url, "url") if url is not None else config.coordinator_url(os.environ)
+    open_http = partial(SyncHttpxHttp, secret=key)
     cluster = Cluster(
-        RememberedUrlHttp(base_url, SyncHttpxHttp) if url is None else SyncHttpxHttp(base_url),
+        RememberedUrlHttp(base_url, open_http) if url is None else open_http(base_url),
         url=base_url,
         secret=key,
         token=tokens.current,

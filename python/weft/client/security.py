@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from weft import config
 from weft.dataplane import prepare_tls
+from weft.dataplane.encryption import is_encrypting, require_encryption
 from weft.model.errors import BadArgument
 
 
@@ -38,3 +39,14 @@ def configure_tls(env: Mapping[str, str]) -> tuple[str, ...] | None:
     if settings is None:
         return None
     return prepare_tls(authority=settings.authority, certificate=settings.certificate, key=settings.key)
+
+
+def configure_encryption(env: Mapping[str, str], secret: bytes) -> None:
+    """Require encryption if this machine's settings do, for an endpoint that has no coordinator to ask."""
+    if (is_on := config.is_encrypted(env, secret)) or config.given_encryption(env) is not None:
+        require_encryption(secret, is_required=is_on)
+
+
+def rdma_choice(env: Mapping[str, str]) -> str:
+    """As `config.rdma_choice`, with what this process knows of its cluster's encryption."""
+    return config.rdma_choice(env, is_encrypted=is_encrypting())

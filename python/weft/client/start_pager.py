@@ -24,6 +24,7 @@ from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations
 from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.region_transports import LenderTransports
+from weft.client.security import rdma_choice
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, prepare_rdma
@@ -68,7 +69,7 @@ class PagerHandle:
         self._is_stopped = False
         _, only = transport_settings()
         self._transports = LenderTransports("", str(pager.node_id), only=only)
-        self._rdma_choice = config.rdma_choice(os.environ) if only in (None, "rdma") else OFF
+        self._rdma_choice = rdma_choice(os.environ) if only in (None, "rdma") else OFF
         self._rdma: RdmaRecord | None = None
         self._searched_s = -math.inf
         self._is_registered = False

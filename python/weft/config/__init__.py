@@ -39,12 +39,14 @@ from weft.config.credentials import (
     data_directory,
     find_secret,
     is_secret_given,
+    joined_directory,
     make_directory,
     read_token_file,
     read_tokens,
     require_secret,
     split_tokens,
 )
+from weft.config.encryption import ENCRYPTION_FILE, given_encryption, is_encrypted, store_encryption
 from weft.config.join_text import (
     Invitation,
     clean_invitation,
@@ -62,7 +64,7 @@ from weft.config.layers import (
     ValidatorSettings,
     read_layer_settings,
 )
-from weft.config.machine import MachineSettings, node_name, read_machine, store_machine
+from weft.config.machine import MachineSettings, node_name, read_machine, replace_private_file, store_machine
 from weft.config.native_settings import clean_native_settings
 from weft.config.other_user import advice_for_second_user
 from weft.config.reading import clean, parse_path, path_of, text_of

@@ -1,7 +1,7 @@
 """The settings of nodes and programs that use a cluster: where its coordinator is, and whether to use RDMA.
 
     WEFT_COORDINATOR   the coordinator's URL; without it, COORDINATOR_HOST and COORDINATOR_PORT, or ORCHD_ADDR
-    WEFT_RDMA          auto (the default), off, or the name of a device
+    WEFT_RDMA          auto (the default), on, off, or the name of a device
 
 docs/reference/variables.md lists every variable with its default.
 """
@@ -52,14 +52,17 @@ def _own_machine(env: Mapping[str, str]) -> MachineSettings | None:
     return read_machine(directory)
 
 
-def rdma_choice(env: Mapping[str, str]) -> str:
+def rdma_choice(env: Mapping[str, str], *, is_encrypted: bool = False) -> str:
     """Whether this process may use RDMA: "auto" (the first device that is up, if any), "off", or a device's name.
 
-    With TLS it is always off, because RDMA does not encrypt. Raises `Misconfigured`.
+    RDMA does not encrypt. So it is off with certificate files, and in an encrypted cluster unless WEFT_RDMA or
+    WEFT_TRANSPORT asks for it. Raises `Misconfigured`.
     """
     choice = text_of(env, "WEFT_RDMA") or "auto"
     if not is_tls_set(env):
-        return choice
+        if choice == "auto" and is_encrypted and text_of(env, "WEFT_TRANSPORT") != "rdma":
+            return "off"
+        return "auto" if choice == "on" else choice
     if choice not in ("auto", "off"):
         raise Misconfigured(
             f"WEFT_RDMA={choice} asks for RDMA, which does not encrypt, and WEFT_TLS_CERT for TLS; unset one of them",

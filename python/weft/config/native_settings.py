@@ -9,6 +9,7 @@ from weft.config.values import choice_of, count_of, is_set
 def clean_native_settings(env: MutableMapping[str, str]) -> None:
     """Rewrite these variables in place, also for the programs that this one starts. Raises `Misconfigured`."""
     cleaned = {
+        "WEFT_CHECKSUMS": "on" if not text_of(env, "WEFT_CHECKSUMS") or is_set(env, "WEFT_CHECKSUMS") else "off",
         "WEFT_COMPRESSED_TIER": _tier_of(env),
         "WEFT_COMPRESSION": choice_of(env, "WEFT_COMPRESSION", ("auto", "always", "off")),
         "WEFT_TRANSPORT_BUFFERS_MIB": str(count_of(env, "WEFT_TRANSPORT_BUFFERS_MIB", 4, highest=1024)),

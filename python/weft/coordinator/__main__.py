@@ -43,6 +43,7 @@ from weft.config import (
 from weft.coordinator.app import Coordinator
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
+from weft.coordinator.encryption import EncryptionNotice
 from weft.coordinator.limits import Limits, limits_of
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
@@ -60,6 +61,7 @@ from weft.model.availability import Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
 from weft.receipts import Domain, SigningKey
+from weft.receipts.coordinator_certificate import server_context
 from weft.runtime.http import HttpxHttp
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import keep_running
@@ -137,7 +139,7 @@ async def _serve(
     gc.freeze()
     watchers = _start_watchers(settings, coordinator, log)
     try:
-        await _answer_requests(settings, coordinator, listener)
+        await _answer_requests(settings, coordinator, listener, log)
     finally:
         for task in watchers:
             task.cancel()
@@ -213,7 +215,9 @@ def _assemble(
     )
 
 
-async def _answer_requests(settings: CoordinatorSettings, coordinator: Coordinator, listener: socket.socket) -> None:
+async def _answer_requests(
+    settings: CoordinatorSettings, coordinator: Coordinator, listener: socket.socket, log: Log
+) -> None:
     """Serve until SIGTERM, or until one of the coordinator's tasks fails; raises its error."""
     url = f"http://{join_address(settings.host, listener.getsockname()[1])}"
 
@@ -221,7 +225,9 @@ async def _answer_requests(settings: CoordinatorSettings, coordinator: Coordinat
         sys.stdout.write(f"weft coordinator listening on {url}\n")
         sys.stdout.flush()
 
-    server = HttpServer(coordinator.app, announce, coordinator.drain)
+    server = HttpServer(coordinator.app, announce, coordinator.drain, server_context(settings.secret))
+    notice = EncryptionNotice(server, os.environ, settings, log)
+    following = asyncio.create_task(keep_running("watching the encryption setting", notice.watch))
     serving = asyncio.create_task(server.serve(sockets=[listener]))
     failing = asyncio.create_task(coordinator.failed())
     try:
@@ -233,6 +239,7 @@ async def _answer_requests(settings: CoordinatorSettings, coordinator: Coordinat
             failing.result()
     finally:
         failing.cancel()
+        following.cancel()
 
 
 def _snapshots(settings: CoordinatorSettings) -> SnapshotFolder | None:

@@ -5,15 +5,16 @@ import errno
 import os
 import ssl
 import weakref
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from weft.config import advice_for_second_user, is_loopback, read_authorities
+from weft.coordinator_client.encryption import PROBE, CoordinatorEncryption
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
-from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable
+from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.https import causes_of, common_authorities, refused_certificate
 from weft.runtime.httpx_import import httpx
@@ -23,47 +24,65 @@ _CONNECTIONS_MAX = 32
 # Errors when this machine lacks resources for a connection: no byte of the request was sent.
 _RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 
+_Security = Literal["plain", "https", "cluster"]
+"""How a request travels: in clear text, to an https:// URL, or through the TLS of an encrypted cluster."""
+
 
 class SyncHttpxHttp:
     """Sends requests over connection pools, from any thread. A forked child gets its own pools."""
 
-    def __init__(self, url: str, *, transport: httpx.BaseTransport | None = None) -> None:
+    def __init__(self, url: str, *, transport: httpx.BaseTransport | None = None, secret: bytes | None = None) -> None:
         self._url = url
         self._transport = transport
-        self._pools: dict[bool, httpx.Client] = {}
-        """One for plain HTTP and one for TLS."""
+        self._encryption = CoordinatorEncryption(url, secret)
+        self._pools: dict[_Security, httpx.Client] = {}
         self._process_id = os.getpid()
 
     def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        with _map_errors(self._url, request, timeout_s):
-            return _response(self._pool(request).request(**_call(self._url, request, timeout_s)))
+        self._probe(request, timeout_s)
+        return self._send(request, timeout_s)
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
         """Send the request and yield the answer as it arrives."""
+        self._probe(request, quiet_s)
+        security = _security(self._url, request, self._encryption)
         with (
-            _map_errors(self._url, request, quiet_s) as attempt,
-            self._pool(request).stream(**_call(self._url, request, quiet_s)) as answer,
+            _map_errors(self._url, request, quiet_s, security) as attempt,
+            self._pool(security).stream(**_call(self._url, request, quiet_s, security)) as answer,
         ):
             attempt.is_answered = True
+            self._encryption.learn(answer.headers, is_verified=security != "plain")
             yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
+
+    def _probe(self, request: Request, timeout_s: float) -> None:
+        if self._encryption.needs_probe(request) and self._transport is None:
+            with _unsent():
+                self._send(PROBE, timeout_s)
+
+    def _send(self, request: Request, timeout_s: float) -> Response:
+        security = _security(self._url, request, self._encryption)
+        with _map_errors(self._url, request, timeout_s, security):
+            response = _response(self._pool(security).request(**_call(self._url, request, timeout_s, security)))
+        self._encryption.learn(response.headers, is_verified=security != "plain")
+        return response
 
     def close(self) -> None:
         """Close the pools."""
         for pool in list(self._pools.values()):
             pool.close()
 
-    def _pool(self, request: Request) -> httpx.Client:
+    def _pool(self, security: _Security) -> httpx.Client:
         if os.getpid() != self._process_id:
             # Two processes that share a connection would read each other's answers.
             self._pools, self._process_id = {}, os.getpid()
-        is_tls = _uses_tls(self._url, request)
-        pool = self._pools.get(is_tls)
+        pool = self._pools.get(security)
         if pool is None:
+            settings = _settings(security, self._encryption)
             # Of two threads that come here at once, both use the pool of the first.
             pool = self._pools.setdefault(
-                is_tls, httpx.Client(base_url=self._url, transport=self._transport, **_settings(is_tls))
+                security, httpx.Client(base_url=self._url, transport=self._transport, **settings)
             )
         return pool
 
@@ -74,42 +93,58 @@ class AsyncHttpxHttp:
     Tests pass a transport that calls the application directly.
     """
 
-    def __init__(self, url: str, *, transport: httpx.AsyncBaseTransport | None = None) -> None:
+    def __init__(self, url: str, *, transport: httpx.AsyncBaseTransport | None = None, is_member: bool = False) -> None:
         self._url = url
         self._transport = transport
-        self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[bool, HttpPool]] = (
+        self._encryption = CoordinatorEncryption(url, is_member=is_member)
+        self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[_Security, HttpPool]] = (
             weakref.WeakKeyDictionary()
         )
 
     async def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        with _map_errors(self._url, request, timeout_s):
-            async with self._pool(request).lease(timeout_s) as client:
-                return _response(await client.request(**_call(self._url, request, timeout_s)))
+        await self._probe(request, timeout_s)
+        return await self._send(request, timeout_s)
 
     @asynccontextmanager
     async def stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
         """Send the request and yield the answer as it arrives."""
-        with _map_errors(self._url, request, quiet_s) as attempt:
+        await self._probe(request, quiet_s)
+        security = _security(self._url, request, self._encryption)
+        with _map_errors(self._url, request, quiet_s, security) as attempt:
             async with (
-                self._pool(request).lease(quiet_s) as client,
-                client.stream(**_call(self._url, request, quiet_s)) as answer,
+                self._pool(security).lease(quiet_s) as client,
+                client.stream(**_call(self._url, request, quiet_s, security)) as answer,
             ):
                 attempt.is_answered = True
+                self._encryption.learn(answer.headers, is_verified=security != "plain")
                 yield AsyncStreamed(status=answer.status_code, headers=_headers(answer), parts=answer.aiter_bytes())
+
+    async def _probe(self, request: Request, timeout_s: float) -> None:
+        if self._encryption.needs_probe(request) and self._transport is None:
+            with _unsent():
+                await self._send(PROBE, timeout_s)
+
+    async def _send(self, request: Request, timeout_s: float) -> Response:
+        security = _security(self._url, request, self._encryption)
+        with _map_errors(self._url, request, timeout_s, security):
+            async with self._pool(security).lease(timeout_s) as client:
+                response = _response(await client.request(**_call(self._url, request, timeout_s, security)))
+        self._encryption.learn(response.headers, is_verified=security != "plain")
+        return response
 
     async def close(self) -> None:
         """Close the connections of this event loop. Those of a loop that has ended are closed with it."""
         for pool in self._pools.pop(asyncio.get_running_loop(), {}).values():
             await pool.close()
 
-    def _pool(self, request: Request) -> HttpPool:
+    def _pool(self, security: _Security) -> HttpPool:
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
-        is_tls = _uses_tls(self._url, request)
-        if is_tls not in pools:
-            connect = partial(httpx.AsyncClient, base_url=self._url, transport=self._transport, **_settings(is_tls))
-            pools[is_tls] = HttpPool(connect, _CONNECTIONS_MAX)
-        return pools[is_tls]
+        if security not in pools:
+            settings = _settings(security, self._encryption)
+            connect = partial(httpx.AsyncClient, base_url=self._url, transport=self._transport, **settings)
+            pools[security] = HttpPool(connect, _CONNECTIONS_MAX)
+        return pools[security]
 
 
 class _Attempt:
@@ -119,7 +154,16 @@ class _Attempt:
 
 
 @contextmanager
-def _map_errors(url: str, request: Request, timeout_s: float) -> Iterator[_Attempt]:
+def _unsent() -> Iterator[None]:
+    """Around a probe: if its connection ends, the request that waits for it has certainly not arrived."""
+    try:
+        yield
+    except Disconnected as error:
+        raise Unreachable(error.message) from error
+
+
+@contextmanager
+def _map_errors(url: str, request: Request, timeout_s: float, security: _Security) -> Iterator[_Attempt]:
     """Raise this package's exceptions for transport errors."""
     attempt = _Attempt()
     try:
@@ -128,14 +172,17 @@ def _map_errors(url: str, request: Request, timeout_s: float) -> Iterator[_Attem
         if attempt.is_answered and isinstance(error, OSError):
             # The caller's own error while it reads the answer, as from a full disk.
             raise
+        if security == "cluster" and (refusal := _cluster_tls_failure(error, request.at or url)) is not None:
+            raise refusal from error
         raise _failure(error, request, request.at or url, timeout_s) from error
 
 
-def _call(url: str, request: Request, timeout_s: float) -> dict[str, Any]:
+def _call(url: str, request: Request, timeout_s: float, security: _Security) -> dict[str, Any]:
     """The arguments that httpx takes."""
+    address = _address(url, request)
     return {
         "method": request.method,
-        "url": _address(url, request),
+        "url": _as_https(request.at or url) + request.target if security == "cluster" else address,
         "headers": dict(request.headers),
         "content": request.body,
         # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
@@ -158,14 +205,27 @@ def _address(url: str, request: Request) -> str:
     return (request.at or "") + request.target
 
 
-def _uses_tls(url: str, request: Request) -> bool:
-    return (request.at or url).lower().startswith("https://")
+def _as_https(url: str) -> str:
+    """An http:// URL for TLS on the same port."""
+    parsed = httpx.URL(url)
+    return str(parsed.copy_with(scheme="https", port=parsed.port or 80)).rstrip("/")
 
 
-def _settings(is_tls: bool) -> dict[str, Any]:
-    """A pool's settings. Loading the trusted authorities takes 25 ms, so only a pool for TLS does it."""
+def _security(url: str, request: Request, encryption: CoordinatorEncryption) -> _Security:
+    if (request.at or url).lower().startswith("https://"):
+        return "https"
+    return "cluster" if encryption.wraps(request.at or url) else "plain"
+
+
+def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
+    """A pool's settings. Loading the trusted authorities takes 25 ms, so only a pool for https:// does it."""
+    contexts: dict[_Security, Callable[[], ssl.SSLContext]] = {
+        "plain": partial(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT),
+        "https": _trusted,
+        "cluster": encryption.context,
+    }
     return {
-        "verify": _trusted() if is_tls else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+        "verify": contexts[security](),
         "limits": httpx.Limits(max_connections=_CONNECTIONS_MAX, max_keepalive_connections=_CONNECTIONS_MAX),
         # A web proxy must not come between machines of a cluster.
         "trust_env": False,
@@ -217,6 +277,20 @@ def _failure(error: httpx.HTTPError | OSError, request: Request, url: str, timeo
             return Disconnected(
                 f"the connection to the coordinator at {url} ended during {request.method} {request.target}"
             )
+
+
+def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
+    """The exception if the peer is not a coordinator of this encrypted cluster. Nothing was sent to it."""
+    for one in causes_of(error):
+        if isinstance(one, ssl.SSLCertVerificationError):
+            return BadToken(f"the coordinator at {url} has another secret; `weft join` there prints the right one")
+        if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+            return Unreachable(
+                f"the cluster is encrypted, and {url} does not accept TLS; upgrade the coordinator, or give a proxy in "
+                "front of it an https:// address; WEFT_ENCRYPTION=off sends requests in clear text",
+                url=url,
+            )
+    return None
 
 
 def _resource_shortage(error: BaseException) -> str | None:

@@ -14,7 +14,7 @@ import msgspec
 
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.rdma import own_rdma
-from weft.dataplane.tls import tls_names
+from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import Choice, RegisteredEndpoint, choose
 from weft.model.errors import EndpointNotFound, ExtentLost, Unreachable, WeftError
 
@@ -37,7 +37,7 @@ def use_best_transport(
     """
     failed = dict(unusable or {})
     while True:
-        choice = choose(ours, theirs, peer.meeting, only=only, failed=failed, tls=tls_names() is not None)
+        choice = choose(ours, theirs, peer.meeting, only=only, failed=failed, tls=uses_tls())
         if choice.transport == "tcp" if is_in_use is None else is_in_use(choice):
             return choice
         try:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from weft import _native
+from weft.dataplane.encryption import is_encrypting
 from weft.model.errors import NotSupported
 
 RDMA_CHECK_MS: Final = 30_000
@@ -16,6 +17,7 @@ RDMA_CHECK_MS: Final = 30_000
 
 AUTO = "auto"
 OFF = "off"
+_UNENCRYPTED: Final = "the cluster is encrypted and RDMA is not; WEFT_RDMA=on uses it anyway"
 
 
 class RdmaRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,7 +44,7 @@ def prepare_rdma(choice: str = AUTO) -> RdmaState:
     Raises NotSupported only when a named device cannot be used.
     """
     if choice == OFF:
-        return RdmaState(device=None, reason="WEFT_RDMA is off")
+        return RdmaState(device=None, reason=_UNENCRYPTED if is_encrypting() else "WEFT_RDMA is off")
     try:
         return RdmaState(device=_native.use_rdma(device=None if choice == AUTO else choice))
     except NotSupported as error:

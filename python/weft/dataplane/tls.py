@@ -6,8 +6,9 @@ name is not in its certificate. So processes that are not nodes use the machine'
 
 from weft import _native
 from weft._native import leave_tls, make_authority, renew_tls
+from weft.dataplane.encryption import is_encrypting
 
-__all__ = ["issue_certificate", "leave_tls", "make_authority", "prepare_tls", "renew_tls", "tls_names"]
+__all__ = ["issue_certificate", "leave_tls", "make_authority", "prepare_tls", "renew_tls", "tls_names", "uses_tls"]
 
 
 def prepare_tls(*, authority: bytes, certificate: bytes, key: bytes) -> tuple[str, ...]:
@@ -23,6 +24,11 @@ def tls_names() -> tuple[str, ...] | None:
     """The names in the certificate in use; None without TLS."""
     names = _native.tls_names()
     return None if names is None else tuple(names)
+
+
+def uses_tls() -> bool:
+    """Whether this process encrypts its TCP connections, with certificate files or as its cluster requires."""
+    return is_encrypting() or tls_names() is not None
 
 
 def issue_certificate(authority_key: str, names: tuple[str, ...], *, now_s: int, lasts_s: int) -> tuple[str, str]:

@@ -14,6 +14,7 @@ parser would skip the body of such a request, so its head is parsed again withou
 """
 
 import asyncio
+import ssl
 from typing import Any, Final
 
 import httptools
@@ -23,6 +24,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from weft.api.errors import Family, envelope, status_of
 from weft.model.constants import KIB, REQUEST_MS_MAX
 from weft.model.errors import HeadTooLarge, TimedOut, Unavailable, WeftError
+from weft.serve.tls_layer import HANDSHAKE_RECORD, TlsLayer
 
 HEAD_BYTES_MAX: Final = 64 * KIB
 """The largest head of a request: its first line and its headers. Most servers accept less. `api/route.py`
@@ -34,6 +36,8 @@ WATCH_SEND_MS_MAX: Final = 30_000
 
 _DROPPED_BYTES_MAX: Final = 1 << 20
 """How much of a refused request is still read. If the connection closed at once, the client might not see the error."""
+_SURPLUS_S: Final = 0.5
+"""How long a connection beyond the limit may take to begin TLS, so that it can read its refusal."""
 _INVALID: Final = "Invalid HTTP request received."
 
 
@@ -63,16 +67,19 @@ class IdleConnections:
 
 
 class Connection(HttpToolsProtocol):
-    """A connection. `idle` is shared by all connections of a server."""
+    """A connection. `idle` is shared by all connections of a server. With `tls`, the client may begin with TLS."""
 
-    def __init__(self, *given: Any, idle: IdleConnections, **named: Any) -> None:
+    def __init__(self, *given: Any, idle: IdleConnections, tls: ssl.SSLContext | None = None, **named: Any) -> None:
         super().__init__(*given, **named)
         self.idle = idle
+        self._offered_tls = tls
+        self._tls: TlsLayer | None = None
         self._unparsed_bytes = 0
         """Received bytes that are not part of a parsed head or body yet."""
         self._chunk_bytes = 0
         self._is_in_head = False
         self._is_too_large = False
+        self._is_surplus = False
         self._head_again: bytes | None = None
         """The head of a request that offers an upgrade, without the offer."""
         self._dropped_bytes = -1
@@ -84,7 +91,8 @@ class Connection(HttpToolsProtocol):
         """Wait for a request. If there are too many connections, close an idle one, or refuse this one."""
         super().connection_made(transport)
         if len(self.connections) > self.idle.connections_max and not self.idle.make_room():
-            self._refuse(Unavailable(f"{len(self.connections)} connections are open", reason="connections"))
+            self._is_surplus = True
+            self._deadline = self.loop.call_later(_SURPLUS_S if self._offered_tls else 0, self._refuse_surplus)
             return
         self.idle.add(self)
         self.timeout_keep_alive_task = self.loop.call_later(self.timeout_keep_alive, self.timeout_keep_alive_handler)
@@ -101,6 +109,16 @@ class Connection(HttpToolsProtocol):
         """Parse received data, and refuse the request if it is too large."""
         if self._dropped_bytes >= 0:
             self._drop(data)
+            return
+        if self._offered_tls is not None and data.startswith(HANDSHAKE_RECORD):
+            self.transport = self._tls = TlsLayer(self.transport, self._offered_tls)
+            self.scheme = "https"
+        self._offered_tls = None
+        if self._tls is not None:
+            data = self._tls.decrypt(data)
+        if self._is_surplus:
+            if data:
+                self._refuse_surplus()
             return
         self._chunk_bytes = len(data)
         self._unparsed_bytes += self._chunk_bytes
@@ -234,6 +252,9 @@ class Connection(HttpToolsProtocol):
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
+
+    def _refuse_surplus(self) -> None:
+        self._refuse(Unavailable(f"{len(self.connections)} connections are open", reason="connections"))
 
     def _refuse(self, error: WeftError) -> None:
         """Send an error without calling the app, and close the connection."""

@@ -5,6 +5,7 @@ import contextlib
 import resource
 import signal
 import socket
+import ssl
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
@@ -57,9 +58,16 @@ def bind(
 class HttpServer(uvicorn.Server):
     """A uvicorn server with our own signal handling, so that the process exits with status 0."""
 
-    def __init__(self, app: ASGIApp, on_listening: Callable[[], None], on_drain: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        app: ASGIApp,
+        on_listening: Callable[[], None],
+        on_drain: Callable[[], None],
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        """With `tls`, the same port answers HTTPS too."""
         # uvicorn makes each connection by calling this.
-        connection: Any = partial(Connection, idle=IdleConnections(_connections_max()))
+        connection: Any = partial(Connection, idle=IdleConnections(_connections_max()), tls=tls)
         super().__init__(
             uvicorn.Config(
                 app,
@@ -77,6 +85,14 @@ class HttpServer(uvicorn.Server):
         )
         self._on_listening = on_listening
         self._on_drain = on_drain
+
+    def set_header(self, name: bytes, value: bytes) -> None:
+        """Send this header with every answer from now on."""
+        if not self.config.loaded:
+            self.config.load()
+        # uvicorn rebuilds the second list from the first every second.
+        for headers in (self.config.encoded_headers, self.server_state.default_headers):
+            headers[:] = [*(one for one in headers if one[0] != name), (name, value)]
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Listen, then call `on_listening`."""

@@ -56,6 +56,7 @@ OWN_SETTINGS = frozenset(
         "WEFT_DA_GAS_PRICE",
         "WEFT_DA_RECOVERY_THRESHOLD",
         "WEFT_EMERGENCY_DA_TOKEN",
+        "WEFT_ENCRYPTION",
         "WEFT_JOURNAL",
         "WEFT_PEERS",
         "WEFT_QUORUM_TOKEN",

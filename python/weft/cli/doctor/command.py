@@ -27,6 +27,7 @@ from weft.cli.doctor.network import check_congestion, check_ports
 from weft.cli.doctor.programs import check_guests, check_programs
 from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.output import console, print_json
+from weft.cli.protection import describe_protection
 from weft.client import connect
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
@@ -77,6 +78,7 @@ def examine(coordinator: str | None) -> list[Finding]:
         check_ports(PORT_FIRST, PORT_LAST),
         check_congestion(_ROOT),
         check_coordinator(coordinator),
+        *check_encryption(coordinator),
         *check_reachability(coordinator),
         *check_programs(),
         check_guests(),
@@ -102,6 +104,21 @@ def check_coordinator(coordinator: str | None) -> Finding:
             remedy="try another address with: weft doctor --coordinator URL",
         )
     return ok("coordinator", f"{cluster.url} answers ({health.status}, version {health.version})")
+
+
+def check_encryption(coordinator: str | None) -> list[Finding]:
+    """Which links of the cluster are encrypted. Empty without a cluster."""
+    try:
+        with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+            protection = describe_protection(cluster.url, cluster.describe(), cluster.endpoints().endpoints)
+    except WeftError:
+        return []
+    found = "; ".join([protection.summary.removeprefix("encryption: "), *protection.gaps])
+    if protection.is_complete:
+        return [ok("encryption", found)]
+    return [
+        Finding(name="encryption", state="limited", found=found, meaning="others on the network can read these links")
+    ]
 
 
 def check_reachability(coordinator: str | None) -> list[Finding]:

@@ -60,6 +60,11 @@ _OPTIONS = (
     click.option(
         "--port", type=click.IntRange(1, 65_535), help=f"The coordinator's port; by default {COORDINATOR_PORT}."
     ),
+    click.option(
+        "--no-encryption",
+        is_flag=True,
+        help="Do not encrypt this cluster's traffic, only checksum it; `weft encryption on` changes that later.",
+    ),
 )
 
 
@@ -85,6 +90,7 @@ def up(
     name: str | None,
     host: str | None,
     port: int | None,
+    no_encryption: bool,
     foreground: bool,
     again: bool,
     ready_fd: int | None,
@@ -95,7 +101,7 @@ def up(
     """
     with failures_as_sentences():
         directory = config.data_directory(os.environ)
-        flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port)
+        flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
         if again and config.read_machine(directory) is None:
             raise CommandFailed(
                 f"{directory} has no settings of a cluster, so this would begin a new one; if they are on another "

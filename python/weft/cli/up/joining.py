@@ -21,12 +21,14 @@ from weft.cli.up import earlier_cluster
 from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
 from weft.client import connect as connect_to
+from weft.dataplane.encryption import requires_encryption
 from weft.model.errors import Misconfigured, Unauthorized, WeftError
 from weft.model.sizes import parse_size
 
 _JOURNAL = "journal.sqlite"
 _HEAD_S = 600.0
 """How long `--foreground --join` waits for the first machine, which a scheduler may start minutes later."""
+_NOT_HERE = "--no-encryption is for the machine that has the coordinator; the others follow it"
 
 
 class Flags(Struct, frozen=True, kw_only=True):
@@ -37,6 +39,7 @@ class Flags(Struct, frozen=True, kw_only=True):
     name: str | None = None
     host: str | None = None
     port: int | None = None
+    no_encryption: bool = False
 
     @property
     def has_only_invitation(self) -> bool:
@@ -55,6 +58,8 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
         return None
     if flags.port is not None:
         raise click.UsageError("--port is for a coordinator on this machine; write SECRET@HOST:PORT after --join")
+    if flags.no_encryption:
+        raise click.UsageError(_NOT_HERE)
     text = flags.invitation
     text = config.clean_invitation(click.prompt("SECRET@HOST", hide_input=True, err=True) if text == "-" else text)
     if text and "@" not in text and config.is_discovery_on(os.environ):
@@ -155,10 +160,13 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
         if _has_another_cluster(directory, before, invited):
             aside = earlier_cluster.set_aside(directory)
     had_secret = (directory / config.SECRET_FILE).exists()
+    encryption = directory / config.ENCRYPTION_FILE
+    encryption_before = encryption.read_bytes() if encryption.exists() else None
     try:
         if invited is not None and not config.is_secret_given(os.environ):
             config.keep_secret(directory, invited.secret)
         settings = _merge(before or config.MachineSettings(), flags, invited)
+        _choose_encryption(directory, flags, settings, is_first_start=before is None)
         config.store_machine(directory, settings)
         yield settings
     except BaseException:
@@ -169,11 +177,36 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
             earlier_cluster.bring_back(aside)
         else:
             config.store_machine(directory, before)
+            if encryption_before is not None:
+                config.replace_private_file(encryption, encryption_before)
+            elif not _has_used_secret(directory):
+                encryption.unlink(missing_ok=True)
             if not had_secret and (invited is not None or not _has_used_secret(directory)):
                 (directory / config.SECRET_FILE).unlink(missing_ok=True)
         raise
     if aside is not None:
         click.echo(f"what this machine had of another cluster is kept in {aside}")
+
+
+def _choose_encryption(
+    directory: Path, flags: Flags, settings: config.MachineSettings, *, is_first_start: bool
+) -> None:
+    """Store whether the cluster is encrypted: a new one is, an existing one stays as it is, a joined one has said."""
+    if settings.coordinator is not None:
+        if flags.no_encryption:
+            raise click.UsageError(_NOT_HERE)
+        if (secret := config.find_secret(os.environ, directory)) is not None and requires_encryption(secret):
+            config.store_encryption(directory, secret, is_on=True)
+    elif flags.no_encryption:
+        (directory / config.ENCRYPTION_FILE).unlink(missing_ok=True)
+    elif is_first_start and _begins_log(directory) and config.given_encryption(os.environ) is not False:
+        secret = config.find_secret(os.environ, directory) or config.create_secret(directory)
+        config.store_encryption(directory, secret, is_on=True)
+
+
+def _begins_log(directory: Path) -> bool:
+    """Whether the coordinator has no log yet. One in a database may be that of a running cluster."""
+    return not _has_used_secret(directory) and "://" not in config.text_of(os.environ, "WEFT_JOURNAL")
 
 
 def _has_used_secret(directory: Path) -> bool:

@@ -110,6 +110,13 @@ def forget(attachment_id: str) -> None:
                     path.unlink()
 
 
+def remove_empty_folders() -> None:
+    """Remove this user's folders if they hold no lock. The next lock creates its folder again."""
+    for path in _paths_of("any"):
+        with contextlib.suppress(OSError):
+            path.parent.rmdir()
+
+
 def _find(folder: Path, pattern: str) -> list[Path]:
     """The files of this pattern. None if the folder cannot be read, as by a process that may open no more files."""
     try:

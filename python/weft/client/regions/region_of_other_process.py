@@ -8,6 +8,7 @@ import os
 import secrets
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from weft import config
@@ -25,6 +26,7 @@ from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord
+from weft.dataplane.encryption import requires_encryption
 from weft.model.errors import CapacityExceeded
 from weft.model.grant import hello_key
 
@@ -46,6 +48,7 @@ class RemotePlace:
         self._refusing: set[str] = set()
         self._is_failing = False
         self._number, self._say = number, say
+        self._is_encrypted = partial(requires_encryption, session.secret)
         opened, self._lock = _make_region(session, name, size_bytes, replicas)
         self.size_bytes = opened.region.size_bytes
         self._lease = CoordinatorLease(session, opened, transport_settings()[1])
@@ -60,6 +63,7 @@ class RemotePlace:
             "hello_key": list(hello_key(session.secret)),
             "holder": session.holder,
             "incarnation": secrets.randbits(63) + 1,
+            "is_encrypted": self._is_encrypted(),
             "grant": list(opened.grant),
             "region": _region(
                 bands_of(opened.region.layout),
@@ -108,7 +112,7 @@ class RemotePlace:
 
     def renew_grant(self, grant: bytes) -> None:
         """Pass a new grant on."""
-        self._say("grant", {"number": self._number, "grant": list(grant)})
+        self._say("grant", {"number": self._number, "grant": list(grant), "is_encrypted": self._is_encrypted()})
 
     def set_peer(self, node_id: str, host: str, port: int, rdma: RdmaRecord | None = None) -> None:
         """Pass a lender's new address on."""

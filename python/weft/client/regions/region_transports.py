@@ -11,7 +11,7 @@ from typing import Final
 
 from weft.dataplane import RdmaRecord
 from weft.dataplane.connector import client_record
-from weft.dataplane.tls import tls_names
+from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import Choice, Proximity, RegisteredEndpoint, choose
 
 Lender = tuple[str, str, int, RdmaRecord | None]
@@ -62,5 +62,5 @@ class LenderTransports:
         return theirs.rdma if by_rdma else None
 
     def _choose(self, theirs: RegisteredEndpoint, unusable: Mapping[str, str]) -> Choice:
-        ours, tls = client_record(self._holder, self._only), tls_names() is not None
+        ours, tls = client_record(self._holder, self._only), uses_tls()
         return choose(ours, theirs, _SAME_KERNEL, only=self._only, failed=unusable, tls=tls)

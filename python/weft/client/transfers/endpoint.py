@@ -3,8 +3,8 @@
 import os
 
 from weft.client.open_files_limit import raise_open_files_limit
-from weft.client.security import configure_tls, secret_bytes
-from weft.config import clean_native_settings, create_secret, data_directory, find_secret, rdma_choice, text_of
+from weft.client.security import configure_encryption, configure_tls, rdma_choice, secret_bytes
+from weft.config import clean_native_settings, create_secret, data_directory, find_secret, text_of
 from weft.dataplane import endpoint as dataplane
 from weft.dataplane import prepare_rdma
 from weft.dataplane.connector import Connector
@@ -29,6 +29,7 @@ def Endpoint(  # noqa: N802 - used like a class, and returns an instance of one.
     """
     raise_open_files_limit()
     known = secret_bytes(secret) or find_secret(os.environ) or create_secret(data_directory(os.environ))
+    configure_encryption(os.environ, known)
     congestion, transport = transport_settings()
     return dataplane.Endpoint.listen(
         secret=known,

@@ -26,13 +26,15 @@ from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, PEERS_REPORTED_MAX, BeatBody, Observations, PeerReport
 from weft.api.nodes import NodeBody
 from weft.client.announced_address import choose_addresses, find_host
+from weft.client.security import rdma_choice
 from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import CoordinatorApi
-from weft.dataplane import RdmaRecord, prepare_rdma, tls_names
+from weft.dataplane import RdmaRecord, prepare_rdma
 from weft.dataplane.endpoint import Endpoint, Peer
 from weft.dataplane.peer_transports import PeerTransports, TransportReport
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
+from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS, RegisteredEndpoint
 from weft.model.constants import ERROR_LENGTH_MAX
 from weft.model.errors import (
@@ -315,7 +317,7 @@ def join(session: Session, name: str, *, host: str | None, port: int) -> Member:
     )
     own = RegisteredEndpoint(name=name, host=addresses.host, port=endpoint.address[1])
     transports = PeerTransports(endpoint, own, only=asked)
-    rdma = config.rdma_choice(os.environ) if asked in (None, "rdma") else OFF
+    rdma = rdma_choice(os.environ) if asked in (None, "rdma") else OFF
     member = Member(
         session,
         endpoint,
@@ -337,7 +339,7 @@ def _peer_report(peer: TransportReport) -> PeerReport:
     return PeerReport(
         node_id=peer.name,
         transport=peer.transport,
-        tls=tls_names() is not None,
+        tls=uses_tls(),
         rtt_us=round(peer.distance.rtt_us, 1),
         tier=peer.distance.tier,
         moved_bytes=dict(peer.moved_bytes),

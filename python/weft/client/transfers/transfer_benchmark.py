@@ -13,7 +13,7 @@ from msgspec import Struct
 from weft.client.cluster import Cluster
 from weft.coordinator_client.coordinator_api import addresses
 from weft.dataplane.endpoint import Advert, Peer
-from weft.dataplane.tls import tls_names
+from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import spell
 from weft.model.constants import CONNECT_MS_MAX, MIB
 from weft.model.errors import CapacityExceeded, NodeNotFound, NodeUnavailable, ObjectCorrupt, WeftError
@@ -106,7 +106,7 @@ class TransferBenchmark:
     def _carriers(self, before: Mapping[str, int]) -> str:
         """The transports that moved bytes since `before`, as shown to people."""
         moved = [name for name, count in self._peer.moved_bytes.items() if count > before.get(name, 0)]
-        return ", ".join(spell(name, tls=tls_names() is not None) for name in moved)
+        return ", ".join(spell(name, tls=uses_tls()) for name in moved)
 
     def _fill(self, size_bytes: int, places: int) -> None:
         for place in range(places):

@@ -48,6 +48,11 @@ class MetricsHandlers:
         for name, help_text in _LOCAL_MEMORY.items():
             metrics.gauge(f"weft_attached_{name}", help_text, partial(self._reported, name))
         metrics.gauge("weft_remote_fault_us_mean", "Mean time of a remote fault, as last reported.", self._mean_us)
+        metrics.gauge(
+            "weft_corrupted_connections",
+            "Connections of running nodes that ended because a checksum or TLS found corrupted bytes.",
+            lambda: sum(heard.counters.get("connections_corrupted", 0) for heard in beats.heard.values()),
+        )
 
     async def show_metrics(self, call: Call) -> MetricsBody | Content:
         """GET /metrics."""

@@ -1,0 +1,115 @@
+"""`weft encryption`: shows whether the cluster is encrypted, and switches it while it runs."""
+
+import os
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+import click
+
+from weft import config
+from weft.cli.connection import PATIENCE_S, end_without_nodes, with_cluster
+from weft.cli.failure import CommandFailed
+from weft.cli.protection import describe_protection, name_some
+from weft.client import Cluster
+from weft.coordinator_client.encryption import ENCRYPTION_HEADER, PROBE
+from weft.coordinator_client.http import SyncHttpxHttp
+from weft.dataplane.connector import Connector
+from weft.dataplane.encryption import UNENCRYPTED_PEERS_TOPIC
+from weft.model.errors import ClusterNotFound, EndpointNotFound, WeftError
+
+_COORDINATOR_S: Final = 10.0
+_NODES_S: Final = 30.0
+"""Several heartbeats: a node learns the setting from one answer, and reports it with the next heartbeat."""
+_POLL_S: Final = 0.2
+_ASK_MS: Final = 3_000
+_ASKED_AT_ONCE: Final = 32
+
+
+@click.command()
+@click.argument("setting", type=click.Choice(["on", "off"]), required=False)
+@click.option("--force", is_flag=True, help="Turn it on even if that locks out nodes or programs of earlier versions.")
+@with_cluster
+def encryption(setting: str | None, force: bool, cluster: Cluster) -> None:
+    """Show which links are encrypted, or turn encryption on or off.
+
+    Change it on the coordinator's machine. Nodes and running programs follow without a restart, and keep their memory.
+    """
+    if setting is not None:
+        if setting == "on" and not force:
+            _refuse_earlier_versions(cluster)
+        _switch_coordinator(cluster, setting)
+    with end_without_nodes(cluster):
+        has_followed = setting is None or _wait(_NODES_S, lambda: _have_nodes_followed(cluster, setting))
+        protection = describe_protection(cluster.url, cluster.describe(), cluster.endpoints().endpoints)
+    for line in (protection.summary, *protection.gaps):
+        click.echo(line)
+    if not has_followed:
+        raise CommandFailed("some nodes have not followed; unset WEFT_ENCRYPTION on them, or upgrade them")
+
+
+def _refuse_earlier_versions(cluster: Cluster) -> None:
+    """Raise CommandFailed if a node, or a program connected to one, could not reconnect with encryption."""
+    try:
+        names = [str(member.node_id) for member in cluster.describe().members if member.status != "failed"]
+    except ClusterNotFound:
+        return
+    with ThreadPoolExecutor(_ASKED_AT_ONCE) as pool:
+        found = {one for some in pool.map(partial(_unable_at, cluster.connector()), names) for one in some}
+    if found:
+        raise CommandFailed(
+            f"encryption would lock out {name_some(found)}; upgrade Weft there and restart them first, or pass --force"
+        )
+
+
+def _unable_at(connector: Connector, node: str) -> list[str]:
+    try:
+        with closing(connector.connect(node, timeout_ms=_ASK_MS)) as peer:
+            return peer.ask(UNENCRYPTED_PEERS_TOPIC, b"", timeout_ms=_ASK_MS).decode().splitlines()
+    except EndpointNotFound:
+        return []
+    except WeftError:
+        return [f"node {node} (an earlier version, or unreachable)"]
+
+
+def _switch_coordinator(cluster: Cluster, setting: str) -> None:
+    """Change the file that the coordinator follows. If it does not, the file is restored. Raises CommandFailed."""
+    directory = config.data_directory(os.environ)
+    machine = config.read_machine(directory)
+    remedy = "run this on the coordinator's machine, as its user and with its WEFT_DATA_DIR"
+    if machine is not None and machine.coordinator is not None:
+        raise CommandFailed(f"the coordinator is at {machine.coordinator}; {remedy}")
+    with closing(SyncHttpxHttp(cluster.url)) as http:
+
+        def announced() -> str | None:
+            return http.send(PROBE, PATIENCE_S).headers.get(ENCRYPTION_HEADER)
+
+        if announced() is None:
+            raise CommandFailed(f"the coordinator at {cluster.url} is of an earlier version; upgrade it first")
+        was_on, has_followed = config.is_encrypted({}, cluster.secret, directory), False
+        config.store_encryption(directory, cluster.secret, is_on=setting == "on")
+        try:
+            has_followed = _wait(_COORDINATOR_S, lambda: announced() == setting)
+        finally:
+            if not has_followed:
+                config.store_encryption(directory, cluster.secret, is_on=was_on)
+    if not has_followed:
+        raise CommandFailed(f"the coordinator did not follow; {remedy}, and start it without WEFT_ENCRYPTION")
+
+
+def _have_nodes_followed(cluster: Cluster, setting: str) -> bool:
+    kinds = {member.protection for member in cluster.describe().members if member.status == "active"} - {""}
+    # Nodes with certificate files use TLS either way.
+    return kinds <= {"tls"} if setting == "on" else "tls" not in kinds or config.is_tls_set(os.environ)
+
+
+def _wait(limit_s: float, is_done: Callable[[], bool]) -> bool:
+    ends_s = time.monotonic() + limit_s
+    while not is_done():
+        if time.monotonic() >= ends_s:
+            return False
+        time.sleep(_POLL_S)
+    return True

@@ -1,0 +1,106 @@
+"""Decides whether requests to an http:// coordinator travel inside TLS, on the same port.
+
+Every answer says whether the cluster is encrypted. A client that does not know yet asks without its token first, unless
+the coordinator is on this machine. Any answer can turn encryption on. Only one that came through TLS, from a holder of
+the secret, can turn it off again, so nothing on the network can downgrade a client.
+"""
+
+import os
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+from urllib.parse import urlsplit
+
+from weft import config
+from weft.api.errors import ENCRYPTION_HEADER
+from weft.coordinator_client.interfaces import Request
+from weft.dataplane.encryption import coordinator_authority, require_encryption, requires_encryption
+from weft.model.errors import Misconfigured
+from weft.model.grant import http_token
+
+__all__ = ["ENCRYPTION_HEADER", "PROBE", "CoordinatorEncryption"]
+
+PROBE: Final = Request(method="GET", target="/health", headers={}, body=None)
+"""Learns the setting. It has no token, and a refusal has the header too."""
+
+
+class CoordinatorEncryption:
+    """What one client knows of its coordinator. It passes the setting on to the data plane. Threads may share it."""
+
+    def __init__(self, url: str, secret: bytes | None = None, *, is_member: bool = False) -> None:
+        """`secret` is the one that the program gave. A node `is_member`, whatever its token. Raises `Misconfigured`."""
+        self._url, self._secret, self._env = url, secret, dict(os.environ)
+        self._given = config.given_encryption(self._env)
+        self._is_local = config.is_loopback(urlsplit(url).hostname or "")
+        self._is_https = url.lower().startswith("https://")
+        self._is_own = is_member or secret is not None or config.is_secret_given(self._env)
+        """Whether the secret is this coordinator's for certain, and not that of another cluster of this machine."""
+        self._can_verify = self._is_prepared = False
+        self._is_on = self._given
+
+    def needs_probe(self, request: Request) -> bool:
+        """Whether `PROBE` must be sent before this request. Call it before every request."""
+        if not self._is_prepared:
+            self._prepare(request)
+        # Another port of this machine may be a coordinator of another cluster, which needs no token.
+        applies = self._is_own or (self._can_verify and not self._is_local)
+        if self._given is None and applies and requires_encryption(self._secret):
+            self._is_on = True
+        is_exposed = not self._is_https and (request.at is not None or not self._is_local)
+        return self._is_on is None and is_exposed
+
+    def wraps(self, url: str) -> bool:
+        """Whether a request to this URL goes through the cluster's own TLS."""
+        return bool(self._is_on) and url.lower().startswith("http://")
+
+    def context(self) -> ssl.SSLContext:
+        """That TLS. A client without the secret cannot verify the coordinator; it is only safe from eavesdroppers."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        # The authority has signed nothing else, so the coordinator may have any address.
+        context.check_hostname = False
+        if self._secret is None or not self._can_verify:
+            context.verify_mode = ssl.CERT_NONE
+        else:
+            context.load_verify_locations(cadata=coordinator_authority(self._secret))
+        return context
+
+    def learn(self, headers: Mapping[str, str], *, is_verified: bool) -> None:
+        """Follow an answer. `is_verified` means that it came through TLS."""
+        said = headers.get(ENCRYPTION_HEADER)
+        if self._given is not None:
+            return
+        if said == "on":
+            self._is_on = True
+            if not requires_encryption(self._secret):
+                require_encryption(self._secret, is_required=True)
+        elif self._is_on and said == "off" and is_verified and self._can_verify:
+            self._is_on = False
+            require_encryption(self._secret, is_required=False)
+        elif self._is_on is None and (said == "off" or not is_verified):
+            self._is_on = False
+
+    def _prepare(self, request: Request) -> None:
+        """Find the secret and the stored setting. A coordinator on this machine may create them only later."""
+        try:
+            secret = self._secret or config.find_secret(self._env)
+        except Misconfigured:
+            secret = None
+        if secret is None:
+            return
+        self._secret, self._is_own = secret, self._is_own or self._is_remembered()
+        self._can_verify = self._is_own or request.headers.get("authorization") in (
+            None,
+            f"Bearer {http_token(secret)}",
+        )
+        if (is_on := config.is_encrypted(self._env, secret)) or self._given is not None:
+            require_encryption(secret, is_required=is_on)
+        self._is_prepared = True
+
+    def _is_remembered(self) -> bool:
+        """Whether `weft up` uses this coordinator."""
+        with suppress(Misconfigured):
+            machine = config.read_machine(config.joined_directory(self._env))
+            return machine is not None and machine.url == self._url
+        return False

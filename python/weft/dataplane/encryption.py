@@ -1,0 +1,32 @@
+"""The clusters within which this process requires encryption, with certificates that are derived from their secrets."""
+
+from typing import Final
+
+from weft import _native
+
+UNENCRYPTED_PEERS_TOPIC: Final = 0x57454E00
+"""Asks a node for its connected peers that cannot encrypt; see docs/wire.md."""
+
+_encrypted: Final[set[bytes | None]] = set()
+
+
+def require_encryption(secret: bytes | None, *, is_required: bool) -> None:
+    """Apply a cluster's setting to all connections of this process. Without its secret, there are none to lenders."""
+    if secret is not None:
+        _native.require_encryption(secret, is_required)
+    (_encrypted.add if is_required else _encrypted.discard)(secret)
+
+
+def requires_encryption(secret: bytes | None) -> bool:
+    """Whether this process knows the cluster with this secret to be encrypted."""
+    return secret in _encrypted
+
+
+def is_encrypting() -> bool:
+    """Whether it knows any cluster to be encrypted."""
+    return bool(_encrypted)
+
+
+def coordinator_authority(secret: bytes) -> str:
+    """The CA certificate, in PEM, that only a coordinator with this secret can present a certificate of."""
+    return _native.coordinator_certificate(secret)[0]
