@@ -1,0 +1,1 @@
+"""`weft job`: a private cluster for the life of a Slurm job."""

@@ -1,0 +1,158 @@
+"""Debian's Slurm on machines of network namespaces, with a shared home directory and a cgroup for each job."""
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import pytest
+
+import weft
+from tests.process.machines import DEADLINE_S, Machine, machines
+from tests.process.ordinary_user import reveal
+from tests.waiting import wait_until
+
+NODES = ("ada", "bob", "cyd")
+HOME = "/mnt/home"
+"""Shared by all nodes, as over NFS."""
+_CGROUPS = Path("/sys/fs/cgroup")
+_CONTROLLERS = ("memory", "freezer")
+_LOCAL = ("/tmp", "/var/tmp", "/run/lock", "/dev/shm")
+_SETTINGS = """
+ClusterName=test
+SlurmctldHost=ada(10.77.0.1)
+AuthType=auth/none
+CredType=cred/none
+SlurmUser=root
+StateSaveLocation=/mnt/state
+SlurmdSpoolDir=/mnt/state
+SlurmctldPidFile=/mnt/state/slurmctld.pid
+SlurmdPidFile=/mnt/state/slurmd.pid
+ProctrackType=proctrack/cgroup
+TaskPlugin=task/cgroup
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+SlurmdParameters=config_overrides
+SchedulerParameters=batch_sched_delay=0
+MpiDefault=none
+KillWait=20
+NodeName=ada NodeAddr=10.77.0.1 CPUs=4 RealMemory=4096
+NodeName=bob NodeAddr=10.77.0.2 CPUs=4 RealMemory=4096
+NodeName=cyd NodeAddr=10.77.0.3 CPUs=4 RealMemory=4096
+PartitionName=all Nodes=ALL Default=YES State=UP
+"""
+
+
+class Slurm:
+    """A running Slurm. `home` is `HOME` as this process sees it."""
+
+    def __init__(self, nodes: list[Machine], folder: Path) -> None:
+        self.nodes, self.folder, self.home = nodes, folder, folder / "home"
+
+    def command(self, *words: str, user: int = 0) -> str:
+        """Run a command on the first node."""
+        become = ("setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "env", f"HOME={HOME}")
+        return self.nodes[0].run(*self.entering(self.nodes[0]), *become, *words)
+
+    def submit(self, user: int, script: str, *options: str) -> str:
+        """Submit a script for all nodes, and return the job's id."""
+        flags = ("--parsable", "--nodes=3", "--mem=1G", f"--chdir={HOME}", "--output=%j.out", *options)
+        return self.command("sbatch", *flags, "--wrap", script, user=user).strip()
+
+    def output(self, job: str) -> str:
+        path = self.home / f"{job}.out"
+        return path.read_text() if path.exists() else ""
+
+    def await_end(self, job: str, deadline_s: float = 2 * DEADLINE_S) -> dict[str, str]:
+        """Wait until a job has left its nodes, and return what `scontrol` says of it."""
+        is_gone = lambda: job not in self.command("squeue", "--noheader", "--format=%i").split()  # noqa: E731
+        wait_until(is_gone, deadline_s=deadline_s, describe_failure=lambda: self.output(job))
+        return dict(word.split("=", 1) for word in self.command("scontrol", "show", "job", job).split() if "=" in word)
+
+    def leftovers(self) -> list[str]:
+        """The nodes' temporary files, the hidden files at home, and the processes of all users but root."""
+        files = [*self.folder.glob("local/*/*/*"), *self.home.glob(".*")]
+        listed = [self.nodes[0].run("ip", "netns", "pids", f"weft{os.getpid()}-{name}") for name in NODES]
+        found = [str(path) for path in files]
+        for process in "".join(listed).split():
+            with suppress(OSError):
+                if Path(f"/proc/{process}").stat().st_uid != 0:
+                    found.append(Path(f"/proc/{process}/cmdline").read_text())
+        return found
+
+    def entering(self, node: Machine, *first: str) -> list[str]:
+        """The words before a command that sees this node's files. `first` are further steps."""
+        own = shlex.quote(str(self.folder))
+        steps = [
+            "mount -t tmpfs -o mode=755 scratch /mnt",
+            f"mkdir {HOME} /mnt/state /mnt/etc /mnt/local",
+            *(f"mount --bind {own}/{name} /mnt/{name}" for name in ("home", "etc")),
+            *(f"mount --bind {own}/{name}/{node.name} /mnt/{name}" for name in ("state", "local")),
+            *reveal([Path(sys.base_prefix), Path(sys.prefix), Path(weft.__file__).parents[2]]),
+            *(f"mount --bind /mnt/local/{index} {place}" for index, place in enumerate(_LOCAL)),
+            *first,
+            f'cd {HOME}; SLURM_CONF=/mnt/etc/slurm.conf exec "$@"',
+        ]
+        return ["unshare", "--mount", "sh", "-ec", "\n".join(steps), "sh"]
+
+
+@contextmanager
+def slurm(folder: Path) -> Iterator[Slurm]:
+    if not shutil.which("slurmd") or not all((_CGROUPS / name / "tasks").exists() for name in _CONTROLLERS):
+        pytest.skip("needs slurmctld, slurmd and slurm-client, and cgroup v1")
+    with ExitStack() as stack:
+        groups = {name: stack.enter_context(_cgroups(name)) for name in NODES}
+        made = Slurm(stack.enter_context(machines(folder, *NODES)), folder)
+        _make_folders(folder)
+        daemons = [made.nodes[0].start(*made.entering(made.nodes[0]), "slurmctld", "-D")]
+        for node in made.nodes:
+            join = "".join(f"echo $$ >/mnt/{kind}/{path}/tasks; " for kind, path in groups[node.name].items())
+            # With a cgroup namespace, this node's cgroups are the root of what it mounts.
+            outside = ("unshare", "--mount", "sh", "-ec", _mounting("/mnt") + f'; {join}exec "$@"', "sh")
+            inside = made.entering(node, _mounting(str(_CGROUPS)))
+            daemons.append(node.start(*outside, "unshare", "--cgroup", *inside, "slurmd", "-D", "-N", node.name))
+        for daemon in daemons:
+            stack.callback(_stop, daemon)
+        wait_until(lambda: made.command("sinfo", "--noheader", "--format=%D %T").split() == ["3", "idle"])
+        yield made
+
+
+def _mounting(at: str) -> str:
+    each = (f"mkdir {at}/{name}; mount -t cgroup -o {name} cgroup {at}/{name}" for name in _CONTROLLERS)
+    return "; ".join([f"mount -t tmpfs -o mode=755 cgroups {at}", *each])
+
+
+def _make_folders(folder: Path) -> None:
+    shared = [folder / "local" / name / str(index) for name in NODES for index in range(len(_LOCAL))]
+    for path in (folder / "home", *shared):
+        path.mkdir(parents=True)
+        path.chmod(0o1777)
+    for path in (folder / "etc", *(folder / "state" / name for name in NODES)):
+        path.mkdir(parents=True)
+    (folder / "etc" / "slurm.conf").write_text(_SETTINGS)
+    (folder / "etc" / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\nConstrainRAMSpace=yes\n")
+
+
+@contextmanager
+def _cgroups(node: str) -> Iterator[dict[str, str]]:
+    """New cgroups below those of this process: the path for each controller."""
+    own = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    paths = {name: f"{own[name]}/weft{os.getpid()}-{node}".strip("/") for name in _CONTROLLERS}
+    for name, path in paths.items():
+        (_CGROUPS / name / path).mkdir()
+    try:
+        yield paths
+    finally:
+        for name, path in paths.items():
+            for group, _, _ in os.walk(_CGROUPS / name / path, topdown=False):
+                wait_until(lambda group=group: not Path(group, "tasks").read_text())
+                Path(group).rmdir()
+
+
+def _stop(daemon: "subprocess.Popen[str]") -> None:
+    daemon.terminate()
+    daemon.communicate(timeout=DEADLINE_S)
