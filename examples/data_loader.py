@@ -1,9 +1,8 @@
-"""A dataset in a region, read in shuffled batches by eight worker processes.
+"""Read a shared dataset in shuffled batches from eight worker processes.
 
     weft up  &&  python examples/data_loader.py
 
-The region is written once and sealed. Then any number of workers, on any machine, read the samples that they need, and
-only these travel. With torch installed, its DataLoader does the same with a `RegionDataset`.
+`RegionDataset` also works with PyTorch's DataLoader.
 """
 
 import multiprocessing
@@ -17,7 +16,7 @@ SAMPLES, FEATURES, BATCH, WORKERS = 4096, 256, 64, 8
 
 
 class RegionDataset:
-    """Samples in a sealed region. Each process that uses it attaches the region for itself."""
+    """Samples in a sealed region. Each process attaches it on first use."""
 
     def __init__(self, region: weft.Region) -> None:
         self.region = region
@@ -33,20 +32,20 @@ class RegionDataset:
         return self.samples[index]
 
     def __getstate__(self) -> dict[str, object]:
-        return {"region": self.region, "samples": None}  # A mapping stays in its process.
+        return {"region": self.region, "samples": None}  # Mappings cannot be pickled.
 
 
 dataset: RegionDataset
 
 
-def begin(given: RegionDataset) -> None:
-    """Keep the dataset in a new worker, so that it attaches the region once."""
+def init_worker(given: RegionDataset) -> None:
+    """Store the dataset in the worker, so that it attaches only once."""
     global dataset
     dataset = given
 
 
 def load(indices: list[int]) -> np.ndarray:
-    """Make one batch, in a worker."""
+    """Load one batch in a worker."""
     return np.stack([dataset[index] for index in indices])
 
 
@@ -54,8 +53,8 @@ def batches(given: RegionDataset) -> Iterator[np.ndarray]:
     """Yield shuffled batches from the workers."""
     order = np.random.default_rng(7).permutation(len(given)).reshape(-1, BATCH).tolist()
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["numpy", "weft.client"])  # Imported once, and not by each worker.
-    with context.Pool(WORKERS, begin, (given,)) as workers:
+    context.set_forkserver_preload(["numpy", "weft.client"])  # Import once, not per worker.
+    with context.Pool(WORKERS, init_worker, (given,)) as workers:
         yield from workers.imap(load, order)
 
 

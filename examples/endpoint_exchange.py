@@ -1,9 +1,8 @@
-"""How nodes learn to reach each other: over TCP, with RDMA added later, and in a cluster that has both.
+"""Register and discover node endpoints: TCP only, an upgrade to RDMA, and a mixed cluster.
 
     weft coordinator &  python examples/endpoint_exchange.py
 
-Programs of any language do the same with the HTTP routes named in the comments. Python programs that use `cluster.join`
-or `weft node` need none of this: these register their endpoints by themselves.
+Clients in other languages use the HTTP routes in the comments. `cluster.join` and `weft node` register automatically.
 """
 
 from collections.abc import Mapping
@@ -16,7 +15,7 @@ NODES = {0: "192.168.1.10", 1: "192.168.1.11", 2: "192.168.1.12"}
 
 
 def transport_between(endpoints: Mapping[str, Any], one: str, other: str) -> str:
-    """RDMA where both registered it, else TCP, which every node keeps."""
+    """Return RDMA if both nodes registered it, and TCP otherwise."""
     both = {endpoints[node].transport_type for node in (one, other)}
     return "rdma" if both == {"rdma"} else "tcp"
 
@@ -35,7 +34,7 @@ with weft.Client() as client:
     found = client.show_endpoint(node_id=1)
     print(f"node 1 is at {found.tcp_addr}:{found.tcp_port} by {found.transport_type}")
 
-    # Nodes 0 and 1 get RDMA cards. Nothing stops: the TCP half stays, for the handshake and as a fallback.
+    # Upgrade nodes 0 and 1 to RDMA without downtime. TCP remains for the handshake and as a fallback.
     for node in (0, 1):
         gid = f"fe80::{node + 1}"
         client.register_endpoint(
@@ -44,7 +43,7 @@ with weft.Client() as client:
     found = client.show_endpoint(node_id=1)
     print(f"node 1 prefers {found.transport_type}, and is still at {found.tcp_addr}:{found.tcp_port}")
 
-    # GET /endpoints: node 2 has no such card, so the cluster is mixed.
+    # GET /endpoints: node 2 has no RDMA NIC, so the cluster is mixed.
     endpoints = client.list_endpoints().endpoints
     for one, other in combinations(sorted(endpoints), 2):
         print(f"nodes {one} and {other}: {transport_between(endpoints, one, other)}")

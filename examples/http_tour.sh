@@ -1,10 +1,10 @@
 #!/bin/sh
-# Shows the HTTP interfaces with curl: each request, and what the coordinator answers.
+# A tour of the HTTP API with curl. Prints each request and its response.
 #
 #     USE_MOCK_DA=true ORCHESTRATORD_CLOUD_PROFILE=true weft coordinator &
 #     sh examples/http_tour.sh
 #
-# GET /docs on the coordinator describes every route. Where requests need a token, set WEFT_TOKEN.
+# GET /docs on the coordinator describes every route. If a token is required, set WEFT_TOKEN.
 set -eu
 at=${WEFT_COORDINATOR:-http://127.0.0.1:8080}
 
@@ -20,7 +20,7 @@ ask() {  # ask METHOD PATH [JSON]
     echo
 }
 
-title 'Is it well?'
+title 'Health'
 ask GET /health
 ask GET /system/info
 
@@ -52,7 +52,7 @@ ask POST /v2/nodes/register '{"node_id": "tour-2", "machine_id": "alpha", "addre
     "version": "0.1.0"}'
 ask GET /v2/nodes
 
-title 'The log has it all'
+title 'The event log'
 ask GET /ledger
 ask DELETE /v2/nodes/tour-2
 ask DELETE /nodes/tour-1

@@ -1,9 +1,8 @@
-"""Blocks of a key-value cache move from the process that filled them to the one that goes on with them.
+"""Transfer KV cache blocks from a prefill process to a decode process.
 
     python examples/kv_blocks.py
 
-The first process registers its whole cache once and hands out one advert. The second asks for the blocks it needs, many
-in one call, and tells the first when it has them. With torch installed the cache is a tensor; without, an array.
+The cache is a PyTorch tensor if torch is installed, and a NumPy array otherwise.
 """
 
 import multiprocessing
@@ -21,7 +20,7 @@ WANTED = [3, 4, 5, 60, 61, 200]
 
 
 def cache() -> Any:
-    """Keys and values of every layer's blocks: a tensor where torch is, an array where it is not."""
+    """Allocate an empty KV cache."""
     try:
         import torch  # type: ignore[import-not-found,unused-ignore]
     except ImportError:
@@ -30,19 +29,19 @@ def cache() -> Any:
 
 
 def prefill(channel: Connection) -> None:
-    """Fills its cache, advertises it, and keeps it until it is told that the blocks were fetched."""
+    """Fill and advertise the cache, then wait until decode has fetched its blocks."""
     filled = cache()
     for layer in range(LAYERS):
         for block in WANTED:
             filled[layer, block] = layer * 1000 + block
     with weft.Endpoint(name="prefill") as endpoint, endpoint.register(filled) as memory:
         channel.send((endpoint.metadata, memory.advertise(writable=False).encode()))
-        for notice in endpoint.notifications(timeout_ms=10_000):
+        for notice in endpoint.notifications(timeout=10):
             print(f"{notice.sender} {notice.content.decode()}")
 
 
 def decode(channel: Connection) -> None:
-    """Fetches the blocks it needs into its own cache, all layers in one call."""
+    """Fetch the required blocks of all layers in one call."""
     metadata, advert_bytes = channel.recv()
     mine, advert = cache(), weft.Advert(advert_bytes)
     view = np.asarray(mine)
@@ -58,13 +57,13 @@ def decode(channel: Connection) -> None:
 
 
 def main() -> None:
-    """Runs both, and expects both to end well."""
-    # Both processes have to hold one secret; those of one user find it by themselves, these are given one of their own.
+    """Run both processes and check their exit codes."""
+    # Both processes need the same secret. Generate one, so that the example needs no cluster.
     os.environ.setdefault("WEFT_SECRET", secrets.token_hex(32))
     spawn = multiprocessing.get_context("spawn")
-    here, there = spawn.Pipe()
-    first = spawn.Process(target=prefill, args=(here,))
-    second = spawn.Process(target=decode, args=(there,))
+    left, right = spawn.Pipe()
+    first = spawn.Process(target=prefill, args=(left,))
+    second = spawn.Process(target=decode, args=(right,))
     first.start()
     second.start()
     second.join(30)

@@ -1,8 +1,6 @@
-"""An array six times as large as the memory that this program may use for it.
+"""Fill and sum a 96 MiB array with 16 MiB of local memory.
 
-    weft up  &&  python examples/larger_than_memory.py
-
-Pages beyond `local` go to the machines that lend, and come back when they are touched.
+weft up  &&  python examples/larger_than_memory.py
 """
 
 import numpy as np
@@ -19,7 +17,7 @@ with weft.connect() as cluster:
             numbers[begin : begin + MIB] = np.arange(begin, begin + MIB, dtype="u8")
         total = sum(int(numbers[begin : begin + MIB].sum()) for begin in range(0, len(numbers), MIB))
         stats = memory.stats()
-        print(f"the sum of {len(numbers):,} numbers is right: {total == len(numbers) * (len(numbers) - 1) // 2}")
-        print(f"never more than 16 MiB of 96 were here: {stats.resident_bytes <= 16 * MIB}")
+        print(f"the sum of {len(numbers):,} numbers is correct: {total == len(numbers) * (len(numbers) - 1) // 2}")
+        print(f"at most 16 of 96 MiB are resident: {stats.resident_bytes <= 16 * MIB}")
         del numbers
     region.delete()

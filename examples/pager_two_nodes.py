@@ -1,8 +1,8 @@
-"""The pager by itself: two nodes, one of which owns the pages the other touches.
+"""Use the low-level pager API: one node faults in a page that another node owns.
 
     weft coordinator &  python examples/pager_two_nodes.py
 
-Both nodes are in this one process to keep the example short; on two machines each runs its own half.
+Both nodes run in one process for brevity. Normally each runs on its own machine.
 """
 
 import ctypes
@@ -17,7 +17,7 @@ URL = weft.connect().url
 
 
 def fresh_memory() -> tuple[mmap.mmap, int]:
-    """Untouched memory, and its address."""
+    """Return a new anonymous mapping and its address."""
     memory = mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
     return memory, ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
@@ -34,7 +34,7 @@ with (
     weft.start_pager(there_base, PAGE * PAGES, 1, 2, URL) as owner,
     weft.start_pager(here_base, PAGE * PAGES, 0, 2, URL) as borrower,
 ):
-    there[3 * PAGE : 3 * PAGE + 5] = b"hello"  # First touched by node 1, so page 3 is node 1's.
+    there[3 * PAGE : 3 * PAGE + 5] = b"hello"  # Node 1 touches page 3 first, so it owns it.
     borrower.set_owner(3, weft.Remote(1))
     print(bytes(here[3 * PAGE : 3 * PAGE + 5]).decode(), "from page 3 of node 1")
 

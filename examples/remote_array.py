@@ -1,4 +1,4 @@
-"""An ordinary array whose bytes live on the machines that lend.
+"""Write, seal and read a NumPy array in remote memory.
 
 weft coordinator &  weft node --lend 64MiB &  python examples/remote_array.py
 """
@@ -10,19 +10,19 @@ import weft
 with weft.connect() as cluster:
     region = cluster.region("squares", size="32MiB")
 
-    # One program writes. Leaving the block sends what it wrote home.
+    # One writer at a time. Leaving the block flushes its writes.
     with region.attach("exclusive") as memory:
         squares = memory.numpy("<u8", shape=(1 << 22,))
         squares[:] = numpy.arange(len(squares), dtype="u8") ** 2
         del squares
     region.seal()
 
-    # Now any number may read, from any machine; pages come as they are touched.
+    # A sealed region allows any number of readers, on any machine. Pages are fetched on demand.
     with region.attach("read") as memory:
         squares = memory.numpy("<u8")
         print(f"{squares[1234567]} is the square of 1234567")
         print(f"the last ten sum to {squares[-10:].sum()}")
         del squares
-        print(f"{memory.stats().remote_faults} faults fetched what was touched")
+        print(f"{memory.stats().remote_faults} remote page faults")
 
     region.delete()

@@ -1,10 +1,8 @@
-"""One program sends an array to another, which it finds by name, and gets an answer.
+"""Send an array to a named peer and receive a reply.
 
-    weft up
-    python examples/send_buffers.py receiver     # in one terminal
-    python examples/send_buffers.py sender       # in another one, on the same machine or another one of the cluster
-
-The bytes go from one array into the other: over the network, or by one copy if both programs run on one machine.
+weft up
+python examples/send_buffers.py receiver     # in one terminal
+python examples/send_buffers.py sender       # in another, on any machine in the cluster
 """
 
 import sys
@@ -17,11 +15,11 @@ SHAPE, WEIGHTS, GRADIENT = (1024, 1024), 1, 2
 
 
 def receive(member: weft.Member) -> None:
-    """Wait for a sender, take its weights, and send something back."""
+    """Accept a sender, receive its weights, and reply with a gradient."""
     print("waiting for a sender", flush=True)
-    peer = member.accept(timeout_ms=60_000)
+    peer = member.accept(timeout=60)
     if peer is None:
-        sys.exit("no sender came within a minute")
+        sys.exit("no sender connected within a minute")
     weights = np.empty(SHAPE, "f4")
     size_bytes = peer.recv(weights, tag=WEIGHTS).wait()
     print(f"received {size_bytes} bytes from {peer.name}; the sum is {weights.sum():.0f}", flush=True)
@@ -29,12 +27,12 @@ def receive(member: weft.Member) -> None:
 
 
 def send(member: weft.Member) -> None:
-    """Find the receiver, send it an array, and wait for its answer."""
+    """Find the receiver, send it an array, and wait for the reply."""
     peer = member.peer("receiver")
     peer.send(np.ones(SHAPE, "f4"), tag=WEIGHTS).wait()
-    answer = np.empty(SHAPE, "f4")
-    peer.recv(answer, tag=GRADIENT).wait()
-    print(f"the answer's sum is {answer.sum():.0f}")
+    reply = np.empty(SHAPE, "f4")
+    peer.recv(reply, tag=GRADIENT).wait()
+    print(f"the reply's sum is {reply.sum():.0f}")
 
 
 if __name__ == "__main__":

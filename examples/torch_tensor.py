@@ -1,9 +1,9 @@
-"""A torch tensor is read where it lies in another process, and another is sent there.
+"""Read a PyTorch tensor from another process, and send one back.
 
     python examples/torch_tensor.py
 
-The first process has weights, in bfloat16, and advertises them; the second reads them straight into a tensor of its
-own, works on it, and sends the gradient back. Nothing is pickled, and nothing is copied but by the transfer itself.
+One process advertises bfloat16 weights. The other reads them directly into its own tensor and returns a gradient,
+without pickling or intermediate copies.
 """
 
 import multiprocessing
@@ -17,19 +17,17 @@ import weft
 try:
     import torch  # type: ignore[import-not-found,unused-ignore]
 except ImportError:
-    sys.exit(
-        "this example moves torch tensors, and torch is not installed: pip install torch (kv_blocks.py needs none)"
-    )
+    sys.exit("this example requires PyTorch: pip install torch (kv_blocks.py runs without it)")
 
 ROWS, COLUMNS, GRADIENT = 512, 1024, 1
 
 
 def keep(channel: Connection) -> None:
-    """Lends its weights, and receives a gradient for them."""
+    """Advertise the weights and receive a gradient."""
     weights = torch.arange(ROWS * COLUMNS).reshape(ROWS, COLUMNS).remainder(251).to(torch.bfloat16)
     with weft.Endpoint(name="keeper") as endpoint, endpoint.register(weights) as memory:
         channel.send((endpoint.metadata, memory.advertise(writable=False).encode()))
-        peer = endpoint.accept(timeout_ms=10_000)
+        peer = endpoint.accept(timeout=10)
         assert peer is not None, "no peer connected"
         gradient = torch.empty(ROWS, COLUMNS, dtype=torch.float32)
         received = peer.recv(gradient, tag=GRADIENT).wait()
@@ -38,7 +36,7 @@ def keep(channel: Connection) -> None:
 
 
 def work(channel: Connection) -> None:
-    """Reads the weights, and sends what it made of them."""
+    """Read the weights and send a gradient."""
     metadata, advert = channel.recv()
     weights = torch.empty(ROWS, COLUMNS, dtype=torch.bfloat16)
     with weft.Endpoint(name="worker") as endpoint, endpoint.connect(metadata) as peer:
@@ -48,13 +46,13 @@ def work(channel: Connection) -> None:
 
 
 def main() -> None:
-    """Runs both, and expects both to end well."""
-    # Both processes have to hold one secret; those of one user find it by themselves, these are given one of their own.
+    """Run both processes and check their exit codes."""
+    # Both processes need the same secret. Generate one, so that the example needs no cluster.
     os.environ.setdefault("WEFT_SECRET", secrets.token_hex(32))
     spawn = multiprocessing.get_context("spawn")
-    here, there = spawn.Pipe()
-    first = spawn.Process(target=keep, args=(here,))
-    second = spawn.Process(target=work, args=(there,))
+    left, right = spawn.Pipe()
+    first = spawn.Process(target=keep, args=(left,))
+    second = spawn.Process(target=work, args=(right,))
     first.start()
     second.start()
     second.join(60)

@@ -1,10 +1,10 @@
-/* Two processes with a pager each: one writes a page, the other touches it and gets the bytes.
+/* Two processes with a pager each: one writes a page, and the other faults it in.
  *
  *     make install PREFIX=$HOME/.local
  *     export PKG_CONFIG_PATH=$HOME/.local/lib/pkgconfig WEFT_SECRET=$(openssl rand -hex 32)
  *     cc examples/two_pagers.c $(pkg-config --cflags --libs weft) -o two_pagers && ./two_pagers
  *
- * On two machines, each process sets WEFT_HOST to its address, and learns the other's address and port in your own way.
+ * On two machines, set WEFT_HOST to each process's address, and exchange addresses and ports out of band.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,8 +17,8 @@
 
 enum { PAGE = 4096, PAGES = 16, OWNER = 1, READER = 0 };
 
-static void check(int answer, const char *what) {
-    if (answer < 0) {
+static void check(int result, const char *what) {
+    if (result < 0) {
         fprintf(stderr, "%s: %s\n", what, weft_last_error());
         exit(1);
     }
@@ -26,7 +26,7 @@ static void check(int answer, const char *what) {
 
 static weft_pager_t *start(char *memory, uint32_t node) {
     weft_pager_t *pager = weft_start_pager(memory, PAGES * PAGE, node, NULL);
-    check(pager == NULL ? -1 : 0, "the pager does not start");
+    check(pager == NULL ? -1 : 0, "cannot start the pager");
     return pager;
 }
 
@@ -39,7 +39,7 @@ static char *fresh_memory(void) {
     return memory;
 }
 
-/* Owns the pages, and ends when the reader closes its pipe. */
+/* Owns the pages, and exits when the reader closes its pipe. */
 static int own(int port_out, int ended) {
     char *memory = fresh_memory();
     weft_pager_t *pager = start(memory, OWNER);
@@ -47,7 +47,7 @@ static int own(int port_out, int ended) {
     int port = weft_pager_port(pager);
     char byte;
     if (write(port_out, &port, sizeof port) != sizeof port || read(ended, &byte, 1) != 0) return 1;
-    check(weft_pager_stop(pager), "the owner's pager does not stop");
+    check(weft_pager_stop(pager), "cannot stop the owner's pager");
     return 0;
 }
 
@@ -64,13 +64,13 @@ int main(void) {
 
     char *memory = fresh_memory();
     weft_pager_t *pager = start(memory, READER);
-    check(weft_pager_set_peer(pager, OWNER, "127.0.0.1", port), "the peer is refused");
-    check(weft_pager_set_owner(pager, 3, OWNER), "page 3 has another owner");
+    check(weft_pager_set_peer(pager, OWNER, "127.0.0.1", port), "cannot set the peer");
+    check(weft_pager_set_owner(pager, 3, OWNER), "cannot set the owner of page 3");
     printf("%s from page 3 of node %lld\n", memory + 3 * PAGE, (long long)weft_pager_owner(pager, 3));
     uint64_t remote;
-    check(weft_pager_faults(pager, NULL, &remote), "no counts");
+    check(weft_pager_faults(pager, NULL, &remote), "cannot read the fault counters");
     printf("%llu remote fault\n", (unsigned long long)remote);
-    check(weft_pager_stop(pager), "the reader's pager does not stop");
+    check(weft_pager_stop(pager), "cannot stop the reader's pager");
     close(ends[1]);
     return waitpid(owner, &status, 0) == owner && status == 0 ? 0 : 1;
 }

@@ -1,4 +1,4 @@
-"""Code that knows nothing of Weft works on arrays three times as large as the memory that it may use.
+"""Run unmodified NumPy code on arrays three times larger than its local memory limit.
 
 weft up  &&  python examples/unchanged_arrays.py
 """
@@ -9,7 +9,7 @@ import weft
 
 
 def count_visits(visits: int, customers: int) -> int:
-    """Ordinary NumPy code: how many customers came more than once."""
+    """Count repeat customers with ordinary NumPy code."""
     who = np.random.default_rng(7).integers(0, customers, visits)
     who.sort()
     _, times = np.unique(who, return_counts=True)
@@ -22,5 +22,5 @@ with weft.connect() as cluster:
         with memory.arrays():
             regulars = count_visits(visits=3_000_000, customers=1_000_000)
         stats = memory.stats()
-    print(f"{regulars:,} customers came more than once")
-    print(f"never more than 16 MiB were here: {stats.resident_bytes <= 16 << 20}")
+    print(f"{regulars:,} repeat customers")
+    print(f"at most 16 MiB are resident: {stats.resident_bytes <= 16 << 20}")

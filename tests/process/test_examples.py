@@ -36,11 +36,11 @@ def test_remote_array_example(pool: Pool) -> None:
         ("data_loader", ["4096 samples in batches of 64, each once: True"]),
         (
             "larger_than_memory",
-            ["the sum of 12,582,912 numbers is right: True", "never more than 16 MiB of 96 were here: True"],
+            ["the sum of 12,582,912 numbers is correct: True", "at most 16 of 96 MiB are resident: True"],
         ),
         (
             "unchanged_arrays",
-            ["801,026 customers came more than once", "never more than 16 MiB were here: True"],
+            ["801,026 repeat customers", "at most 16 MiB are resident: True"],
         ),
     ],
 )
@@ -65,7 +65,7 @@ def test_two_programs_send_buffers(pool: Pool) -> None:
     waiting = start("receiver", str(EXAMPLES / "send_buffers.py"), "receiver")
     waiting.line_with("waiting", DEADLINE_S)
     sending = start("sender", str(EXAMPLES / "send_buffers.py"), "sender")
-    assert (sending.wait(DEADLINE_S), sending.lines) == (0, ["the answer's sum is 2097152"])
+    assert (sending.wait(DEADLINE_S), sending.lines) == (0, ["the reply's sum is 2097152"])
     assert waiting.wait(DEADLINE_S) == 0, waiting.lines
     assert waiting.lines[-1] == "received 4194304 bytes from sender; the sum is 1048576"
 
@@ -160,7 +160,7 @@ def test_transfer_bench_reports_dead_node(pool: Pool) -> None:
     pool.nodes["b"].child.kill()
     done = pool.command("bench", "transfer", "--to", "b")
     assert done.exit_code == 1
-    assert "node b does not answer at " in done.stderr
+    assert "node b does not respond at " in done.stderr
     assert pool.cluster.regions() == []
 
 
@@ -174,7 +174,7 @@ def test_region_create_list_delete_commands(pool: Pool) -> None:
     with pool.cluster.region("scratch").attach("exclusive"):
         refused = pool.command("region", "delete", "scratch")
         assert refused.exit_code == 1
-        assert refused.stderr.endswith("; --force closes them, and loses what they did not flush\n")
+        assert refused.stderr.endswith("; --force closes them and discards their unflushed writes\n")
         assert pool.command("region", "delete", "scratch", "--force").exit_code == 0
 
 
