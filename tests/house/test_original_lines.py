@@ -1,10 +1,11 @@
-"""Every line of the original systems' documents keeps the test that runs it (`original_lines.txt`)."""
+"""Every line of the original documents has a test, or a reason why it does not work (`original_lines.txt`)."""
 
 import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 LINES = Path(__file__).with_name("original_lines.txt").read_text().splitlines()
+ROWS = [line.split(" | ") for line in LINES if line and not line.startswith(("#", "["))]
 
 
 def exists(test: str) -> bool:
@@ -16,6 +17,10 @@ def exists(test: str) -> bool:
 
 
 def test_every_line_has_its_test() -> None:
-    rows = [line.split(" | ") for line in LINES if line and not line.startswith(("#", "["))]
-    assert {status for status, _, _ in rows} == {"W", "H"}
-    assert not [f"{what}: {test}" for _, what, test in rows if not exists(test)], "name the tests that run these now"
+    assert {status for status, _, _ in ROWS} == {"W", "H", "N"}
+    missing = [f"{what}: {test}" for status, what, test in ROWS if status != "N" and not exists(test)]
+    assert not missing, "name the tests that run these now"
+
+
+def test_every_unsupported_line_has_a_reason() -> None:
+    assert not [what for status, what, reason in ROWS if status == "N" and len(reason.split()) < 5]

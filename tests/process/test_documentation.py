@@ -1,6 +1,7 @@
-"""Every `weft` command and every Python snippet of the documents, run as written on machines without other software.
+"""Runs the `weft` commands and Python snippets of the README and the guides as written.
 
-Capital words such as FILE and HASH are placeholders, which the tests fill in.
+Uppercase words such as FILE and HASH are placeholders, which the tests fill in. Blocks that are not run here are listed
+in `tests/house/documented_blocks.toml`.
 """
 
 import json
@@ -14,11 +15,13 @@ import time
 from pathlib import Path
 
 import pytest
+import yaml
 
 import weft
+from tests.process.conftest import MIB, Pool
 from tests.process.machines import DEADLINE_S, machines, shell
-from weft.cli.demo.cluster import OWN_SETTINGS
-from weft.cli.demo.crew import Crew
+from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
+from weft.cli.demo.crew import Child, Crew
 from weft.model.errors import CommitteeNotFound
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -28,7 +31,8 @@ DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 RECEIPTS = ROOT / "docs" / "receipts.md"
 GUESTS = ROOT / "docs" / "guests.md"
-"""Its commands need a guest; `test_guests.py` has them."""
+"""Its commands need a VMM, so they have their own test."""
+KUBERNETES = ROOT / "docs" / "kubernetes.md"
 JOIN = re.compile(r"--join (\S+)")
 NEED_MORE = {"tcpx.md": "a GPU, and a connection from a bounce pool", RECEIPTS.name: "a committee: see below"}
 """Documents whose snippets do not run on one machine, and what they need."""
@@ -118,6 +122,36 @@ def test_documented_snippets_run(tmp_path: Path) -> None:
             if texts:
                 output = ada.try_run(sys.executable, "-c", SNIPPETS, json.dumps(texts))
                 assert output.returncode == 0, f"{name}: {output.stderr}"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root may serve the faults of another program")
+def test_documented_firecracker_commands_work(pool: Pool, tmp_path: Path) -> None:
+    [(load, serve)] = [block for block in commands_of(GUESTS) if block[-1][2] == "serve"]
+    snapshot, socket = tmp_path / "snapshot.mem", pool.crew.folder / "web-1.sock"
+    snapshot.write_bytes(os.urandom(24 * MIB))
+    paths = {"snapshot.mem": str(snapshot), "/run/web-1.sock": str(socket)}
+
+    def start(words: list[str]) -> Child:
+        arguments = (paths.get(word, word) for word in words[1:])
+        return pool.crew.start(words[1], "-m", "weft.cli", *arguments, environment={COORDINATOR: pool.url})
+
+    assert start(load).wait(DEADLINE_S) == 0
+    server = start(serve)
+    server.line_with(str(socket), DEADLINE_S)
+    vmm = pool.run("vmm", socket, 24, "private")
+    vmm.line_with("handed over", DEADLINE_S)
+    vmm.say("write 5")
+    vmm.line_with("all written", DEADLINE_S)
+    vmm.end()
+    assert server.wait(DEADLINE_S) == 0, server.lines
+
+
+def test_documented_pod_variables_match_manifest() -> None:
+    [text] = [text for language, text in BLOCK.findall(KUBERNETES.read_text()) if language == "yaml"]
+    manifests = yaml.safe_load_all((ROOT / "containers" / "kubernetes.yaml").read_text())
+    [nodes] = [manifest for manifest in manifests if manifest["kind"] == "DaemonSet"]
+    [container] = nodes["spec"]["template"]["spec"]["containers"]
+    assert [variable for variable in yaml.safe_load(text)["env"] if variable not in container["env"]] == []
 
 
 def test_receipt_documentation_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
