@@ -297,7 +297,7 @@ def test_files_are_read_in_encoding_that_their_mark_names(tmp_path: Path) -> Non
     tokens.write_text("one", encoding="utf-16")
     assert read_token_file(tokens) == ("one",)
     tokens.write_text("schlüssel", encoding="latin-1")
-    with pytest.raises(Misconfigured, match="it is not text in UTF-8; save it as UTF-8"):
+    with pytest.raises(Misconfigured, match="it is not valid UTF-8; save it as UTF-8"):
         read_token_file(tokens)
 
 

@@ -97,7 +97,7 @@ def test_quotes_belong_to_secret(tmp_path: Path) -> None:
 
 def test_secret_that_is_not_utf_8_is_refused_by_name() -> None:
     latin = os.fsdecode("Schlüssel".encode("latin-1"))
-    with pytest.raises(Misconfigured, match="WEFT_SECRET is not text in UTF-8"):
+    with pytest.raises(Misconfigured, match="WEFT_SECRET is not valid UTF-8"):
         find_secret({"WEFT_SECRET": latin})
 
 
@@ -145,5 +145,5 @@ def test_each_authority_in_a_file_is_trusted(tmp_path: Path) -> None:
     path.write_text(authorities[0], encoding="utf-16")
     assert read_authorities({"SSL_CERT_FILE": str(path)}) is not None
     path.write_text("no certificate")
-    with pytest.raises(Misconfigured, match=r"^SSL_CERT_FILE: .* has no certificate in PEM"):
+    with pytest.raises(Misconfigured, match=r"^SSL_CERT_FILE: .* has no PEM certificate"):
         read_authorities({"SSL_CERT_FILE": str(path)})

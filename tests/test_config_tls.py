@@ -69,5 +69,5 @@ def test_tls_disables_rdma(choice: str) -> None:
 
 
 def test_rdma_device_with_tls_is_refused() -> None:
-    with pytest.raises(Misconfigured, match="WEFT_RDMA=mlx5_0 asks for RDMA"):
+    with pytest.raises(Misconfigured, match="WEFT_RDMA=mlx5_0 requires RDMA"):
         rdma_choice({"WEFT_RDMA": "mlx5_0", "WEFT_TLS_CERT": "a.pem"})

@@ -38,7 +38,7 @@ def test_limit_is_set_below_own_control_group(tmp_path: Path) -> None:
     (tmp_path / "user/cgroup.subtree_control").write_text("cpu memory pids")
     (tmp_path / "user/scope/cgroup.subtree_control").write_text("")
     assert parent_group(own, f"cgroup2 {tmp_path} cgroup2 rw 0 0") == tmp_path / "user"
-    with pytest.raises(NotSupported, match="processes are in that group itself"):
+    with pytest.raises(NotSupported, match="that cgroup contains processes"):
         parent_group("0::/", f"cgroup2 {tmp_path} cgroup2 rw 0 0")
 
 

@@ -121,7 +121,7 @@ class HandoffDirectory:
             return None
         try:
             if len(raw) > FILE_BYTES_MAX:
-                raise msgspec.DecodeError(f"it has more than {FILE_BYTES_MAX} bytes")
+                raise msgspec.DecodeError(f"it exceeds {FILE_BYTES_MAX} bytes")
             handoff = _decoder.decode(strip_mark(raw))
         except (msgspec.DecodeError, ValueError) as error:
             # Most likely the file is half written. Its last valid content is used until it is valid again.

@@ -153,7 +153,7 @@ class Wire:
 
     async def send(self, request: Request, timeout_s: float) -> Response:
         if self._cut.is_set():
-            raise Unreachable("no coordinator answers at http://coordinator")
+            raise Unreachable("cannot reach the coordinator at http://coordinator")
         http = AsyncHttpxHttp("http://coordinator", transport=httpx.ASGITransport(app=self.app))
         sent = asyncio.ensure_future(http.send(request, timeout_s))
         cut = asyncio.ensure_future(self._cut.wait())

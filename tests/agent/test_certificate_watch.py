@@ -45,6 +45,4 @@ def test_files_that_do_not_fit_together_are_reported_once(issued: list[TlsSettin
     assert said == [], "the files may be half replaced"
     watch.look()
     watch.look()
-    assert said == [
-        "the earlier certificate stays in use: WEFT_TLS_KEY is not the key of the certificate in WEFT_TLS_CERT"
-    ]
+    assert said == ["keeping the previous certificate: WEFT_TLS_KEY is not the key of the certificate in WEFT_TLS_CERT"]

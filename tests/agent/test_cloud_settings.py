@@ -120,7 +120,7 @@ async def test_node_registers_again_after_cluster_is_destroyed(local: LocalClust
     node = await local.start("a", cloud=cloud(tmp_path))
     call = ApiCall(operation="destroy_cluster", reply=dict)
     await local.ask(perform(call, asyncio.get_running_loop().time() + DEADLINE_S))
-    await until(lambda: any("knows no node" in remark for remark in node.remarks))
+    await until(lambda: any("has no nodes" in remark for remark in node.remarks))
     await wait_for_node(local, lambda node: node.status == "Online")
 
 
@@ -176,7 +176,7 @@ async def test_disconnected_node_can_stop(tmp_path: Path, monkeypatch: pytest.Mo
         await until(lambda: len(node.remarks) == 1)
         node.stop.set()
         await asyncio.wait_for(node.task, DEADLINE_S)
-        assert "could not tell the coordinator that this node leaves" in node.remarks[-1]
+        assert "could not notify the coordinator that this node is leaving" in node.remarks[-1]
 
 
 async def test_cloud_node_at_home_coordinator_fails(tmp_path: Path) -> None:

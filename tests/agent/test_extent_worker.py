@@ -32,6 +32,6 @@ async def test_extent_beyond_lent_memory_is_refused() -> None:
     lane.cancel()
 
     [(_, held)] = holdings.states()
-    assert held.error == "32.0 MiB is more than the 4.0 MiB this node still lends of 4.0 MiB"
+    assert held.error == "32.0 MiB exceeds the 4.0 MiB that is free of the 4.0 MiB this node lends"
     assert remarks == [f"cannot hold extent 0 of scratch: {held.error}"]
     assert memory.held == {}

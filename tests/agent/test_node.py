@@ -158,7 +158,7 @@ async def test_slow_peer_is_logged(local: LocalCluster) -> None:
     a = await local.start("a", prepare=far)
     await local.start("b")
 
-    await until(lambda: any("node b is 900 us away" in remark for remark in a.remarks))
+    await until(lambda: any("node b has a round-trip time of 900 us" in remark for remark in a.remarks))
     assert not a.task.done()
 
 
@@ -171,9 +171,9 @@ async def test_node_keeps_serving_without_coordinator(local: LocalCluster) -> No
     await until(lambda: len(node.remarks) == 2)
 
     # The message depends on whether a heartbeat was waiting when the connection ended.
-    assert node.remarks[0].startswith(("the connection ended; ", "no coordinator answers"))
+    assert node.remarks[0].startswith(("the connection ended; ", "cannot reach the coordinator"))
     assert node.remarks[0].endswith("; trying again until it answers")
-    assert node.remarks[1] == "the coordinator answers again"
+    assert node.remarks[1] == "the coordinator is responding again"
     assert not node.memory.closed
 
 
@@ -187,7 +187,7 @@ async def test_removed_node_rejoins_without_extents(local: LocalCluster) -> None
     await until(lambda: node.memory.held == {})
     listed = await wait_for_value(lambda: local.ask(local.questions.endpoints()), lambda found: "a" in found.endpoints)
     assert listed.endpoints["a"].tcp_port == node.memory.port
-    assert "node a was removed from the cluster; joining again" in node.remarks
+    assert "node a was removed from the cluster; rejoining" in node.remarks
 
 
 async def test_node_waits_for_cluster_to_be_recreated(local: LocalCluster) -> None:
@@ -199,7 +199,7 @@ async def test_node_waits_for_cluster_to_be_recreated(local: LocalCluster) -> No
         await local.ask(local.questions.cluster())
     await local.ask(local.questions.found("again"))
     await wait_for_value(lambda: local.ask(local.questions.cluster()), lambda cluster: cluster.nodes == 1)
-    await until(lambda: "the cluster was founded again, and this node has joined it" in node.remarks)
+    await until(lambda: "the cluster was recreated, and this node has joined it" in node.remarks)
 
 
 async def test_node_joins_new_cluster_with_new_incarnation(local: LocalCluster) -> None:
@@ -252,7 +252,7 @@ async def test_stopping_node_leaves_and_names_lost_regions(local: LocalCluster) 
     node.stop.set()
     await asyncio.wait_for(node.task, DEADLINE_S)
 
-    assert node.remarks[-1] == "node a leaves; regions that lose extents: scratch (1)"
+    assert node.remarks[-1] == "node a is leaving; regions that lose extents: scratch (1)"
     assert node.memory.closed
     cluster = await local.ask(local.questions.cluster())
     assert cluster.nodes == 0
@@ -268,7 +268,7 @@ async def test_stopping_node_offers_only_what_other_nodes_lack(local: LocalClust
         await asyncio.wait_for(node.task, DEADLINE_S)
 
     assert second.remarks == []
-    assert "offering 4.0 MiB of regions to other nodes, for at most 10 s" in first.remarks
+    assert "migrating 4.0 MiB of regions to other nodes, for at most 10 s" in first.remarks
 
 
 async def test_node_stops_without_coordinator(local: LocalCluster) -> None:
@@ -279,7 +279,7 @@ async def test_node_stops_without_coordinator(local: LocalCluster) -> None:
     node.stop.set()
     await asyncio.wait_for(node.task, DEADLINE_S)
 
-    assert "could not tell the coordinator that this node leaves" in node.remarks[-1]
+    assert "could not notify the coordinator that this node is leaving" in node.remarks[-1]
     assert node.memory.closed
 
 

@@ -20,7 +20,7 @@ def test_single_unused_folder_gets_new_name(tmp_path: Path) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)
         adopt(tmp_path / "new", messages.append)
     assert (tmp_path / "new/objects/kept").exists()
-    assert messages == ["using the objects of old, this machine's earlier name, under the name new"]
+    assert messages == ["using the objects of old, this machine's previous name, under the name new"]
 
 
 def test_several_folders_are_named_and_left(tmp_path: Path) -> None:

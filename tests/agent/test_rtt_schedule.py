@@ -45,7 +45,7 @@ def test_slow_peer_is_warned_about_once() -> None:
 
     warning = peers.measured(peer("b"), 900.0, "slow", 100.0)
     assert warning is not None
-    assert warning.startswith("node b is 900 us away over tcp: ")
+    assert warning.startswith("node b has a round-trip time of 900 us over tcp: ")
     assert "10 Gbit/s" in warning
     assert peers.measured(peer("b"), 950.0, "slow", 200.0) is None
 

@@ -30,7 +30,7 @@ def test_default_node_lends_nothing_on_loopback(tmp_path: Path) -> None:
 
 
 def test_lending_more_than_machine_has_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(Misconfigured, match=r"20\.0 GiB is more .* 16\.0 GiB, of which 8\.0 GiB"):
+    with pytest.raises(Misconfigured, match=r"20\.0 GiB exceeds .* 16\.0 GiB total, 8\.0 GiB"):
         settings(tmp_path, lend="20GiB")
 
 
@@ -108,7 +108,7 @@ def test_invalid_node_name_is_refused(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.parametrize(("first", "last"), [(0, 10), (20, 10), (1, 65536)])
 def test_invalid_port_range_is_refused(tmp_path: Path, first: int, last: int) -> None:
-    with pytest.raises(Misconfigured, match="not a range of ports"):
+    with pytest.raises(Misconfigured, match="not a port range"):
         settings(tmp_path, port_first=first, port_last=last)
 
 

@@ -291,7 +291,7 @@ def test_temporary_read_error_keeps_object(store: Store, error_number: int) -> N
     object_hash = keep(store, SMALL)
     store._disk = UnreadableDisk(error_number)
     for read in (lambda: store.check(object_hash), lambda: store.read_chunk(object_hash, 0, memoryview(bytearray(1)))):
-        with pytest.raises(StoreUnreadable, match="its copy is kept") as refusal:
+        with pytest.raises(StoreUnreadable, match="the copy is kept") as refusal:
             read()
         assert (refusal.value.temporary, refusal.value.reason) == (True, errno.errorcode[error_number])
     store._disk = RealDisk()

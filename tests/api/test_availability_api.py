@@ -203,7 +203,7 @@ async def test_outage_is_reported_until_reconciliation(setup: LayeredCoordinator
     status = await client.ok("GET", "/fallback/status")
     assert (status["current_status"], status["pending_reconcile_count"]) == ("fallback_secondary", 1)
     assert status["last_fallback_at"] == client.clock.now_ms()
-    assert status["fallback_reason"] == "the primary is out"
+    assert status["fallback_reason"] == "the primary is down"
     refused = await client("POST", "/fallback/reconcile")
     assert (refused.status_code, refused.json()["code"]) == (409, "DA_PRIMARY_UNHEALTHY")
     report = await client.ok("GET", "/fallback/consistency")

@@ -256,7 +256,7 @@ async def test_fallback_that_rejects_puts_is_skipped(lab: Lab) -> None:
     assert lab.loop.time() - began_s < 1.0
     assert lab.standing is LayerStanding.EMERGENCY
     assert availability.layers[S].counts.post_count == 3
-    assert lab.log.getvalue().count("did not take a blob") == 1, "the failure was logged more than once"
+    assert lab.log.getvalue().count("did not accept a blob") == 1, "the failure was logged more than once"
     lab.layers[S].fails_before.mend()  # type: ignore[attr-defined]
     await until(lab, LayerStanding.DEGRADED)
     assert await lab.post(b"two") is S

@@ -107,7 +107,7 @@ def test_changed_batch_is_missing() -> None:
 
 
 def test_rebuild_from_empty_layer_fails() -> None:
-    with pytest.raises(JournalDamaged, match="nothing of this cluster's log"):
+    with pytest.raises(JournalDamaged, match="no part of this cluster's log"):
         rebuild([b"foreign"])
 
 

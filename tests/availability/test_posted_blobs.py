@@ -67,7 +67,7 @@ async def test_layer_failure_is_logged_once_and_shown(lab: Lab) -> None:
     for _ in range(3):
         await availability.monitor.check(E)
     assert availability.state.now.layers[E].trouble
-    assert lab.log.getvalue().count("a layer takes no writes") == 1
+    assert lab.log.getvalue().count("a layer is not accepting writes") == 1
     lab.layers[E].is_down = False
     await availability.monitor.check(E)
     assert not availability.state.now.layers[E].trouble

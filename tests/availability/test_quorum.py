@@ -47,7 +47,7 @@ def test_put_without_quorum_names_missing_validators(tmp_path: Path) -> None:
         await stage.layer.put(b"the layer knows its height")
         await asyncio.gather(stage.witnesses[0].stop(), stage.witnesses[1].stop())
         began_s = time.monotonic()
-        with pytest.raises(LayerFailed, match="3 must") as failure:
+        with pytest.raises(LayerFailed, match="3 are required") as failure:
             await stage.layer.put(BLOB)
         assert not isinstance(failure.value, LayerUnknown)
         assert time.monotonic() - began_s < 4.5, "the put waited until its timeout"

@@ -47,7 +47,7 @@ def test_unreachable_coordinator_is_reported_with_remedy(arguments: list[str]) -
 
     assert result.exit_code == 1
     assert result.stderr == (
-        f"weft: no coordinator answers at {UNREACHABLE}; start one with `weft up`, or set WEFT_COORDINATOR\n"
+        f"weft: cannot reach the coordinator at {UNREACHABLE}; start one with `weft up`, or set WEFT_COORDINATOR\n"
     )
 
 
@@ -107,8 +107,8 @@ def test_missing_kernel_feature_is_named() -> None:
 
     assert poison == missing(
         "userfaultfd poison",
-        "not in this kernel (Linux 6.6 has it)",
-        meaning="a lost page could not be told from zeros, so regions do not attach",
+        "not in this kernel (requires Linux 6.6)",
+        meaning="a lost page would be indistinguishable from zeros, so regions cannot be attached",
         remedy="use Linux 6.8 or newer",
         needed=True,
     )
@@ -141,7 +141,7 @@ def test_coordinator_without_nodes_is_no_failure(capsys: pytest.CaptureFixture[s
     with connect_to(UNREACHABLE) as cluster, pytest.raises(Exit) as ended, end_without_nodes(cluster):
         raise ClusterNotFound("no cluster has been founded")
     assert ended.value.exit_code == 0
-    assert "has no nodes yet; `weft node --lend SIZE` adds one" in capsys.readouterr().out
+    assert "has no nodes yet; add one with `weft node --lend SIZE`" in capsys.readouterr().out
 
 
 def test_markup_in_names_is_printed_as_text(capsys: pytest.CaptureFixture[str]) -> None:

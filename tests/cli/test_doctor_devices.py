@@ -81,4 +81,4 @@ def test_gpu_without_driver_or_compiler_is_limited(tmp_path: Path) -> None:
 def test_machine_without_gpu(tmp_path: Path) -> None:
     finding = check_gpu(tmp_path, fails, fails)
     assert finding.state == "missing"
-    assert "its own memory" in finding.meaning
+    assert "host memory" in finding.meaning

@@ -81,7 +81,7 @@ def test_schedule_explains_refused_nodes(invoke: Invoke) -> None:
 def test_schedule_without_suitable_node_fails(invoke: Invoke) -> None:
     result = invoke("schedule", "--cpu", "0.9", "--explain")
     assert result.exit_code == 1
-    assert result.stderr == "weft: no suitable node; --explain says why each was refused\n"
+    assert result.stderr == "weft: no suitable node; --explain shows why each was rejected\n"
     assert "cpu_free 0.5 is less than 0.9" in result.stdout
 
 

@@ -34,10 +34,10 @@ def _machine_serves_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     ("name", "segments", "reason"),
     [
         ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, None),
-        ("tool", {}, "linked statically"),
+        ("tool", {}, "statically linked"),
         ("tool", {INTERPRETER: b"/lib/ld-musl-x86_64.so.1\0"}, "ld-musl"),
-        ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0", NOTES: GO}, "a heap of Go"),
-        ("java", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, "a heap of Java"),
+        ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0", NOTES: GO}, "the Go runtime"),
+        ("java", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, "the Java runtime"),
     ],
 )
 def test_program_is_served_unless_its_file_says_otherwise(
@@ -51,7 +51,7 @@ def test_script_is_judged_by_its_interpreter(tmp_path: Path) -> None:
     static = program(tmp_path / "interpreter", {})
     script = tmp_path / "script"
     script.write_text(f"#!{static} -x\n")
-    assert "linked statically" in str(unservable_programs.find_obstacle(script))
+    assert "statically linked" in str(unservable_programs.find_obstacle(script))
 
 
 @pytest.mark.parametrize("first_line", ["#!/usr/bin/env node", "#!/usr/bin/env -S KEY=1 node --flag"])
@@ -60,7 +60,7 @@ def test_interpreter_is_found_as_env_does(tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setenv("PATH", str(tmp_path))
     script = tmp_path / "script"
     script.write_text(f"{first_line}\n")
-    assert "a heap of Node.js" in str(unservable_programs.find_obstacle(script))
+    assert "the Node.js runtime" in str(unservable_programs.find_obstacle(script))
 
 
 def test_limited_address_space_is_reported() -> None:

@@ -41,7 +41,7 @@ def test_invalid_file_is_reported_by_name(tmp_path: Path) -> None:
     (tmp_path / "x").write_text("{}")
     refused = call("verify", tmp_path / "x")
     assert refused.exit_code == 1
-    assert "x is not such a receipt" in refused.output
+    assert "x is not a valid receipt of this type" in refused.output
 
 
 @pytest.mark.parametrize(("node", "status"), [("n1", 0), ("n9", 1)])

@@ -14,7 +14,7 @@ RUN = "import sys; from weft.cli.run.program import run; sys.exit(run(sys.argv[1
     ("first_line", "status", "said"),
     [
         (None, 127, "no such program"),
-        ("#!/nowhere/interpreter", 127, "the interpreter that it names is not here"),
+        ("#!/nowhere/interpreter", 127, "its interpreter was not found"),
         ("not a program\0", 126, "could not be started: Exec format error"),
     ],
 )

@@ -63,7 +63,7 @@ def test_authority_is_not_overwritten(tmp_path: Path) -> None:
     again = invoke("init", tmp_path)
 
     assert again.exit_code == 1
-    assert "ca.key: it exists already; move it away first" in again.stderr
+    assert "ca.key: it already exists; move it first" in again.stderr
     assert (tmp_path / "ca.key").read_text() == before
 
 
@@ -79,7 +79,7 @@ def test_missing_authority_is_reported_with_remedy(tmp_path: Path) -> None:
     refused = invoke("issue", tmp_path, "a")
 
     assert refused.exit_code == 1
-    assert f"make the authority with `weft tls init {tmp_path}`" in refused.stderr
+    assert f"create the CA with `weft tls init {tmp_path}`" in refused.stderr
 
 
 def test_invalid_node_name_is_refused(tmp_path: Path) -> None:
@@ -106,7 +106,7 @@ def test_certificate_of_other_authority_is_refused(tmp_path: Path) -> None:
         invoke("init", tmp_path / cluster)
         invoke("issue", tmp_path / cluster, "a")
 
-    with pytest.raises(Misconfigured, match=r"^WEFT_TLS_CERT was not signed by the authority in WEFT_TLS_CA"):
+    with pytest.raises(Misconfigured, match=r"^WEFT_TLS_CERT was not signed by the CA in WEFT_TLS_CA"):
         configure_tls({**variables(tmp_path / "theirs", "a"), "WEFT_TLS_CA": str(tmp_path / "ours" / "ca.pem")})
 
 

@@ -105,7 +105,7 @@ def test_invalid_invitation_is_refused_without_showing_secret(text: str) -> None
 def test_invitation_is_read_from_input() -> None:
     result = CliRunner().invoke(weft, ["up", "--join", "-"], input="s3cret@\n")
     assert result.exit_code == 1
-    assert "--join wants SECRET@HOST" in result.stderr
+    assert "--join expects SECRET@HOST" in result.stderr
     assert "s3cret" not in result.output
 
 
@@ -116,7 +116,7 @@ def test_joining_keeps_secret_of_existing_log(tmp_path: Path) -> None:
 
     (tmp_path / "journal.sqlite").touch()
     config.keep_secret(tmp_path, "other")
-    with pytest.raises(Misconfigured, match="has the log and the secret of a cluster that this machine began"):
+    with pytest.raises(Misconfigured, match="has the log and the secret of a cluster that this machine created"):
         config.keep_secret(tmp_path, "one")
 
 
@@ -146,7 +146,7 @@ def test_join_names_host_without_address(monkeypatch: pytest.MonkeyPatch) -> Non
 
     monkeypatch.setattr("socket.getaddrinfo", without_answer)
     result = invoke("up", "--join", f"{'ab' * 32}@adda")
-    assert result.stderr == "weft: --join adda has no address: Name or service not known\n"
+    assert result.stderr == "weft: cannot resolve --join adda: Name or service not known\n"
 
 
 def test_full_disk_asks_to_try_again(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -154,7 +154,7 @@ def test_full_disk_asks_to_try_again(monkeypatch: pytest.MonkeyPatch, tmp_path: 
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr("os.fsync", full)
-    with pytest.raises(Misconfigured, match="free some room on that disk, then try again"):
+    with pytest.raises(Misconfigured, match="free some space on that disk, then try again"):
         config.store_machine(tmp_path, config.MachineSettings())
 
 
@@ -190,7 +190,7 @@ def test_node_keeps_name_while_it_runs(tmp_path: Path, monkeypatch: pytest.Monke
 def test_again_begins_no_cluster(tmp_path: Path) -> None:
     result = invoke("up", "--foreground", "--again")
     assert result.exit_code == 1
-    assert "has no settings of a cluster" in result.stderr
+    assert "has no cluster settings" in result.stderr
     assert list(tmp_path.iterdir()) == []
 
 
@@ -198,7 +198,7 @@ def test_down_signals_lock_holder(
     tmp_path: Path, holder: int, signals: list[tuple[int, int]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(background, "DOWN_S", 0)
-    with pytest.raises(CommandFailed, match="did not end"):
+    with pytest.raises(CommandFailed, match="did not exit"):
         background.stop_running(tmp_path, print)
     assert signals == [(holder, signal.SIGTERM)]
 
@@ -227,7 +227,7 @@ def test_down_never_signals_unrelated_process(
     monkeypatch.setattr(lock, "lock_pid", lambda _: number)
     monkeypatch.setattr(background, "lock_pid", lambda _: None)
     result = invoke("down")
-    assert "on the machine or container ada, out of reach from here" in result.stderr
+    assert "on the machine or container ada, which is unreachable from here" in result.stderr
     assert signals == []
 
 
@@ -246,7 +246,7 @@ def test_person_decides_about_region_memory(monkeypatch: pytest.MonkeyPatch, ans
 
 def test_coordinator_of_others_leaves_only_after_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaving, "Client", lambda *_, **__: contextlib.nullcontext(FullCluster()))
-    with pytest.raises(CommandFailed, match="bob take part in the cluster whose coordinator is on this machine"):
+    with pytest.raises(CommandFailed, match="bob depend on the coordinator on this machine"):
         leaving.leave_cluster(0, "ada", config.MachineSettings())
 
 

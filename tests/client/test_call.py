@@ -47,9 +47,9 @@ def test_call_builds_request_from_route() -> None:
         (answer({"detail": "no cluster", "code": "CLUSTER_NOT_FOUND"}, 404), ClusterNotFound, "no cluster"),
         (refusal("SOMETHING_NEWER", "of a later version", 409), Failed, "of a later version"),
         (Response(status=404, headers={}, body=b"<html>nginx</html>"), Failed, "not a Weft coordinator"),
-        (Response(status=200, headers={}, body=b'{"name": "\xff"}'), Failed, "not what this version of Weft expects"),
+        (Response(status=200, headers={}, body=b'{"name": "\xff"}'), Failed, "unexpected response to"),
         (Response(status=404, headers={}, body=b'{"error": "\xff", "code": "X"}'), Failed, "not a Weft coordinator"),
-        (answer({"name": 1}), Failed, "not what this version of Weft expects"),
+        (answer({"name": 1}), Failed, "unexpected response to"),
     ],
 )
 def test_refusal_raises_class_of_its_code(response: Response, kind: type, sentence: str) -> None:
@@ -69,7 +69,7 @@ def test_refusal_names_versions_that_differ(code: str, words: str) -> None:
 
     assert refused({"weft-version": __version__}) == words
     assert f"the coordinator runs 9.1 of Weft, and this program {__version__}" in refused({"weft-version": "9.1"})
-    assert "the coordinator runs an earlier version of Weft" in refused({})
+    assert "the coordinator runs an older version of Weft" in refused({})
 
 
 def test_error_has_fields_of_refusal() -> None:
@@ -192,8 +192,8 @@ def test_gateway_error_502_is_retried_under_same_id() -> None:
 
 
 NOT_YET = refusal("DA_NOT_AVAILABLE_YET", "position 7 is committed, and no layer holds it", 504, position=7)
-NO_LAYER = refusal("DA_UNAVAILABLE", "no availability layer can take a write now, and nothing was done", 503)
-BUSY = refusal("UNAVAILABLE", "5000 commands are waiting already", 503, reason="busy")
+NO_LAYER = refusal("DA_UNAVAILABLE", "no availability layer can accept a write now, and nothing was done", 503)
+BUSY = refusal("UNAVAILABLE", "5000 commands are already queued", 503, reason="busy")
 STOPPING = refusal("UNAVAILABLE", "the coordinator is stopping", 503, reason="stopping")
 
 

@@ -36,7 +36,7 @@ def test_earlier_coordinator_places_a_region_without_regard_to_the_borrower() ->
 
 
 def test_missing_region_without_size_is_error() -> None:
-    with pytest.raises(RegionNotFound, match="give a size"):
+    with pytest.raises(RegionNotFound, match="pass a size"):
         perform(CoordinatorApi().find_or_plan_region("scratch", None), ScriptedHttp(ABSENT))
 
 

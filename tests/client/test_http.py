@@ -173,7 +173,7 @@ def test_private_authority_is_trusted_where_variable_names_it(
 ) -> None:
     for variable in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         monkeypatch.delenv(variable, raising=False)
-    with pytest.raises(Unreachable, match=r"is refused: self-signed certificate; .* set SSL_CERT_FILE"):
+    with pytest.raises(Unreachable, match=r"was rejected: self-signed certificate; .* set SSL_CERT_FILE"):
         SyncHttpxHttp(private_server).send(ASK, 5.0)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
     assert SyncHttpxHttp(private_server).send(ASK, 5.0).body == b"data"
@@ -187,7 +187,7 @@ async def test_layers_trust_the_authorities_of_the_system(
             url = f"{private_server}/health"
             return (await http.send("GET", url, headers={}, body=b"", timeout_ms=30_000, answer_bytes_max=9)).body
 
-    with pytest.raises(Unreachable, match="is refused: self-signed certificate"):
+    with pytest.raises(Unreachable, match="was rejected: self-signed certificate"):
         await ask()
     # OpenSSL takes this file for the system's own.
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))

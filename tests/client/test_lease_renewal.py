@@ -22,7 +22,7 @@ class MovingRegion:
         if self.moves:
             self.generation = 2
         if used == 1:
-            raise ExtentLost("the content that it held is gone")
+            raise ExtentLost("its data is lost")
         return 4096
 
     def drop_refusing_lenders(self, memory: Any) -> bool:

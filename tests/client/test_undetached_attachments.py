@@ -28,7 +28,7 @@ class Held:
         return 1
 
     def drop_refusing_lenders(self, memory: Any) -> bool:
-        raise Unreachable("no coordinator answers")
+        raise Unreachable("cannot reach the coordinator")
 
     def take_refusing(self) -> list[str]:
         return sorted(self.gone)
@@ -38,10 +38,10 @@ class Held:
 
     def release(self, patience_s: float | None) -> None:
         self.waits.append(patience_s)
-        raise Unreachable("no coordinator answers")
+        raise Unreachable("cannot reach the coordinator")
 
     def peers(self) -> list[Any]:
-        raise Unreachable("no coordinator answers")
+        raise Unreachable("cannot reach the coordinator")
 
     def layout_generation(self) -> int:
         return 1

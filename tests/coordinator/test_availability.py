@@ -25,7 +25,7 @@ async def test_large_batch_is_split_to_fit_layer(lab: Lab) -> None:
     tail = await lab.journal.tail()
     assert lab.positions(P) == list(range(1, tail + 1))
     assert max(len(blob) for _, blob in lab.primary._blobs) <= 4_000
-    with pytest.raises(BatchTooLarge, match="ask for less"):
+    with pytest.raises(BatchTooLarge, match="split the request"):
         await lab.write(register_node("n" * 4_000), "too much")
     await lab.register(60)
     assert lab.positions(P)[-1] == tail + 1
@@ -38,7 +38,7 @@ async def test_refused_blob_is_logged_once(lab: Lab) -> None:
     lab.availability.shipping.__class__ = type("Old", (Shipping,), {"batch_bytes_max": 2**20})
     with pytest.raises(NotAvailableYet, match="at most 100 bytes"):
         await lab.register(1)
-    logged = [line for line in lab.log.getvalue().splitlines() if "did not take a blob" in line]
+    logged = [line for line in lab.log.getvalue().splitlines() if "did not accept a blob" in line]
     assert len(logged) == 1
     assert "at most 100 bytes" in logged[0]
 

@@ -222,7 +222,7 @@ def test_running_founder_alone_proposes_for_its_log(committees: Make) -> None:
     old = cluster.start()
     cluster.request("w")
     statement = cluster.statement("w")
-    with pytest.raises(CommitteeFailed, match="only the founder"):
+    with pytest.raises(CommitteeFailed, match="only the committee's founder"):
         cluster.run(cluster.receipts_of("c2").proposer.sign(old, *statement), "c2")
 
 

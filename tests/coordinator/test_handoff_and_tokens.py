@@ -100,7 +100,7 @@ def test_short_token_is_refused_on_rotation(setup: TokenSetup) -> None:
         setup.file.check_file(always=True)
         assert setup.accepted(old, new, "hush") == [True, False, False]
     assert all("hush" not in line for line in setup.lines), "no token is ever logged"
-    assert any("token file was refused" in line and "fewer than 32 letters" in line for line in setup.lines)
+    assert any("token file was rejected" in line and "fewer than 32 characters" in line for line in setup.lines)
     setup.put(new)
     setup.file.check_file()
     assert setup.accepted(old, new) == [False, True]
@@ -114,7 +114,7 @@ def test_invalid_token_file_keeps_current_tokens(setup: TokenSetup, text: str) -
     setup.file.check_file()
     setup.file.check_file()
     assert setup.accepted("old") == [True]
-    assert sum("token file was refused" in line for line in setup.lines) == 1
+    assert sum("token file was rejected" in line for line in setup.lines) == 1
     setup.put("new")
     setup.file.check_file()
     assert setup.accepted("old", "new") == [False, True]

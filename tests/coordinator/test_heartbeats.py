@@ -114,7 +114,7 @@ async def test_second_incarnation_is_refused_while_heartbeat_waits(client: ApiCl
     await client.settle()
     refused = await client("POST", "/nodes/a/beat", lender.heartbeat_body() | {"incarnation": "00000000000000ff"})
     assert (refused.status_code, refused.json()["code"]) == (409, "INCARNATION_RETIRED")
-    assert "is running already" in refused.json()["error"]
+    assert "is already running" in refused.json()["error"]
     assert not waiting.done()
     waiting.cancel()
 

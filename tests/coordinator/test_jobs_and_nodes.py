@@ -204,5 +204,5 @@ async def test_refusal_names_silent_nodes(client: ApiClient) -> None:
     await join(client, "a")
     client.clock.advance(NODE_LOST_MS + 1)
     message = (await client("POST", "/v2/placements", {})).json()["message"]
-    assert "no node with a pool takes work now" in message
-    assert "a: the node is silent" in message
+    assert "no node with a pool is accepting work" in message
+    assert "a: the node is unresponsive" in message

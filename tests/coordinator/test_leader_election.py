@@ -162,7 +162,7 @@ async def test_failed_append_to_shared_journal_may_still_be_carried_out(
     first, _ = await leader_and_follower(journal)
     with monkeypatch.context() as patch:
         patch.setattr(journal, "append", time_out)
-        with pytest.raises(Unavailable, match=r"may still do so; repeating it .* is safe: no answer in time"):
+        with pytest.raises(Unavailable, match=r"but still may; retrying .* is safe: no answer in time"):
             await first.write()
     await first.write()
 
@@ -263,7 +263,7 @@ async def test_no_takeover_while_log_may_be_incomplete(journal: Any) -> None:
     assert second.writer.is_leader, "the note is read again at the next pulse"
     await second.step()
     await third.step()
-    with pytest.raises(NotTheWriter, match="ask the writer, http://second"):
+    with pytest.raises(NotTheWriter, match="use the writer, http://second"):
         await third.writer.submit(register_node("n"), Cause(RequestId("r")))
 
 

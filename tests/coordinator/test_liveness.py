@@ -188,7 +188,7 @@ async def test_requests_during_pause_see_node_online(client: ApiClient) -> None:
     assert (await client.ok("GET", f"/v2/placements/{placement}"))["node_id"] == "a"
     assert await client.ok("GET", "/placement/k") == ["a"]
     assert await statuses(client) == {"a": "Online"}
-    assert client.log.getvalue().count("was stopped for a while") == 1
+    assert client.log.getvalue().count("was paused") == 1
     client.clock.advance(LATE_MS)
     assert await statuses(client) == {"a": "Offline"}, "silence after the pause counts as usual"
 

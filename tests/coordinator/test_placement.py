@@ -111,7 +111,7 @@ def test_silent_node_gets_no_work_before_sweep() -> None:
         assert "a" not in await client.ok("GET", "/placement/k?rf=6")
         await report(client, "b")
         explained = (await client.ok("POST", "/schedule?explain=1", {}))["explanation"]
-        assert {"node_id": "a", "score": None, "refused": "the node is silent"} in explained
+        assert {"node_id": "a", "score": None, "refused": "the node is unresponsive"} in explained
         await lenders[0].send_heartbeat()
         assert await client.ok("GET", "/placement/k?rf=6") == all_nodes
 

@@ -185,7 +185,7 @@ async def test_report_names_batch_that_fallback_has_lost(lab: Lab) -> None:
     await lab.recover()
     lab.layers[E].damage(lost := lab.kept(E)[2], b"rot")
     (detail,) = (await lab.availability.compare()).details
-    assert detail.startswith(f"{lost}: emergency answers")
+    assert detail.startswith(f"{lost}: emergency returned")
 
 
 @pytest.mark.lab(on_disk=True)

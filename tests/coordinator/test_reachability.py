@@ -48,7 +48,7 @@ async def test_region_avoids_node_behind_closed_port_until_it_answers(client: Ap
     assert shown["trouble"] == said["b"]
     too_large = {"name": "large", "size_bytes": 100 * STRIPE_BYTES}
     refusal = await client("POST", "/regions", too_large)
-    assert "Other machines cannot reach b; `weft status` says why" in refusal.text
+    assert "Other machines cannot reach b; `weft status` shows why" in refusal.text
 
     first.unreachable = []
     await first.send_heartbeat()

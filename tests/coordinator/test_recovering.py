@@ -135,7 +135,7 @@ async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
     server = Server(FakeClock())
     await server.hold(core_with_nodes("1").log)
     settings = settings_of(tmp_path, with_secret=False)
-    with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's original secret"):
         await start(settings, server)
     offline = OfflineLedger(
         settings,
@@ -146,7 +146,7 @@ async def test_lost_secret_prevents_start(tmp_path: Path) -> None:
         Log(io.StringIO(), int),
     )
     offline._open_layers = lambda: nullcontext({Role.PRIMARY: server})
-    with pytest.raises(JournalFailed, match="set WEFT_SECRET to what"):
+    with pytest.raises(JournalFailed, match="set WEFT_SECRET to the cluster's original secret"):
         await offline.rebuild("layers", None, forced=False)
 
 
@@ -192,5 +192,5 @@ async def test_operator_can_begin_and_choose_second_log(tmp_path: Path) -> None:
     ]
     assert choose_log(survey.logs, second[0].batch.cluster_id.hex()[:20]) == second[0].batch.cluster_id
     for unclear in ("", "ffffff"):
-        with pytest.raises(InvalidField, match="by the beginning of its id"):
+        with pytest.raises(InvalidField, match="must be the id prefix"):
             choose_log(survey.logs, unclear)

@@ -51,6 +51,6 @@ async def test_older_copy_of_journal_is_refused(lab: Lab, tmp_path: Path) -> Non
 async def test_changed_secret_is_refused(lab: Lab, tmp_path: Path) -> None:
     await ship_and_kill(lab, tmp_path)
     lab.secret = b"another secret of forty letters, or about"
-    error = await refused(lab, Misconfigured, "another secret")
+    error = await refused(lab, Misconfigured, "different secret")
     assert isinstance(error, Misconfigured)
     assert error.variable == "WEFT_SECRET"

@@ -101,7 +101,7 @@ async def test_refused_batch_has_no_effect() -> None:
         journal.fails_before = 1
         answer = await client("POST", "/nodes", node_body(0))
         assert (answer.status_code, answer.json()["code"]) == (503, "UNAVAILABLE")
-        assert "did not take the batch" in answer.json()["detail"]
+        assert "did not commit the batch" in answer.json()["detail"]
         assert answer.headers["retry-after"] == "1"
         assert (await client.ok("GET", "/cluster"))["nodes"] == 0
         await client.ok("POST", "/nodes", node_body(0))
@@ -122,7 +122,7 @@ async def test_unreadable_tail_makes_client_retry() -> None:
         journal.fails_after, journal.is_unreadable = 1, True
         answer = await client("POST", "/nodes", node_body(0), weft_request_id="r1")
         assert answer.status_code == 503
-        assert "may have taken this or not" in answer.json()["detail"], "it did, but that could not be read"
+        assert "may or may not have committed this" in answer.json()["detail"], "it did, but that could not be read"
         journal.is_unreadable = False
         assert (await client.ok("POST", "/nodes", node_body(0), weft_request_id="r1"))["status"] == "joined"
         assert (await client.ok("GET", "/cluster"))["nodes"] == 1

@@ -111,7 +111,7 @@ def test_replicas_are_planned_on_different_nodes(lending: Callable[..., CoreHarn
 
 
 def test_more_replicas_than_lenders_are_refused(lending: Callable[..., CoreHarness]) -> None:
-    with pytest.raises(CapacityExceeded, match=r"wants 3 replicas, .* number 2; .* fewer replicas"):
+    with pytest.raises(CapacityExceeded, match=r"needs 3 replicas .* capacity is 2; .* fewer replicas"):
         core_with_region(lending, 1, 3, 6, 6)
 
 

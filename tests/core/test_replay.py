@@ -220,7 +220,7 @@ def tampered(sealed: SealedBatch, **changes: Any) -> SealedBatch:
         ({"parent": Digest(bytes(32))}, "parent"),
         ({"cluster_id": bytes(16)[:-1] + b"\1"}, "another cluster"),
         ({"term": Term(0)}, "after term 1 had begun"),
-        ({"publisher": "stranger"}, "where 1 is due"),
+        ({"publisher": "stranger"}, "where 1 was expected"),
     ],
 )
 def test_batch_that_does_not_continue_log_is_refused(change: dict[str, Any], complaint: str) -> None:

@@ -103,7 +103,7 @@ def test_unusable_memory_is_refused(pair: Pair) -> None:
 
     with pytest.raises(NotSupported, match="GPU memory"):
         pair.owner.register(OnGpu())
-    with pytest.raises(BadArgument, match="int has no memory"):
+    with pytest.raises(BadArgument, match="int does not expose a buffer"):
         pair.owner.register(5)
     with pytest.raises(BadArgument, match="not contiguous"):
         pair.owner.register(np.zeros((10, 10), np.uint8)[:, ::2])

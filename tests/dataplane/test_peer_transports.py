@@ -145,7 +145,7 @@ def test_unknown_or_wrong_peer_is_refused(nodes: Nodes) -> None:
     with pytest.raises(EndpointNotFound):
         nodes.transports.peer("missing")
     nodes.transports.learn({**nodes.records, "third": registered(nodes.owner, "third")})
-    with pytest.raises(Unreachable, match="owner answers where third is registered"):
+    with pytest.raises(Unreachable, match="owner responded at the address registered for third"):
         nodes.transports.peer("third")
 
 
@@ -157,7 +157,7 @@ def test_unregistered_peer_can_be_connected(nodes: Nodes) -> None:
             assert peer.transport == "ipc"
             assert peer.read_now(nodes.advert, bytearray(SIZE)) == SIZE
     assert nodes.log == [f"owner is reached by ipc ({record.host}:{record.port}), before its record is known"]
-    with pytest.raises(Unreachable, match="owner answers where third is registered"):
+    with pytest.raises(Unreachable, match="owner responded at the address registered for third"):
         nodes.transports.connect_unregistered(msgspec.structs.replace(record, name="third"))
 
 
@@ -177,5 +177,5 @@ def test_gpu_data_path_is_reported_once(driver: Driver, nodes: Nodes, caplog: py
             nodes.transports.peer("owner").notify(b"weights", GpuArray(driver, b"content")).wait()
     [note] = nodes.transports.reports()[0].reasons
     assert note.startswith("GPU 0 (")
-    assert "through pinned memory: its driver offers no GPUDirect" in note
+    assert "through pinned memory: its driver does not support GPUDirect" in note
     assert caplog.messages == [note]

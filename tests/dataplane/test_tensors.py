@@ -158,7 +158,7 @@ def test_unsupported_tensor_is_refused() -> None:
         dlpack_memory(RawTensor(bytearray(8), (8,), device=2))
     with pytest.raises(BadArgument, match=r"DLPack 9\.0"):
         dlpack_memory(RawTensor(bytearray(8), (8,), major=9))
-    with pytest.raises(BadArgument, match="within a byte"):
+    with pytest.raises(BadArgument, match="not a whole number of bytes"):
         dlpack_memory(RawTensor(bytearray(8), (3,), bits=4))
 
     class Refusing(DlpackOnly):
@@ -172,7 +172,7 @@ def test_unsupported_tensor_is_refused() -> None:
         def __dlpack__(self, *, max_version: tuple[int, int] | None = None) -> Any:
             return b"a tensor"
 
-    with pytest.raises(BadArgument, match="gave bytes"):
+    with pytest.raises(BadArgument, match="returned bytes"):
         dlpack_memory(Invalid(None))
 
 

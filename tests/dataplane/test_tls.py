@@ -79,7 +79,7 @@ def test_connection_between_tls_and_plain_fails(authority: Authority) -> None:
         with endpoint("secure") as secure:
             with pytest.raises(TlsMismatch, match="plain has no TLS; set WEFT_TLS_CA"):
                 secure.connect(plain.address)
-            with pytest.raises(TlsMismatch, match="gpu-1:secure speaks TLS only; set WEFT_TLS_CA"):
+            with pytest.raises(TlsMismatch, match="gpu-1:secure accepts only TLS; set WEFT_TLS_CA"):
                 plain.connect(secure.address)
 
 
@@ -87,7 +87,7 @@ def test_certificate_of_other_authority_is_refused(authority: Authority) -> None
     authority.configure("gpu-1")
     with endpoint("ours") as ours:
         Authority().configure("gpu-1")
-        with endpoint("theirs") as theirs, pytest.raises(CertificateRefused, match="another authority") as refusal:
+        with endpoint("theirs") as theirs, pytest.raises(CertificateRefused, match="a different CA") as refusal:
             theirs.connect(ours.address)
     assert refusal.value.peer == f"{ours.address[0]}:{ours.address[1]}"
 

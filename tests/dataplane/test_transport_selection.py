@@ -24,7 +24,7 @@ BOTH = (side("a", ETHERNET), side("b", ETHERNET))
     ("ours", "theirs", "meeting", "transport", "reasons"),
     [
         (*BOTH, NEAR, "ipc", {}),
-        (*BOTH, FAR, "rdma", {"ipc": "b runs on another machine, or in a container of its own"}),
+        (*BOTH, FAR, "rdma", {"ipc": "b runs on another machine, or in a separate container"}),
         (side("a"), BOTH[1], FAR, "tcp", {"rdma": "a registered none"}),
         (BOTH[0], side("b"), FAR, "tcp", {"rdma": "b registered none"}),
         (side("a"), side("b"), FAR, "tcp", {"rdma": "a registered none"}),
@@ -33,8 +33,8 @@ BOTH = (side("a", ETHERNET), side("b", ETHERNET))
         (BOTH[0], side("b", INFINIBAND), FAR, "tcp", {"rdma": "a is on Ethernet and b on InfiniBand"}),
         (side("a", INFINIBAND), side("b", INFINIBAND), FAR, "rdma", {}),
         (*BOTH, msgspec.structs.replace(NEAR, same_user=False), "rdma", {"ipc": "b runs as another user"}),
-        (*BOTH, msgspec.structs.replace(NEAR, answers_here=False), "rdma", {"ipc": "a answers no neighbours"}),
-        (*BOTH, msgspec.structs.replace(NEAR, answers_there=False), "rdma", {"ipc": "b answers no neighbours"}),
+        (*BOTH, msgspec.structs.replace(NEAR, answers_here=False), "rdma", {"ipc": "a does not accept same-host IPC"}),
+        (*BOTH, msgspec.structs.replace(NEAR, answers_there=False), "rdma", {"ipc": "b does not accept same-host IPC"}),
     ],
 )
 def test_best_common_transport_is_chosen(

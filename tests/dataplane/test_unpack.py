@@ -148,7 +148,7 @@ def test_blocks_are_returned_in_order(shared: SharedMemory) -> None:
         if taken is None:
             full += 1
             if len(held) > 1:
-                with pytest.raises(BadArgument, match="in the order they came"):
+                with pytest.raises(BadArgument, match="in the order they were acquired"):
                     connection.give_back(held[1][0])
             slot, block = held.popleft()
             block.unpack(memory, target)

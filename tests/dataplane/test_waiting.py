@@ -273,6 +273,6 @@ def test_notification_to_full_queue_times_out(pair: Pair) -> None:
     posted = [pair.to_owner.notify(b"n", timeout_ms=10_000) for _ in range(1_024)]
     for one in posted:
         one.wait()
-    with pytest.raises(TimedOut, match="owner did not take it in time: its notification queue is full"):
+    with pytest.raises(TimedOut, match="owner did not accept it in time: its notification queue is full"):
         pair.to_owner.notify(b"n", timeout_ms=200).wait()
     assert len(pair.owner.notifications(1_000)) == 1_024

@@ -38,7 +38,7 @@ def check(directory: Path, log: list[SealedBatch]) -> None:
     ("held", "why"),
     [
         (core_with_nodes("1", "2").log[:-1], "ends at position 3"),
-        (core_with_nodes("1", "another").log, "has another batch"),
+        (core_with_nodes("1", "another").log, "has a different batch"),
     ],
 )
 def test_journal_without_acknowledged_batches_is_refused(tmp_path: Path, held: list[SealedBatch], why: str) -> None:

@@ -121,7 +121,7 @@ async def test_foreign_message_is_reported_by_position(nats_server: NatsServer) 
     async with closing(await NatsJournal.open(nats_server.place("foreign"))) as journal:
         await journal.append(LOG[0], Position(0))
         await journal._jetstream.publish("foreign.log", b"a letter to a friend")
-        with pytest.raises(JournalDamaged, match="not a batch of Weft") as damage:
+        with pytest.raises(JournalDamaged, match="not a Weft batch") as damage:
             await journal.read(Position(0), 10)
         assert damage.value.position == 2
 
@@ -149,7 +149,7 @@ def test_stream_that_expires_messages_is_refused(nats_server: NatsServer) -> Non
         ("onlylast", {"max_msgs_per_subject": 1}, "max_msgs_per_subject"),
         ("unasked", {"retention": RetentionPolicy.INTEREST}, "interest"),
         ("worked", {"retention": RetentionPolicy.WORK_QUEUE}, "workqueue"),
-        ("hasty", {"persist_mode": PersistMode.ASYNC}, "in memory"),
+        ("hasty", {"persist_mode": PersistMode.ASYNC}, "memory storage"),
         # These accept nothing, or cannot be read.
         ("small", {"max_msg_size": 100}, "max_msg_size"),
         ("mute", {"no_ack": True}, "does not acknowledge"),
@@ -173,7 +173,7 @@ def test_unsafe_stream_is_refused(nats_server: NatsServer, name: str, settings: 
 def test_stream_with_too_few_replicas_is_refused(nats_cluster: NatsCluster) -> None:
     place = nats_cluster.place("thin")
     use(type(place)(kind=place.kind, servers=place.servers, name="thin", shown=place.shown), do_nothing)
-    with pytest.raises(Misconfigured, match="1 of 3 copies"):
+    with pytest.raises(Misconfigured, match="1 of 3 replicas"):
         use(place, do_nothing)
 
 
@@ -277,7 +277,7 @@ async def test_late_replica_is_not_damage(nats_server: NatsServer, monkeypatch: 
             return []
 
         monkeypatch.setattr(journal, "_ask", answer_nothing)
-        with pytest.raises(JournalFailed, match="no replica gave position 1") as failure:
+        with pytest.raises(JournalFailed, match="no replica returned position 1") as failure:
             await journal.read(Position(0), 10)
         assert not isinstance(failure.value, JournalDamaged)
 

@@ -96,7 +96,7 @@ def test_snapshot_of_continued_branch_outweighs_abandoned_batches() -> None:
     digest, (doubt,) = outcome(blobs_of(abandoned.log), pieces_of(continued))
     assert digest == state_digest(continued.state)
     assert doubt.is_followed
-    assert f"at position {FORK + 1}, and are dropped from there on" in str(doubt)
+    assert f"at position {FORK + 1}, and are dropped from that position onward" in str(doubt)
 
 
 def test_snapshot_that_continues_log_raises_no_doubt() -> None:
@@ -118,7 +118,7 @@ def test_snapshot_of_older_version_raises_doubt(before: int) -> None:
     digest, (doubt,) = outcome([*blobs_of(core.log[:before]), *pieces_of(core, old=True)])
     assert digest == state_digest(core.state)
     assert doubt.is_followed
-    assert "nothing shows whether" in str(doubt)
+    assert "it is unknown whether" in str(doubt)
     assert str(core.state.marks.position) in str(doubt)
     assert core.state.marks.log_digest.hex() in str(doubt)
 
@@ -157,7 +157,7 @@ def test_incomplete_snapshot_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr("weft.journal.snapshot_store.SNAPSHOT_PIECE_BYTES", 512)
     pieces = pieces_of(branch("only", terms=3))
     assert len(pieces) > 2
-    with pytest.raises(JournalDamaged, match="nothing of this cluster's log"):
+    with pytest.raises(JournalDamaged, match="no part of this cluster's log"):
         rebuild(pieces[1:])
 
 

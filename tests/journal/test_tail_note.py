@@ -137,7 +137,7 @@ def test_salvage_reads_past_flipped_bit(tmp_path: Path) -> None:
 def test_salvage_drops_acknowledged_batches_only_by_force(tmp_path: Path) -> None:
     disk = disk_after_kill(tmp_path)
     truncate_wal(disk)
-    with pytest.raises(JournalDamaged, match=r"positions 1 to .* can be repaired.*--force"):
+    with pytest.raises(JournalDamaged, match=r"can be repaired from position 1 to .*--force"):
         asyncio.run(salvage(disk))
     salvaged = asyncio.run(salvage(disk, forced=True))
     kept = asyncio.run(log_of(disk))

@@ -51,7 +51,7 @@ def test_invalid_value_is_rejected(size: Any) -> None:
     "size", ["1e400", "1e999990", "1e1000000GiB", "1e99999999999999999999999", 1 << 63, 1e300, "9000PiB"]
 )
 def test_impossible_size_is_rejected(size: Any) -> None:
-    with pytest.raises(BadArgument, match="more memory than there is"):
+    with pytest.raises(BadArgument, match="is too large"):
         parse_size(size)
 
 

@@ -128,7 +128,7 @@ def test_array_view_and_bounds_checks(pool: Pool) -> None:
             memory.numpy("f4", shape=(-1, 64))
         assert memory.size_bytes == len(memory) == 3 * MIB + 123
         assert memory.read(4 + 4 * 699, 4) == (699).to_bytes(4, "little")
-        with pytest.raises(BadArgument, match="takes"):
+        with pytest.raises(BadArgument, match="needs"):
             memory.numpy("u1", shape=3 * MIB + 124)
         with pytest.raises(BadArgument, match="outside"):
             memory.read(3 * MIB, 200)
@@ -312,7 +312,7 @@ def test_region_size_mismatch_is_reported(pool: Pool) -> None:
     assert pool.cluster.region("scratch", size="4MiB").size_bytes == 4 * MIB
     with pytest.raises(BadArgument, match=r"4\.0 MiB, not 8\.0 MiB"):
         pool.cluster.region("scratch", size="8MiB")
-    with pytest.raises(RegionNotFound, match="give a size"):
+    with pytest.raises(RegionNotFound, match="pass a size"):
         pool.cluster.region("other")
 
 

@@ -166,7 +166,7 @@ def test_wrong_arguments_are_named(pool: Pool, cache: weft.Cache) -> None:
             call()
     with pytest.raises(TypeError):
         cache.exists("one key")
-    with pytest.raises(InvalidField, match="a cache name is"):
+    with pytest.raises(InvalidField, match="a cache name must be"):
         pool.cluster.cache("no spaces")
     with pytest.raises(CacheNotFound):
         pool.cluster.ask(pool.cluster.coordinator.delete_cache("absent"))

@@ -116,7 +116,7 @@ def test_log_and_status_explain_missing_transports(cluster: Cluster) -> None:
     other.ask(f"load owner {owner.advert}")
     route = other.wait_for_traffic("owner", "tcp")
     reasons = [
-        "ipc not used with owner: owner answers no neighbours",
+        "ipc not used with owner: owner does not accept same-host IPC",
         "rdma not used with owner: other registered none",
     ]
     assert (route["transport"], route["reasons"]) == ("tcp", reasons)
@@ -169,7 +169,7 @@ def test_restarted_peer_without_rdma_is_reached_by_tcp(cluster: Cluster, slot: d
     back = cluster.join("owner", WEFT_TRANSPORT="tcp")
     record = cluster.api.endpoints().endpoints["owner"]
     assert (record.transport_type, record.rdma_qpn) == ("tcp", None), "the record has the old process's queue pair"
-    other.wait_for_log("is given up")
+    other.wait_for_log("closing the connection to")
     assert other.ask(f"load owner {back.advert}") == "begun"
     route = other.wait_for_traffic("owner", "tcp")
     assert route["reasons"][-1] == "rdma not used with owner: owner registered none"
@@ -183,7 +183,7 @@ def test_node_registers_tcp_when_adapter_is_removed(cluster: Cluster, slot: dict
     assert cluster.api.endpoints().endpoints["a"].transport_type == "rdma"
     (tmp_path / "device").unlink()
     wait_until(lambda: cluster.api.endpoints().endpoints["a"].transport_type == "tcp")
-    assert node.line_with("RDMA has failed, so memory is lent over TCP only from now on: ", DEADLINE_S)
+    assert node.line_with("RDMA has failed, so memory is now lent over TCP only: ", DEADLINE_S)
 
 
 @pytest.mark.parametrize(
@@ -193,7 +193,7 @@ def test_node_registers_tcp_when_adapter_is_removed(cluster: Cluster, slot: dict
         (
             "tcp",
             {"WEFT_TRANSPORT": "tcp"},
-            ("ipc not used with a: b answers no neighbours", "rdma not used with a: b registered none"),
+            ("ipc not used with a: b does not accept same-host IPC", "rdma not used with a: b registered none"),
         ),
     ],
 )
@@ -233,7 +233,7 @@ def test_status_shows_transport_before_first_connection(cluster: Cluster, tmp_pa
         "b": ("tcp", {}),
         "c": ("ipc", {}),
     }
-    assert peers["b"].reasons[0] == "ipc not used with b: b answers no neighbours"
+    assert peers["b"].reasons[0] == "ipc not used with b: b does not accept same-host IPC"
 
 
 @pytest.mark.parametrize(

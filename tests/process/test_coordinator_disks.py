@@ -50,7 +50,7 @@ def test_full_disk_rejects_writes_until_space_is_free(tmp_path: Path) -> None:
 
             acknowledged, refused, answer = register_until_refused(process, 0)
 
-            check_refusal(answer, disk, "full", "free some room on that disk")
+            check_refusal(answer, disk, "full", "free some space on that disk")
             assert answer.headers["retry-after"] == "1"
             assert members(process) == set(acknowledged)
             assert process.client.get("/health").status_code == 200
@@ -121,5 +121,5 @@ def test_coordinator_reports_full_disk_at_start(tmp_path: Path, begun_before: bo
         outcome = attempt("--port", "0", "--data-dir", str(disk))
         assert outcome.returncode in (1, 2)
         assert str(disk) in outcome.stderr
-        assert "free some room on that disk" in outcome.stderr.splitlines()[-1]
+        assert "free some space on that disk" in outcome.stderr.splitlines()[-1]
         assert "Traceback" not in outcome.stderr

@@ -27,7 +27,7 @@ def test_secret_is_enough_to_join(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     ):
         [secret] = JOIN.findall(ada.type(["up", "--lend", "64MiB"]))
         began = dan.type(["up", "--lend", "64MiB"])
-        assert f"On this network there is already the cluster of ada at {first.address}:8080." in began
+        assert f"This network already has the cluster of ada at {first.address}:8080." in began
         [other] = JOIN.findall(began)
 
         assert f"found the cluster of ada at http://{first.address}:8080" in bob.type(

@@ -144,7 +144,7 @@ def test_listener_learns_nothing_from_a_default_cluster(tmp_path: Path) -> None:
         assert len(packets) > 80 << 20
         assert readable(packets, "secret", secret) == set()
         assert "encryption: on (TLS 1.3), to all nodes and to the coordinator" in status
-        assert (wrong.returncode, "has another secret" in wrong.stderr) == (1, True), wrong.stderr
+        assert (wrong.returncode, "has a different secret" in wrong.stderr) == (1, True), wrong.stderr
         curl = ("curl", "--silent", "--header", f"Authorization: Bearer {http_token(secret.encode())}")
         assert "named-secret" in cyd.run(*curl, f"http://{ada.address}:8080/regions")
 

@@ -106,7 +106,7 @@ def test_invalid_budget_is_rejected(pool: Pool) -> None:
     region = pool.cluster.region("far", size=4 * MIB)
     with pytest.raises(BadArgument, match="is not a size"):
         region.attach("exclusive", local="much")
-    with pytest.raises(BadArgument, match="at least 8388608"):
+    with pytest.raises(BadArgument, match="minimum is 8388608"):
         region.attach("exclusive", local="1MiB")
     region.attach("exclusive").detach()
 

@@ -62,7 +62,7 @@ def test_directory_in_use_is_refused_although_its_locks_are_free(tmp_path: Path)
             (("weft.cli", "up", "--join", invitation), "on the machine or container ada"),
             (("weft.cli", "down", "--forget"), "on the machine or container ada"),
             (("weft.coordinator",), "another coordinator on the same data directory"),
-            (("weft.agent", "--name", "ada", "--lend", "64MiB"), "another process keeps objects"),
+            (("weft.agent", "--name", "ada", "--lend", "64MiB"), "another process stores objects"),
         ):
             done = bob.try_run("env", f"WEFT_DATA_DIR={data}", sys.executable, "-c", LOCAL_LOCKS, *arguments)
             assert done.returncode != 0

@@ -79,7 +79,7 @@ def restart_and_verify(directory: Path) -> tuple[dict[str, Any], dict[str, Any]]
     again = Coordinator(directory, WEFT_SECRET=SECRET)
     verified = run_command(again.url, SECRET, "ledger", "verify")
     assert (verified.exit_code, verified.stderr) == (0, "")
-    assert "the same as the live state" in verified.stdout
+    assert "matches the live state" in verified.stdout
     shown = run_command(again.url, SECRET, "ledger", "state")
     answers = again.get("/state"), again.get("/cluster")
     assert answers[0]["state_digest"] in shown.stdout
@@ -129,7 +129,7 @@ def test_rebuild_from_empty_layer_changes_nothing(tmp_path: Path, server: str) -
     state, _ = run_coordinator(disk, 5)
     refused = weft("ledger", "rebuild", "--from", "emergency", "--data-dir", str(disk), **layer_settings(server))
     assert refused.returncode == 1
-    assert "nothing of this cluster's log" in refused.stderr
+    assert "no part of this cluster's log" in refused.stderr
     after, _ = restart_and_verify(disk)
     assert is_unchanged(state, after)
 

@@ -100,7 +100,7 @@ def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
 def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spender):
     job = f"{spender} parent-exits 88 | cat"
     warning, peak_mib = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
-    assert "the local memory limit is exceeded: its parent exits" in warning
+    assert "the local memory limit is exceeded: its parent is exiting" in warning
     assert int(peak_mib) >= 88
 
 

@@ -115,7 +115,7 @@ def test_second_node_of_same_name_is_refused(pool: Pool) -> None:
     arguments = ("--name", "b", "--lend", "64MiB", "--coordinator", pool.url, "--objects", "none")
     second = pool.crew.start("second", "-m", "weft.agent", *arguments, *pool.crew.ports.flags())
     assert second.wait(DEADLINE_S) == 1
-    assert "is running already" in second.last_line
+    assert "is already running" in second.last_line
     with region.attach("read") as memory:
         assert memory.read(0, len(content)) == content
     assert region.refresh().state == "ready"

@@ -105,7 +105,7 @@ class Writer:
 
 def join_again(typed: Shell, invitation: str) -> None:
     """Do what a machine says when its coordinator has moved."""
-    assert "has another address" in typed.type(["status"], status=1)
+    assert "address has changed" in typed.type(["status"], status=1)
     typed.type(["up", "--join", invitation])
 
 

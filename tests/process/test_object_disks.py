@@ -36,7 +36,7 @@ def test_read_only_disk_rejects_puts_and_serves_reads(disk: Path) -> None:
         with pytest.raises(ObjectNotStored) as refused:
             cluster.cluster.put(b"not kept", replicas=1)
 
-        assert any(why in str(refused.value) for why in ("Read-only file system", "it has room for 0 bytes"))
+        assert any(why in str(refused.value) for why in ("Read-only file system", "it has 0 bytes free"))
         assert cluster.cluster.get(kept) == b"kept"
         short = sha256(b"not kept").hexdigest()
         wait_until(lambda: targets(cluster, short) == [])

@@ -5,6 +5,7 @@ import io
 import mmap
 import os
 import random
+import re
 import resource
 import signal
 import subprocess
@@ -265,7 +266,7 @@ def test_full_store_rejects_put() -> None:
         with pytest.raises(ObjectNotStored) as refused:
             cluster.cluster.put(content_of(2, 700_000), replicas=2)
         assert refused.value.reasons.keys() == {"a", "b"}
-        assert "is on 0 of 2 nodes: a: it has room for " in str(refused.value)
+        assert re.search("is on 0 of 2 nodes: a: it has [0-9]+ bytes free", str(refused.value))
         assert StoreFull.code == "STORE_FULL"
         assert cluster.cluster.get(kept) == content_of(1, 700_000)
         assert [list((cluster.store_of(name) / "incoming").iterdir()) for name in "ab"] == [[], []]

@@ -147,7 +147,7 @@ def test_rust_programs_of_the_pager_api_run(pool: Pool, slot: dict[str, str], tm
         assert ask(start_pager(pool, 0, **slot), "sum 0 10 1", "sum").startswith("sum 45 ")
     assert owner.returncode == 0
     assert "Failed to connect to node 1: " in run(fetch_page, 0, 1, 0)
-    assert "Failed to start pager: no coordinator answers" in run(two_nodes, 0, "http://127.0.0.1:1")
+    assert "Failed to start pager: cannot reach the coordinator" in run(two_nodes, 0, "http://127.0.0.1:1")
 
 
 def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:

@@ -197,14 +197,14 @@ def test_static_program_is_refused_with_the_reason(pool: Pool, tmp_path: Path) -
         pytest.skip("this C compiler links nothing statically")
     child = start(pool, str(tmp_path / "static"))
     assert child.wait(DEADLINE_S) != 0
-    assert "linked statically" in " ".join(child.lines)
+    assert "statically linked" in " ".join(child.lines)
 
 
 def test_memory_that_the_library_cannot_serve_is_reported(pool: Pool) -> None:
     child = grow(pool, "take_unserved")
-    child.line_with("`weft run --swap` serves all", WHOLE_S)
+    child.line_with("`weft run --swap` pages all of it", WHOLE_S)
     assert "python3 has 1" in child.last_line
-    assert "mapped that memory as executable" in child.last_line
+    assert "that memory is mapped executable" in child.last_line
     child.say("")
     child.end()
 

@@ -74,7 +74,7 @@ def test_expired_grant_is_refused(pool: Pool, opened: AttachmentOpenedBody) -> N
 
     reason = read_failure(map_region(pool, opened, grant=late))
     assert reason.startswith("grant_expired")
-    assert "the clock of a says" in reason
+    assert "by the clock of a, " in reason
 
 
 def test_grant_opens_no_other_region(pool: Pool, opened: AttachmentOpenedBody) -> None:

@@ -22,5 +22,5 @@ def test_forked_child_cannot_touch_exclusive_region(pool: Pool) -> None:
     pool.cluster.region("scratch", size=4 * MIB)
     parent = pool.run("workers", "scratch", "exclusive")
     assert parent.line_with("child ended by", DEADLINE_S) == f"child ended by {-signal.SIGBUS}"
-    assert any("does not pass through fork" in line and "`spawn`" in line for line in parent.lines), parent.lines
+    assert any("is not inherited across fork" in line and "`spawn`" in line for line in parent.lines), parent.lines
     assert parent.wait(DEADLINE_S) == 0

@@ -104,7 +104,7 @@ def test_drain_moves_memory_while_a_program_writes(three: Pool) -> None:
     child = three.run("sort_far", "far", 3, WEFT_TRANSPORT="tcp")
     child.line_with("sorting 0", DEADLINE_S)
     done = three.command("node", "drain", "b", "--wait")
-    assert (done.exit_code, "the machine may go" in done.stdout) == (0, True), done.stderr
+    assert (done.exit_code, "it is safe to shut down" in done.stdout) == (0, True), done.stderr
     assert has_replicas(region, 1, "b")
     three.nodes["b"].child.kill()
     child.line_with("right", 2 * DEADLINE_S)
@@ -122,7 +122,7 @@ def test_drain_keeps_flushed_content_until_next_flush(three: Pool) -> None:
     environment = {**os.environ, "WEFT_SECRET": three.secret}
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as drain:
         assert drain.stderr is not None
-        assert "until the programs that write to it flush" in drain.stderr.readline()
+        assert "until its writers flush" in drain.stderr.readline()
         memory.detach(flush=False)
         assert drain.wait(DEADLINE_S) == 0
     assert has_replicas(region, 1, "b")
@@ -134,7 +134,7 @@ def test_drain_reports_regions_without_room_elsewhere(pool: Pool) -> None:
     pool.cluster.region("far", size=96 * MIB).wait_ready()
     failed = pool.command("node", "drain", "b", "--wait")
     assert failed.exit_code == 1
-    assert "no other node has room" in failed.stderr
+    assert "no other node has free capacity" in failed.stderr
     assert "far (" in failed.stderr
     assert "weft node resume b" in failed.stderr
 
@@ -143,7 +143,7 @@ def test_running_node_is_removed_with_its_memory_only_by_force(pool: Pool) -> No
     region = pool.cluster.region("far", size=4 * MIB).wait_ready()
     refused = pool.command("node", "remove", "b")
     assert refused.exit_code == 1
-    assert "far (1); `weft node drain b --wait` moves them" in refused.stderr
+    assert "far (1); `weft node drain b --wait` migrates them" in refused.stderr
     assert region.refresh().state == "ready"
     assert pool.command("node", "remove", "b", "--force").exit_code == 0
 
@@ -197,4 +197,4 @@ def test_region_is_loaded_copied_and_saved(pool: Pool, tmp_path: Path) -> None:
         memory.write(0, b"again")
     shown = pool.command("region", "list").stdout
     assert "data/train" in shown
-    assert "if this machine ends" in shown
+    assert "if this machine fails" in shown

@@ -150,5 +150,5 @@ def test_program_that_needs_more_than_both_sizes_ends_with_a_sentence(pool: Pool
     assert any("needs more memory than --local 16.0 MiB and --remote 32.0 MiB" in line for line in child.lines), (
         child.lines
     )
-    assert not any("is gone" in line for line in child.lines), child.lines
+    assert not any("was lost" in line for line in child.lines), child.lines
     wait_until(lambda: not left_by(child))

@@ -18,8 +18,8 @@ pytestmark = [
 
 def test_wrong_arguments_are_refused_before_anything_is_set_up(pool: Pool) -> None:
     for arguments, sentence in (
-        (("--local", "1MiB", "--", "true"), "a program needs 16.0 MiB"),
-        (("--", "no-such-program"), "there is no program 'no-such-program'"),
+        (("--local", "1MiB", "--", "true"), "the minimum is 16.0 MiB"),
+        (("--", "no-such-program"), "program 'no-such-program' not found"),
         (("--remote", "many", "--", "true"), "many"),
     ):
         child = pool.run_module("weft.cli", "run", *arguments)
@@ -32,7 +32,7 @@ def test_second_program_is_refused_while_one_is_at_work(pool: Pool) -> None:
         assert is_alone
         child = pool.run_module("weft.cli", "run", "--swap", "--local", "16MiB", "--remote", "16MiB", "--", "true")
         assert child.wait(DEADLINE_S) != 0
-    assert "another `weft run` is at work on this machine" in " ".join(child.lines)
+    assert "another `weft run` is swapping on this machine" in " ".join(child.lines)
     assert not list(FOLDER.glob(f"{child.pid}-*"))
 
 

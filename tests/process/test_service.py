@@ -64,7 +64,7 @@ def test_service_reports_ready_and_restarts_coordinator(tmp_path: Path) -> None:
             # A killed coordinator is restarted, and the node goes on with it.
             first = json.loads(line_with(process, '"log followed"'))
             os.kill(first["pid"], signal.SIGKILL)
-            line_with(process, "weft up: coordinator ended with status -9; it starts again in 1 s")
+            line_with(process, "weft up: coordinator exited with status -9; restarting in 1 s")
             assert json.loads(line_with(process, '"log followed"'))["pid"] != first["pid"]
             line_with(process, "listening on")
             process.send_signal(signal.SIGTERM)

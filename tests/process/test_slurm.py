@@ -94,7 +94,7 @@ def test_lenders_keep_within_the_memory_of_the_job(cluster: Slurm) -> None:
     assert cluster.await_end(fits)["ExitCode"] == "0:0", cluster.output(fits)
     assert 1024 <= int(cluster.output(fits)) <= 3 * 896
     assert cluster.await_end(too_much)["ExitCode"] == "1:0"
-    assert "more than the job's 1.0 GiB there; lend less, or raise --mem" in cluster.output(too_much)
+    assert "exceeds the job's 1.0 GiB on that node; lend less, or raise --mem" in cluster.output(too_much)
     assert cluster.leftovers() == []
 
 

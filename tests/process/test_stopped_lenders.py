@@ -28,7 +28,7 @@ def test_touching_page_of_stopped_lender_raises_sigbus(pool: Pool) -> None:
         took_s = time.monotonic() - started
     assert took_s < FAULT_ENDS_S, f"the touch took {took_s:.1f} s to end"
     assert "node b" in child.last_line
-    assert "did not answer in time" in child.last_line
+    assert "timed out while" in child.last_line
 
 
 def test_reads_from_stopped_lender_time_out_and_recover(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,8 +28,8 @@ def test_three_machine_cluster_survives_restarts(tmp_path: Path) -> None:
         secret, _, host = invitation[1].partition("@")
         assert host == first.address
         refused = bob.type(["up", "--join", f"{'0' * 64}@{host}"], status=1)
-        assert "has another secret; `weft join` there prints the right line" in refused
-        assert "is up on this machine already" in ada.type(["up", "--lend", "1GiB"], status=1)
+        assert "has a different secret; `weft join` there prints the correct command" in refused
+        assert "is already up on this machine" in ada.type(["up", "--lend", "1GiB"], status=1)
 
         joining = ["up", "--join", invitation[1], "--lend", "64MiB"]
         list(threads.map(lambda machine: machine.type(joining), (bob, cyd)))
@@ -55,7 +55,7 @@ def test_machine_with_cluster_of_its_own_joins(tmp_path: Path) -> None:
         to_ada, to_bob = (JOIN.findall(one.type(["up", "--lend", "64MiB"]))[0] for one in (ada, bob))
         assert "and the cluster's coordinator" in ada.type(["up", "--join", to_ada]), "it has that coordinator already"
         refused = bob.type(["up", "--join", f"{'0' * 64}@{first.address}"], status=1)
-        assert "has another secret" in refused
+        assert "has a different secret" in refused
         assert "bob" in bob.type(["status"]), "its own cluster runs on"
 
         assert "earlier/1" in bob.type(["up", "--join", to_ada])
@@ -74,7 +74,7 @@ def test_down_asks_before_regions_lose_memory(tmp_path: Path) -> None:
         ada.type(["up", "--lend", "64MiB"])
         ada.type(["region", "create", "alone", "4MiB"])
         refused = ada.type(["down"], status=1)
-        assert "would be lost: alone (1 extent); lend more on another machine, or lose it with `weft down" in refused
+        assert "would be lost: alone (1 extent); lend more on another machine, or discard it with `weft down" in refused
         # The machine takes part as before.
         assert "is ready" in ada.type(["region", "create", "another", "4MiB"])
         assert "weft is down" in ada.type(["down", "--force"])

@@ -159,7 +159,7 @@ def test_program_without_certificates_is_told_settings(tmp_path: Path) -> None:
         child = cluster.start_program("a secret", NO_CERTIFICATE)
         line = child.line_with("write_and_fault", DEADLINE_S)
         assert "write_and_fault: tls_mismatch: " in line
-        assert "speaks TLS only; set WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY here as well" in line
+        assert "accepts only TLS; set WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY here as well" in line
         content = hashlib.shake_256(b"a secret").digest(3 * MIB)
         assert not cluster.was_recorded(content[:16])
 
@@ -169,12 +169,12 @@ def test_program_of_other_authority_is_refused(tmp_path: Path) -> None:
         child = cluster.start_program("a secret", issue_certificate(tmp_path / "theirs", "c"))
         line = child.line_with("write_and_fault", DEADLINE_S)
         assert "write_and_fault: certificate_refused: " in line
-        assert "another authority signed it; give every machine the same WEFT_TLS_CA" in line
+        assert "a different CA signed it; give every machine the same WEFT_TLS_CA" in line
 
 
 def test_node_rejects_certificate_of_another_name(tmp_path: Path) -> None:
     certificates = issue_certificate(tmp_path / "certificates", "a")
     with Crew({"WEFT_SECRET": "s" * 32, **certificates}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
-        with pytest.raises(CommandFailed, match=r"WEFT_TLS_CERT is for a, and this node is b; .*weft tls issue"):
+        with pytest.raises(CommandFailed, match=r"WEFT_TLS_CERT is for a, but this node is b; .*weft tls issue"):
             start_node(crew, "b", url, 64 * MIB)

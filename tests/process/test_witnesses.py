@@ -158,7 +158,7 @@ def test_consistency_report_finds_and_mends_a_validator(crew: Crew, tmp_path: Pa
             file.seek(-3, os.SEEK_END)
             file.write(b"!!!")
         (detail,) = (await compare(layers, expected)).details
-        assert detail.endswith(f"validator {addresses[2].url} had a damaged copy; it has a good one now")
+        assert detail.endswith(f"validator {addresses[2].url} had a damaged copy; it was repaired")
         assert (tmp_path / "v2" / "blobs.log").read_bytes().endswith(blob)
         assert await compare(layers, expected) == (1, ())
 

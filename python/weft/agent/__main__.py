@@ -49,31 +49,35 @@ from weft.runtime.system_clock import SystemClock
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--lend", default="0", metavar="SIZE", help="The most memory to lend, such as 4GiB; by default none.")
+@click.option("--lend", default="0", metavar="SIZE", help="Maximum memory to lend, such as 4GiB; by default none.")
 @click.option("--name", metavar="NAME", help="This node's name; by default the hostname.")
-@click.option("--host", metavar="ADDRESS", help="The address at which other machines reach this one; found by itself.")
+@click.option("--host", metavar="ADDRESS", help="The address that other machines connect to; detected by default.")
 @click.option(
-    "--listen", metavar="ADDRESS", help="The address to bind; by default --host if it is here, or every address."
+    "--listen",
+    metavar="ADDRESS",
+    help="The address to bind; by default --host if it is local, otherwise all addresses.",
 )
 @click.option(
     "--coordinator", metavar="URL", help="The coordinator's URL; by default WEFT_COORDINATOR, or http://127.0.0.1:8080."
 )
 @click.option("--port-first", type=int, default=PORT_FIRST, show_default=True, help="First port to try.")
 @click.option("--port-last", type=int, default=PORT_LAST, show_default=True, help="Last port to try.")
-@click.option("--objects", metavar="DIR", help="Where to keep objects, or `none`; by default beside the secret.")
-@click.option("--store-capacity", metavar="SIZE", help="The space for objects; by default the whole disk.")
-@click.option("--scrub-rate", metavar="SIZE", help="How much is read a second to find silent corruption.")
-@click.option("--scrub-every-ms", type=int, default=SCRUB_EVERY_MS, show_default=True, help="Pause between two rounds.")
+@click.option("--objects", metavar="DIR", help="The object store directory, or `none`; by default next to the secret.")
+@click.option("--store-capacity", metavar="SIZE", help="The object store's capacity; by default the whole disk.")
+@click.option("--scrub-rate", metavar="SIZE", help="Bytes read per second to detect silent corruption.")
+@click.option(
+    "--scrub-every-ms", type=int, default=SCRUB_EVERY_MS, show_default=True, help="Pause between scrub passes."
+)
 @click.option(
     "--drain-ms",
     type=click.IntRange(min=0),
     default=DRAIN_MS_MAX,
     show_default=True,
-    help="How long a node that is stopped may first move its regions' memory to other nodes.",
+    help="Time limit for migrating region memory to other nodes on shutdown.",
 )
-@click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster that `weft up` remembers.")
+@click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster saved by `weft up`.")
 def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
-    """Run this machine's node: join the cluster, or found it, and lend memory until ended."""
+    """Run this machine's node: join or create the cluster, and lend memory until stopped."""
     offer_to_be_killed(LENDER_SCORE)
     gpus = GpuMeter()
     try:
@@ -156,8 +160,8 @@ def _use_tls(settings: NodeSettings) -> None:
         return
     if settings.name not in names:
         raise Misconfigured(
-            f"WEFT_TLS_CERT is for {', '.join(names)}, and this node is {settings.name}; issue one for it with "
-            f"`weft tls issue DIRECTORY {settings.name}`, or give the node its name with --name",
+            f"WEFT_TLS_CERT is for {', '.join(names)}, but this node is {settings.name}; issue one for it with `weft "
+            f"tls issue DIRECTORY {settings.name}`, or set the node's name with --name",
             variable="WEFT_TLS_CERT",
         )
     _remark(f"connections to other machines use TLS only, with the certificate of {settings.name}")
@@ -179,7 +183,7 @@ def _lend_rdma(lender: Lender) -> RdmaRecord | None:
     try:
         record = lender.lend_rdma()
     except NotSupported as error:
-        _remark(f"RDMA device {state.device} cannot be used, so memory is lent over TCP only: {error}")
+        _remark(f"cannot use RDMA device {state.device}, so memory is lent over TCP only: {error}")
         return None
     _remark(f"memory is lent over RDMA too ({state.device})")
     return record

@@ -34,4 +34,4 @@ class CertificateWatch:
         except Misconfigured as error:
             self._failures += 1
             if self._failures == _FAILURES_TOLD:
-                self._remark(f"the earlier certificate stays in use: {error}")
+                self._remark(f"keeping the previous certificate: {error}")

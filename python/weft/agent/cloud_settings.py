@@ -72,8 +72,8 @@ def name_of(env: Mapping[str, str], flag: str | None, hostname: str) -> str:
     name = flag or config.text_of(env, "POOL_MANAGERD_NODE_ID") or hostname.strip()
     if not name or name == UNKNOWN_NODE:
         raise Misconfigured(
-            "this machine has no unique name, and nodes with the same name are taken for one node; "
-            "set POOL_MANAGERD_NODE_ID, or give --name",
+            "this machine has no unique name, and nodes with the same name count as one; set POOL_MANAGERD_NODE_ID, "
+            "or pass --name",
             variable="POOL_MANAGERD_NODE_ID",
         )
     return name
@@ -88,7 +88,8 @@ def _address(env: Mapping[str, str]) -> str:
         if not config.is_wildcard(host):
             return config.parse_web_address(config.join_address(host, port), "POOL_MANAGERD_ADDR")
     raise Misconfigured(
-        "the address of this node's engines is not known; set POOL_MANAGERD_ADDRESS to a URL that other machines reach",
+        "the address of this node's engines is unknown; set POOL_MANAGERD_ADDRESS to a URL that other machines can "
+        "reach",
         variable="POOL_MANAGERD_ADDRESS",
     )
 
@@ -105,6 +106,6 @@ def _pools(env: Mapping[str, str]) -> tuple[str, ...]:
         ) from error
     if len(set(named)) != len(named) or not named:
         raise Misconfigured(
-            f"POOL_MANAGERD_POOLS is a list of different pools, not {text!r}", variable="POOL_MANAGERD_POOLS"
+            f"POOL_MANAGERD_POOLS must be a list of distinct pools, not {text!r}", variable="POOL_MANAGERD_POOLS"
         )
     return named

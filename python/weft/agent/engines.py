@@ -52,7 +52,7 @@ class Engines:
         read_gpus: Callable[[], tuple[GpuReading, ...]] = tuple,
     ) -> None:
         def refuse(path: Path, why: str) -> None:
-            remark(f"handoff file {path} cannot be read, so its engine gets no work: {why}")
+            remark(f"cannot read handoff file {path}, so its engine gets no work: {why}")
 
         self._read = read or HandoffDirectory(settings.runtime_dir, refuse).read
         self._reporter = PoolReporter(remark)

@@ -55,7 +55,7 @@ class ReservationWorker:
             try:
                 await self._run_fence(step)
             except WeftError as error:
-                self._status_log.remark(f"{_described(step)} failed and is tried again: {error}")
+                self._status_log.remark(f"{_described(step)} failed and will be retried: {error}")
                 await self._clock.sleep(_FENCE_AGAIN_S)
                 continue
             self.changed.set()
@@ -143,8 +143,8 @@ class ReservationWorker:
             # The coordinator may have planned with the lent size of an earlier incarnation, before it heard of this
             # one.
             return (
-                f"{format_size(extent.size_bytes)} is more than the {format_size(max(0, free_bytes))} "
-                f"this node still lends of {format_size(self._lend_bytes)}"
+                f"{format_size(extent.size_bytes)} exceeds the {format_size(max(0, free_bytes))} that is free of the "
+                f"{format_size(self._lend_bytes)} this node lends"
             )
         try:
             reserve = self._memory.reserve_extent if extent.copy_from is None else self._memory.reserve_copy
@@ -159,7 +159,7 @@ class ReservationWorker:
             self._holdings.raised(step)
             for region_id, index in self._memory.spoiled_extents():
                 key = (RegionId(region_id), index)
-                await self._give_up(key, "a program ended without a flush while this copy was made")
+                await self._give_up(key, "a program exited without flushing during this copy")
             return
         # It does not matter if the extent is gone already.
         with contextlib.suppress(ExtentLost, UnknownHandle):
@@ -169,5 +169,5 @@ class ReservationWorker:
 
 def _described(step: Fence) -> str:
     if isinstance(step, RaiseGeneration):
-        return f"refusing grants of region {step.region_id} older than {step.generation}"
+        return f"rejecting grants of region {step.region_id} older than {step.generation}"
     return f"releasing extent {step.index} of region {step.region_id}"

@@ -238,14 +238,14 @@ class NativeMemory:
         if (trouble := self._lender.rdma_trouble) is not None:
             self._lender.drop_rdma()
             self.rdma = None
-            return None, f"RDMA has failed, so memory is lent over TCP only from now on: {trouble}"
+            return None, f"RDMA has failed, so memory is now lent over TCP only: {trouble}"
         self._looks += 1
         if self.rdma is not None or self._looks % max(1, RDMA_CHECK_MS // TRANSPORT_CHECK_MS):
             return self.rdma, ""
         with contextlib.suppress(NotSupported):
             if prepare_rdma(self._rdma_choice).device is not None:
                 self.rdma = self._lender.lend_rdma()
-        return self.rdma, "memory is lent over RDMA too from now on" if self.rdma is not None else ""
+        return self.rdma, "memory is now lent over RDMA too" if self.rdma is not None else ""
 
     async def measure(self, host: str, port: int) -> PeerDistance:
         return await asyncio.to_thread(self._lender.measure, host, port)

@@ -102,16 +102,14 @@ class MemoryWatch:
         offered_bytes = self._offer.offered_bytes
         if not self._is_giving_back and not has_risen and offered_bytes < held_bytes:
             self._is_giving_back = True
-            meanwhile = "to its disk until then" if spill_error is None else f"cannot go to its disk: {spill_error}"
+            meanwhile = "spills to disk until then" if spill_error is None else f"cannot spill to disk: {spill_error}"
             self._status_log.remark(
-                f"this machine can lend less than the {format_size(held_bytes)} of regions here; "
-                f"the rest moves to machines with room, and {meanwhile}"
+                f"this machine can no longer lend the {format_size(held_bytes)} that regions use; the excess migrates "
+                f"to machines with free capacity, and {meanwhile}"
             )
         elif self._is_giving_back and has_risen and offered_bytes >= held_bytes:
             self._is_giving_back = False
-            self._status_log.remark(
-                f"this machine has memory to spare again, and lends up to {format_size(offered_bytes)}"
-            )
+            self._status_log.remark(f"this machine has free memory again, and lends up to {format_size(offered_bytes)}")
 
 
 class MachineMeter:

@@ -117,7 +117,7 @@ class Agent:
                     await self._run_incarnation(stopped)
                 except _AnotherClusterError:
                     self._status_log.remark(
-                        "the coordinator has another cluster now; joining that one with a new incarnation"
+                        "the coordinator now runs a different cluster; joining it with a new incarnation"
                     )
         finally:
             stopped.cancel()
@@ -227,7 +227,7 @@ class Agent:
         if holdings.reserved_bytes and (drain_ms := self._settings.drain_ms):
             if alone_bytes := holdings.alone_bytes:
                 self._status_log.remark(
-                    f"offering {format_size(alone_bytes)} of regions to other nodes, for at most {drain_ms / 1_000:g} s"
+                    f"migrating {format_size(alone_bytes)} of regions to other nodes, for at most {drain_ms / 1000:g} s"
                 )
             heartbeats.lend_nothing()
             await wait_for_first(self._clock.sleep(drain_ms / 1_000), heartbeats.moved.wait())
@@ -299,13 +299,13 @@ class Agent:
             try:
                 reply = await heartbeats.beat(wait_ms) if wait_ms == 0 else await heartbeats.beat()
             except NodeNotFound:
-                self._status_log.remark(f"node {self._settings.name} was removed from the cluster; joining again")
+                self._status_log.remark(f"node {self._settings.name} was removed from the cluster; rejoining")
                 await self._join_again(port)
             except ClusterNotFound:
                 if self._settings.cloud is not None and self._settings.cloud.registers:
                     # The node API has no clusters: registering is enough, as after a coordinator's restart.
                     self._status_log.remark(
-                        f"the coordinator knows no node; registering node {self._settings.name} again"
+                        f"the coordinator has no nodes; registering node {self._settings.name} again"
                     )
                     await self._join_again(port)
                 else:
@@ -339,7 +339,7 @@ class Agent:
             before = self._settings.host
             if not await self._update_address():
                 continue
-            self._status_log.remark(f"this machine is reached at {self._settings.host} now, and no longer at {before}")
+            self._status_log.remark(f"this machine's address is now {self._settings.host}, no longer {before}")
             await self._publish(memory.port)
             # The connection of the waiting heartbeat still has the old address, so no answer may arrive.
             heartbeats.send_now()
@@ -371,8 +371,8 @@ class Agent:
     async def _wait_for_cluster(self, port: int) -> None:
         """Wait until the destroyed cluster is founded again. This node must not found it by itself."""
         self._status_log.begin(
-            "the cluster was destroyed, and what this node held is lost; waiting for the cluster to be founded again "
-            "(a new `weft node` on any machine founds it, or a restart of this one)"
+            "the cluster was destroyed, and this node's data is lost; waiting for the cluster to be recreated (start "
+            "`weft node` on any machine, or restart this node)"
         )
         while True:
             await self._clock.sleep(_PAUSE_LONGEST_S / 5)
@@ -383,7 +383,7 @@ class Agent:
             except WeftError as error:
                 await self._pause_after(error)
                 continue
-            self._status_log.end("the cluster was founded again, and this node has joined it")
+            self._status_log.end("the cluster was recreated, and this node has joined it")
             return
 
     async def _retry(self, flow: Callable[[], Flow[T]]) -> T:
@@ -413,7 +413,7 @@ class Agent:
 
     def _recovered(self) -> None:
         self._pause_s = _PAUSE_FIRST_S
-        self._status_log.end("the coordinator answers again")
+        self._status_log.end("the coordinator is responding again")
 
     def _announce(self, port: int) -> None:
         if not self._announced:
@@ -427,13 +427,13 @@ class Agent:
         lost = holdings.regions_held()
         if lost:
             named = ", ".join(f"{name} ({count})" for name, count in sorted(lost.items()))
-            self._status_log.remark(f"node {self._settings.name} leaves; regions that lose extents: {named}")
+            self._status_log.remark(f"node {self._settings.name} is leaving; regions that lose extents: {named}")
         try:
             await self._runner.ask(leave(self._coordinator, self._settings, _LEAVE_S))
         except (NodeNotFound, ClusterNotFound):
             pass
         except WeftError as error:
-            self._status_log.remark(f"could not tell the coordinator that this node leaves: {error}")
+            self._status_log.remark(f"could not notify the coordinator that this node is leaving: {error}")
 
     async def _run_until(self, stopped: "asyncio.Future[Any]", tasks: list[Coroutine[Any, Any, None]]) -> None:
         """Run tasks until one fails or the node should stop, then cancel them all."""

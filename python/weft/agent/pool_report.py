@@ -93,7 +93,7 @@ class PoolReporter:
         for pool_id, replica_id in sorted(set(sizes) - self._refused):
             self._remark(
                 f"replica {replica_id} of pool {pool_id} cannot be reported, so it gets no work: its description has "
-                f"{sizes[pool_id, replica_id]} bytes, and a heartbeat has room for {self._bytes_max}; shorten its "
+                f"{sizes[pool_id, replica_id]} bytes, and the heartbeat limit is {self._bytes_max}; shorten its "
                 "handoff file"
             )
         self._refused = frozenset(sizes)

@@ -28,7 +28,7 @@ MEASURE_AGAIN_S = 15.0
 TRY_AGAIN_S = 3.0
 
 _SLOW_TIER = "slow"
-_HINT = "every page from there takes at least that long; a wired 10 Gbit/s network, or a nearer node, makes it fast"
+_HINT = "every remote page fault takes at least that long; use a wired 10 Gbit/s network, or a closer node"
 
 
 class PeerAddress(Struct, frozen=True, kw_only=True):
@@ -111,7 +111,7 @@ class Peers:
         self._reports[address.node_id] = Measured(address.node_id, address.transport, round(rtt_us, 1), tier)
         if tier != _SLOW_TIER or (before is not None and before.tier == tier):
             return None
-        return f"node {address.node_id} is {rtt_us:.0f} us away over {address.transport}: {_HINT}"
+        return f"node {address.node_id} has a round-trip time of {rtt_us:.0f} us over {address.transport}: {_HINT}"
 
     def missed(self, address: PeerAddress, now_s: float, error: str = "") -> None:
         """Note that a peer could not be reached. Forgets its last measurement, and tries again soon."""

@@ -83,13 +83,13 @@ def read_settings(
     addresses = choose_addresses(url, host, listen, route_to)
     if not config.is_loopback(addresses.listen_host) and config.find_secret(env) is None:
         raise Misconfigured(
-            f"other machines can reach {addresses.host}, and without the cluster's secret nothing protects this node's "
-            "memory; set WEFT_SECRET (`weft join` on the coordinator's machine says how), or leave --host out",
+            f"other machines can reach {addresses.host}, and without the cluster's secret this node's memory is "
+            "unprotected; set WEFT_SECRET (see `weft join` on the coordinator's machine), or omit --host",
             variable="WEFT_SECRET",
         )
     if not 1 <= port_first <= port_last <= 65_535:
         raise Misconfigured(
-            f"--port-first {port_first} and --port-last {port_last} are not a range of ports", variable="--port-first"
+            f"--port-first {port_first} and --port-last {port_last} are not a port range", variable="--port-first"
         )
     return NodeSettings(
         name=node_id,
@@ -120,14 +120,14 @@ def _lent(lend: str, memory: MachineMemory) -> int:
     lend_bytes = parse_size(lend)
     if 0 < lend_bytes < STRIPE_BYTES:
         raise Misconfigured(
-            f"--lend {lend} is {format_size(lend_bytes)}, less than the {format_size(STRIPE_BYTES)} that regions are "
-            "made of; give a unit, such as 3GiB, or 0 to lend nothing",
+            f"--lend {lend} is {format_size(lend_bytes)}, less than one stripe ({format_size(STRIPE_BYTES)}); add a "
+            "unit, such as 3GiB, or use 0 to lend nothing",
             variable="--lend",
         )
     if lend_bytes > memory.total_bytes:
         raise Misconfigured(
-            f"--lend {format_size(lend_bytes)} is more than this machine has: {format_size(memory.total_bytes)}, "
-            f"of which {format_size(memory.available_bytes)} are available; lend less",
+            f"--lend {format_size(lend_bytes)} exceeds this machine's memory: {format_size(memory.total_bytes)} "
+            f"total, {format_size(memory.available_bytes)} available; lend less",
             variable="--lend",
         )
     return lend_bytes
@@ -145,5 +145,5 @@ def _named(name: str) -> NodeId:
         return parse_node_id(name, "--name")
     except InvalidField as error:
         raise Misconfigured(
-            f"{name!r} is not a valid node name: {error}; give another one with --name", variable="--name"
+            f"{name!r} is not a valid node name: {error}; choose another with --name", variable="--name"
         ) from error

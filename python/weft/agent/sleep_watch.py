@@ -57,7 +57,8 @@ async def watch_sleep(
         await power.going_down.wait()
         if held_bytes := holdings.reserved_bytes:
             status_log.remark(
-                f"this machine is about to sleep or shut down; offering {format_size(held_bytes)} of regions to others"
+                f"this machine is about to suspend or shut down; migrating {format_size(held_bytes)} of regions to "
+                "other nodes"
             )
         heartbeats.pause_lending()
         if held_bytes:
@@ -67,8 +68,9 @@ async def watch_sleep(
         await power.awake.wait()
         if held_bytes and not heartbeats.moved.is_set():
             status_log.remark(
-                "regions did not move before this machine slept, and were unavailable meanwhile (NetworkManager "
-                "disconnects at once); run `weft down` before a suspend, or create regions with replicas=2"
+                "regions were not migrated before this machine suspended, and were unavailable meanwhile "
+                "(NetworkManager disconnects at once); run `weft down` before a suspend, or create regions with "
+                "replicas=2"
             )
         heartbeats.resume_lending()
 

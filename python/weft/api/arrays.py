@@ -16,8 +16,8 @@ from weft.model.stripes import REGION_LENDERS_MAX
 class ArrayGrantBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """A request to read and write an array's elements. `holder` is a readable name for the process.
 
-    `failed` are lenders that did not answer under the grant of `generation`. If that is still current, their replicas
-    are given up where others have the extent. A grant for `repair` may write to a sealed array.
+    `failed` are lenders that did not respond under the grant of `generation`. If that is still current, their replicas
+    are dropped where others have the extent. A grant for `repair` may write to a sealed array.
     """
 
     holder: Name
@@ -47,7 +47,7 @@ ARRAYS: Final[tuple[Route, ...]] = (
         operation="grant_array",
         method="POST",
         path="/regions/{name}/grants",
-        summary="A grant for an array's elements. Lenders refuse it once the array is sealed or its layout changes.",
+        summary="A grant for an array's elements. Lenders reject it once the array is sealed or its layout changes.",
         body=ArrayGrantBody,
         reply=ArrayGrant,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.AttachmentConflict, *WRITE_ERRORS),
@@ -56,7 +56,10 @@ ARRAYS: Final[tuple[Route, ...]] = (
         operation="publish_region",
         method="POST",
         path="/regions/{name}/publish",
-        summary="Give a sealed region an alias, atomically. The region that had it is deleted after its last reader.",
+        summary=(
+            "Atomically assign an alias to a sealed region. The previous region is deleted after its last reader "
+            "detaches."
+        ),
         body=PublishBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionNotSealed, errors.RegionExists, *WRITE_ERRORS),

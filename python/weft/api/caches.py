@@ -90,7 +90,7 @@ CACHES: Final[tuple[Route, ...]] = (
         operation="clear_cache",
         method="POST",
         path="/caches/{name}/clear",
-        summary="Remove all blocks of a cache. Programs that have it open miss them within a few seconds.",
+        summary="Remove all blocks of a cache. Programs that have it open see misses within a few seconds.",
         reply=CacheInfo,
         errors=(errors.CacheNotFound, *WRITE_ERRORS),
     ),

@@ -21,14 +21,14 @@ from weft.model.spilling import describe_obstacle
 
 
 class ClusterBody(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster to found, with its first nodes."""
+    """A cluster to create, with its first nodes."""
 
     name: Name
     nodes: list[NodeBody] = []
 
 
 class ClusterCreated(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster was founded. `nodes` is a count."""
+    """The cluster was created. `nodes` is a count."""
 
     status: Literal["created"] = "created"
     cluster_name: str
@@ -57,12 +57,13 @@ class MemberBody(msgspec.Struct, frozen=True, kw_only=True):
 
     `trouble` says why other nodes cannot reach it, and what to do; it is empty if they can.
 
-    `lend_bytes` is less than `lend_bytes_max` while programs of the node's machine need the memory, and has been
-    the same since `lends_since_ms`. The node has given back `given_back_bytes` of its extents since it started, and
-    `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not say. `spill_trouble` says why it
-    cannot move lent memory to its disk, and what to do; it is empty if it can.
+    `lend_bytes` is less than `lend_bytes_max` while programs of the node's machine need the memory, and has been the
+    same since `lends_since_ms`. The node has given back `given_back_bytes` of its extents since it started, and
+    `spilled_bytes` of them are on its disk now. All are 0 for nodes that do not report them. `spill_trouble` says why
+    it cannot move lent memory to its disk, and what to do; it is empty if it can.
 
-    `protection` is that of its TCP connections: "tls", "checksums" or "none"; it is empty for nodes that do not say.
+    `protection` is that of its TCP connections: "tls", "checksums" or "none"; it is empty for nodes that do not report
+    them.
     """
 
     node_id: str | int
@@ -233,9 +234,9 @@ def parse_address(text: str) -> int:
     try:
         address = int(text, 16) if text[:2] in ("0x", "0X") else int(text, 10)
     except ValueError as error:
-        raise BadAddress(f"an address is decimal, or hexadecimal after 0x; {text!r} is neither", field="gpa") from error
+        raise BadAddress(f"an address must be decimal, or hexadecimal with 0x, not {text!r}", field="gpa") from error
     if not 0 <= address < 2**64:
-        raise BadAddress("an address has at most 64 bits", field="gpa")
+        raise BadAddress("an address must fit in 64 bits", field="gpa")
     return address
 
 
@@ -244,7 +245,7 @@ CLUSTER: Final[tuple[Route, ...]] = (
         operation="found_cluster",
         method="POST",
         path="/cluster",
-        summary="Found the cluster with its first nodes.",
+        summary="Create the cluster with its first nodes.",
         family=Family.CLUSTER,
         status=201,
         body=ClusterBody,

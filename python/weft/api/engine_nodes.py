@@ -27,7 +27,7 @@ UrlText = Annotated[
     str, Meta(pattern=exact("https?://[^/\\s]+.*", "an http or https URL with a host"), max_length=2_048)
 ]
 AddressText = Annotated[
-    str, Meta(pattern=exact("[!-~]{1,2048}", "an http or https URL, or host:port, of up to 2048 letters"))
+    str, Meta(pattern=exact("[!-~]{1,2048}", "an http or https URL, or host:port, of up to 2048 characters"))
 ]
 PoolsStatus = Literal["Registering", "Online", "Draining", "Offline", "Failed"]
 
@@ -71,7 +71,7 @@ class RegistrationReply(msgspec.Struct, frozen=True, kw_only=True):
 class PoolBody(msgspec.Struct, frozen=True, kw_only=True):
     """A node's report about one replica of a pool. Without a `replica_id`, the pool has only one replica.
 
-    `url` is where the replica's engine answers. `devices` None means unknown.
+    `url` is where the replica's engine listens. `devices` None means unknown.
     """
 
     pool_id: PoolIdText
@@ -167,7 +167,7 @@ _SPELLING_OF: Final[dict[NodeStatus, PoolsStatus]] = {
 def registration_to_command(body: RegistrationBody, cluster_name: str) -> DescribeNode:
     """Convert a registration to its command. Raises `InvalidField` for a bad address or a repeated pool."""
     if len(set(body.pools)) != len(body.pools):
-        raise InvalidField("pools: a pool is named twice", field="pools", node_id=body.node_id)
+        raise InvalidField("pools: duplicate pool name", field="pools", node_id=body.node_id)
     gpus = tuple(copy_fields(gpu, Gpu) for gpu in body.capabilities.gpus)
     return DescribeNode(
         node_id=parse_node_id(body.node_id),
@@ -241,9 +241,7 @@ def _parse_address(address: str, node_id: str) -> str:
     except ValueError:
         complete = False
     if not complete:
-        raise InvalidField(
-            "address: an address is an http or https URL, or host:port", field="address", node_id=node_id
-        )
+        raise InvalidField("address: must be an http or https URL, or host:port", field="address", node_id=node_id)
     return url.rstrip("/")
 
 

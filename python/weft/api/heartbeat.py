@@ -61,7 +61,7 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
 
 class UnreachablePeer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A peer whose data port did not answer: the address that was tried, as host:port, and why."""
+    """A peer whose data port did not respond: the address that was tried, as host:port, and why."""
 
     node_id: NodeIdText
     address: Text
@@ -244,7 +244,7 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         operation="beat",
         method="POST",
         path="/nodes/{node_id}/beat",
-        summary="A node's heartbeat. Answered at once if the node's target has changed, otherwise after wait_ms.",
+        summary="A node's heartbeat. Returns immediately if the node's target has changed, otherwise after wait_ms.",
         body=BeatBody,
         reads=HeardBeat,
         always_has_room=True,

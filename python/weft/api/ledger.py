@@ -45,7 +45,7 @@ class BlobInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DaMetrics(msgspec.Struct, frozen=True, kw_only=True):
-    """Request counts of the layer that takes writes. Without one, `available` is false and the counts are zero."""
+    """Request counts of the active layer. Without one, `available` is false and the counts are zero."""
 
     available: bool = False
     post_count: int = 0
@@ -58,7 +58,7 @@ class DaMetrics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DaRouting(msgspec.Struct, frozen=True, kw_only=True):
-    """The layer that takes writes. If none is usable, `current_state` is "primary", as in the storage API."""
+    """The active layer. If none is usable, `current_state` is "primary", as in the storage API."""
 
     current_state: RoleName
     primary_healthy: bool
@@ -101,7 +101,7 @@ class ReconcileReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ConsistencyReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of comparing blobs byte for byte. `details` has one sentence per difference."""
+    """The result of comparing blobs byte for byte. `details` has one message per difference."""
 
     is_consistent: bool
     items_verified: int
@@ -111,13 +111,13 @@ class ConsistencyReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReadyBody(msgspec.Struct, frozen=True, kw_only=True):
-    """The coordinator takes writes, and a healthy layer stores them."""
+    """The coordinator accepts writes, and a healthy layer stores them."""
 
     ready: Literal[True] = True
 
 
 class SystemInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A summary of the coordinator. `da_state` is an addition of Weft, None if no layer is configured."""
+    """A summary of the coordinator. `da_state` is a Weft extension, None if no layer is configured."""
 
     version: str
     node_count: int
@@ -228,7 +228,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         operation="show_da_metrics",
         method="GET",
         path="/da/metrics",
-        summary="Request counts of the layer that takes writes.",
+        summary="Request counts of the active layer.",
         family=Family.STORAGE,
         reply=DaMetrics,
     ),
@@ -236,7 +236,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         operation="show_da_routing",
         method="GET",
         path="/da/routing",
-        summary="The layer that takes writes, and which layers are healthy.",
+        summary="The active layer, and which layers are healthy.",
         family=Family.STORAGE,
         reply=DaRouting,
     ),
@@ -252,7 +252,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         operation="list_fallback_pending",
         method="GET",
         path="/fallback/pending",
-        summary="Blobs that the primary is not known to have, the oldest first, up to a thousand.",
+        summary="Blobs not confirmed in the primary, oldest first, up to 1000.",
         family=Family.STORAGE,
         reply=list[PendingInfo],
     ),
@@ -280,7 +280,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         operation="show_ready",
         method="GET",
         path="/ready",
-        summary="200 if a healthy layer would take a write now, otherwise 503.",
+        summary="200 if a healthy layer would accept a write now, otherwise 503.",
         family=Family.STORAGE,
         reply=ReadyBody,
         errors=(errors.Unavailable,),
@@ -305,7 +305,7 @@ LEDGER: Final[tuple[Route, ...]] = (
         operation="list_pending",
         method="GET",
         path="/ledger/pending",
-        summary="Part of the list of pending blobs, or only of the stuck ones.",
+        summary="One page of the pending blobs, or only of the stuck ones.",
         query=PendingQuery,
         reply=PendingLines,
         errors=(errors.InvalidField,),

@@ -19,7 +19,7 @@ class NameBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """A name for an object that is registered.
 
     `attributes` are those of a file in a mounted folder. `with_replaced` deletes the object that had the name before,
-    unless it has another name. With `only_attributes`, the name must lead to the object already.
+    unless it has another name. With `only_attributes`, the name must already refer to the object.
     """
 
     name: ObjectNameText
@@ -30,7 +30,7 @@ class NameBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 class NameInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A name, and the object that it leads to. `size` is None if the object was deleted."""
+    """A name, and the object that it refers to. `size` is None if the object was deleted."""
 
     name: str
     hash: str
@@ -81,7 +81,7 @@ NAMES: Final[tuple[Route, ...]] = (
         operation="name_object",
         method="POST",
         path="/names",
-        summary="Name an object, in place of the object that had the name.",
+        summary="Assign a name to an object, replacing any previous assignment.",
         body=NameBody,
         reply=NameInfo,
         errors=(errors.ObjectNotFound, *WRITE_ERRORS),
@@ -90,7 +90,7 @@ NAMES: Final[tuple[Route, ...]] = (
         operation="list_names",
         method="GET",
         path="/names",
-        summary="Names in order: all, or those in a folder and below it.",
+        summary="Names in sorted order: all, or those under a folder.",
         query=NamesQuery,
         reply=NameList,
     ),
@@ -98,7 +98,7 @@ NAMES: Final[tuple[Route, ...]] = (
         operation="show_name",
         method="GET",
         path="/names/{object_name}",
-        summary="The object that a name leads to.",
+        summary="The object that a name refers to.",
         reply=NameInfo,
         errors=(errors.ObjectNotFound,),
         any_key=True,

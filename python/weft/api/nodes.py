@@ -43,7 +43,7 @@ MemberStatus = Literal["joining", "active", "leaving", "failed"]
 
 
 class NodeBody(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that joins. `lend_bytes` is an addition of Weft: how much of its memory the cluster may use."""
+    """A node that joins. `lend_bytes` is a Weft extension: how much of its memory the cluster may use."""
 
     node_id: NodeIdNumber | NodeIdText
     hostname: Text
@@ -77,7 +77,7 @@ class NodeMemoryInfo(msgspec.Struct, frozen=True, kw_only=True):
     `copied` counts those of them that enough other nodes have already. A drained node keeps such an extent until the
     program that writes to it has flushed.
 
-    `alone` counts, for each region, the extents that no other node has: they are lost if the node ends now.
+    `alone` counts, for each region, the extents that no other node has: they are lost if the node fails now.
     """
 
     node_id: str
@@ -95,9 +95,7 @@ HostPort = Annotated[
         max_length=256,
     ),
 ]
-ZoneName = Annotated[
-    str, Meta(min_length=1, max_length=TEXT_LENGTH_MAX, pattern=described(r"\S", "a name that is not only spaces"))
-]
+ZoneName = Annotated[str, Meta(min_length=1, max_length=TEXT_LENGTH_MAX, pattern=described(r"\S", "a non-blank name"))]
 """A zone name that is not blank. Nodes with blank names would all count as one failure domain."""
 
 
@@ -184,7 +182,7 @@ def node_to_command(body: NodeBody) -> RegisterNode:
 def storage_node_to_command(body: StorageNodeBody, cluster_name: str) -> DescribeNode:
     """Convert a registration to its command. Raises `InvalidField` for an invalid port."""
     if not 1 <= int(body.addr.rpartition(":")[2]) <= PORT_MAX:
-        raise InvalidField(f"addr: a port lies in 1 to {PORT_MAX}", field="addr")
+        raise InvalidField(f"addr: the port must be 1 to {PORT_MAX}", field="addr")
     storage = StorageHost(zone=body.zone, addr=body.addr, capacity_gb=body.capacity_gb)
     return DescribeNode(node_id=parse_node_id(body.id, "id"), cluster_name=cluster_name, storage=storage)
 
@@ -232,7 +230,7 @@ NODES: Final[tuple[Route, ...]] = (
         operation="remove_node",
         method="DELETE",
         path="/nodes/{node_id}",
-        summary="Remove a node and its endpoint. What it held is lost.",
+        summary="Remove a node and its endpoint. Its data is lost.",
         family=Family.CLUSTER,
         reply=NodeRemovedBody,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),
@@ -251,7 +249,7 @@ NODES: Final[tuple[Route, ...]] = (
         operation="list_storage_nodes",
         method="GET",
         path="/nodes",
-        summary="All nodes, in order of id.",
+        summary="All nodes, sorted by id.",
         family=Family.STORAGE,
         reply=list[StorageNodeInfo],
     ),
@@ -286,8 +284,10 @@ NODES: Final[tuple[Route, ...]] = (
         operation="drain_node",
         method="POST",
         path="/nodes/{node_id}/drain",
-        summary="Give a node no new work, and move the regions' memory that it holds to others. It stays drained even "
-        "after it was offline.",
+        summary=(
+            "Drain a node: assign it no new work, and migrate its region memory to other nodes. It stays drained "
+            "after going offline."
+        ),
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),
@@ -296,7 +296,7 @@ NODES: Final[tuple[Route, ...]] = (
         operation="show_node_memory",
         method="GET",
         path="/nodes/{node_id}/memory",
-        summary="The region memory of a node, how much of it can move elsewhere, and what is lost if the node ends.",
+        summary="A node's region memory, how much of it can be migrated, and what is lost if the node fails.",
         reply=NodeMemoryInfo,
         errors=NODE_ERRORS,
     ),
@@ -304,7 +304,7 @@ NODES: Final[tuple[Route, ...]] = (
         operation="resume_node",
         method="POST",
         path="/nodes/{node_id}/resume",
-        summary="End the drain of a node, so that it gets work again.",
+        summary="Resume a drained node, so that it gets work again.",
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),

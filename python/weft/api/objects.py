@@ -18,7 +18,7 @@ ObjectState = Literal["healthy", "under_replicated", "absent"]
 
 
 class ObjectBody(msgspec.Struct, frozen=True, kw_only=True):
-    """An object to register. `rf`, the wanted number of copies, is an addition of Weft."""
+    """An object to register. `rf`, the wanted number of copies, is a Weft extension."""
 
     hash: ObjectHashText
     size: Count
@@ -35,7 +35,7 @@ class ReplicaBody(msgspec.Struct, frozen=True, kw_only=True):
 class ObjectInfo(msgspec.Struct, frozen=True, kw_only=True):
     """An object. `replicas` are online nodes with a copy, and `offline` are offline nodes with a copy.
 
-    The first three fields are the storage API's, the others are additions of Weft. An object is *absent* if no online
+    The first three fields are the storage API's, the others are Weft extensions. An object is *absent* if no online
     node has a copy, and *under_replicated* if it has fewer copies than it should and could have.
     """
 
@@ -59,9 +59,9 @@ class ObjectsQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
 class ObjectList(msgspec.Struct, frozen=True, kw_only=True):
     """Objects in order of hash, with total counts. `next` is the `after` of the next page, None on the last one.
 
-    `healing` is the number of copies planned now, `stores` the number of online nodes that take copies, and `deleting`
-    the number of deleted objects, which are not listed, that still use space on a node. The stores together have
-    `free_bytes` of room, and use `used_bytes`.
+    `healing` is the number of copies planned now, `stores` the number of online nodes that accept copies, and
+    `deleting` the number of deleted objects, which are not listed, that still use space on a node. The stores together
+    have `free_bytes` of free space, and use `used_bytes`.
     """
 
     objects: list[ObjectInfo]
@@ -147,7 +147,7 @@ OBJECTS: Final[tuple[Route, ...]] = (
         operation="list_objects",
         method="GET",
         path="/objects",
-        summary="Objects in order of hash: all, those with too few copies, or those with none.",
+        summary="Objects sorted by hash: all, under-replicated ones, or those with no copy.",
         query=ObjectsQuery,
         reply=ObjectList,
     ),

@@ -146,7 +146,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
             "in": "header",
             "required": False,
             "schema": msgspec.json.schema(RequestIdText),
-            "description": "A repeated request with the same id gets the answer of the first one.",
+            "description": "A repeated request with the same id gets the first one's response.",
         }
     )
     return parameters
@@ -179,11 +179,11 @@ _AT_LEAST: Final = {
     "in": "query",
     "required": False,
     "schema": {"type": "integer", "minimum": 0},
-    "description": "Wait until the log has reached this position; 504 NOT_REACHED if it does not in time.",
+    "description": "Wait until the log has reached this position; 504 NOT_REACHED on timeout.",
 }
 _TEXT: Final = {"type": "string"}
 _POSITION: Final = {
-    "description": "The log position of the state that this answer was made from.",
+    "description": "The log position of the state that this response reflects.",
     "schema": {"type": "integer"},
 }
 

@@ -47,7 +47,7 @@ class ExplainQuery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VerdictInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """The scheduler's result for one node: a score, or why it was refused."""
+    """The scheduler's result for one node: a score, or why it was rejected."""
 
     node_id: str
     score: float | None
@@ -64,7 +64,7 @@ class Scheduled(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class WeightsBody(msgspec.Struct, frozen=True, kw_only=True):
     """The weights to set, with the storage API's defaults for omitted ones. These differ from the initial weights.
 
-    `normalised` is an addition of Weft: figures are first divided by the best one among the candidates.
+    `normalised` is a Weft extension: figures are first divided by the best one among the candidates.
     """
 
     w_cpu: Weight = 1.0
@@ -153,7 +153,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         method="GET",
         path="/placement/{hash}",
         any_key=True,
-        summary="The nodes that should store a key, in order of preference. No zone comes twice before all came once.",
+        summary="The nodes that should store a key, in order of preference. No zone repeats until all zones are used.",
         family=Family.STORAGE,
         query=PlacementQuery,
         reply=list[str],
@@ -209,7 +209,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         operation="show_job",
         method="GET",
         path="/v2/placements/{placement_id}",
-        summary="The slot of a job; WORKER_RESET if its node was lost, and the job with it.",
+        summary="A job's slot; WORKER_RESET if the job was lost with its node.",
         family=Family.POOLS,
         reply=JobPlaced,
         errors=(errors.PlacementNotFound, errors.WorkerReset),
@@ -218,7 +218,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         operation="end_job",
         method="DELETE",
         path="/v2/placements/{placement_id}",
-        summary="End a job and free its slot. Safe to repeat.",
+        summary="Finish a job and free its slot. Idempotent.",
         family=Family.POOLS,
         status=204,
         errors=(errors.PlacementNotFound,),

@@ -65,7 +65,7 @@ class ReceiptLines(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CommitteeMemberInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A member, and whether it answers this coordinator. `fault` says what it did wrong, if anything."""
+    """A member, and whether it responds to this coordinator. `fault` says what it did wrong, if anything."""
 
     number: int
     public_key: str
@@ -121,7 +121,7 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         operation="request_receipt",
         method="POST",
         path="/receipts",
-        summary="Place a workload, and have the committee certify the placement. Asking again changes nothing.",
+        summary="Place a workload, and have the committee certify the placement. Idempotent.",
         status=202,
         body=ReceiptBody,
         reply=ReceiptRequestedBody,
@@ -131,7 +131,7 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         operation="list_receipts",
         method="GET",
         path="/receipts",
-        summary="Part of the receipts, signed or not.",
+        summary="One page of the receipts, signed or not.",
         query=ReceiptsQuery,
         reply=ReceiptLines,
     ),
@@ -157,7 +157,7 @@ RECEIPTS: Final[tuple[Route, ...]] = (
         operation="form_committee",
         method="POST",
         path="/committee",
-        summary="Begin a new epoch: all configured coordinators make a new key, and the old committee hands over.",
+        summary="Start a new epoch: all configured coordinators generate a new key, and the old committee hands over.",
         body=CommitteeBody,
         reply=CommitteeInfo,
         errors=(errors.CommitteeNotFound, errors.CommitteeFailed, errors.StaleGeneration, *WRITE_ERRORS),

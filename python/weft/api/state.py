@@ -32,7 +32,7 @@ class RebuildBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True, kw_only=True):
-    """A new snapshot. `available` says whether the layers have it; without layers it is on the disk alone."""
+    """A new snapshot. `available` says whether the layers have it; without layers it is only on the disk."""
 
     position: int
     available: bool
@@ -42,9 +42,9 @@ class RebuildReport(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a test rebuild. `same` means that it equals the live state at that position, byte for byte.
 
     A layer may be behind the log: `behind` is the number of batches that it does not have yet, and the digests are
-    those of its last position. `doubts` are sentences about snapshots that were ignored, or used without proof that
-    they belong to this log. `mended` says which batches and blobs the primary layer itself lacked or returned damaged;
-    they were put there again, except for those that `mended` also gives a reason for.
+    those of its last position. `doubts` are warnings about snapshots that were ignored, or used without proof that they
+    belong to this log. `mended` says which batches and blobs the primary layer itself lacked or returned damaged; they
+    were put there again, except for those that `mended` also gives a reason for.
     """
 
     source: str

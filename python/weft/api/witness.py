@@ -67,7 +67,7 @@ WITNESS: Final[tuple[Route, ...]] = (
         operation="put_blob",
         method="PUT",
         path="/blob/{commitment}",
-        summary="Store the request body as a blob. The answer comes once it is on disk.",
+        summary="Store the request body as a blob. Responds once it is on disk.",
         reply=BlobKept,
         errors=(errors.InvalidField, errors.BodyTooLarge, errors.LayerFailed, errors.LayerUnknown),
     ),

@@ -35,8 +35,8 @@ async def check_journal(notes: Notes, cursors: Cursors, tail: Position, key: Sig
         await notes.put({_PUBLISHER: key.public.hex()})
     elif notes.get(_PUBLISHER) != key.public.hex():
         raise Misconfigured(
-            "the log of this data directory was shipped with another secret, and it could not be rebuilt if it "
-            "continued with this one; set WEFT_SECRET to the earlier one, or choose another data directory",
+            "this data directory's log was shipped with a different secret, and continuing with this one would "
+            "prevent a rebuild; set WEFT_SECRET to the previous one, or choose another data directory",
             variable="WEFT_SECRET",
         )
 
@@ -64,15 +64,15 @@ async def check_rebuilt(
         return await give_up_log(directory)
     if known > position:
         raise JournalFailed(
-            f"{path} records acknowledged batches up to position {known}, and {names} "
-            f"has the log only up to {position}; nothing was changed. Rebuild from the fallbacks as well "
-            "(--from layers), or give up what is missing with --force",
+            f"{path} records acknowledged batches up to position {known}, but {names} has the log only up to "
+            f"{position}; nothing was changed. Rebuild from the fallbacks as well (--from layers), or discard the "
+            "missing batches with --force",
             path=str(path),
             position=position + 1,
         )
     raise JournalFailed(
         f"{path} records an acknowledged batch at position {cursors.available} that is not in the log from {names}; "
-        "nothing was changed. Rebuild from the layers that have it, or give it up with --force",
+        "nothing was changed. Rebuild from the layers that have it, or discard it with --force",
         path=str(path),
     )
 

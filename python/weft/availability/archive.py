@@ -237,7 +237,7 @@ class Archive:
                 f"{path} cannot be read: {error.strerror}", layer=self._layer, commitment=commitment
             ) from error
         if commit_to(blob) != commitment:
-            raise BlobDamaged(f"{path} has changed", layer=self._layer, commitment=commitment)
+            raise BlobDamaged(f"{path} was modified", layer=self._layer, commitment=commitment)
         return blob
 
     async def _change(self, *changes: tuple[str, Sequence[tuple[object, ...]]]) -> None:

@@ -35,7 +35,7 @@ class OtherBranch(Exception):  # noqa: N818 — it says what was found, and only
     """The applied branch is not the one that counts: start again, with this batch at this position."""
 
     def __init__(self, position: Position, digest: Digest) -> None:
-        super().__init__(f"another branch counts from position {position} on")
+        super().__init__(f"another branch takes precedence from position {position}")
         self.position, self.digest = position, digest
 
 
@@ -136,15 +136,15 @@ class Branches:
         if position == self._base:
             if root.term < self._base_term:
                 return True
-            raise _undecided(position, "and a snapshot names another one than the layers have")
+            raise _undecided(position, "and a snapshot names a different one than the layers have")
         if self._digest_at(Position(position - 1)) != root.parent:
             if root.term <= self._terms[0]:
                 # The branch separated before the first known term began.
                 return True
             raise JournalDamaged(
-                f"batches from position {position} on belong to another branch of this log, and the one at position "
-                f"{position - 1} that connects it is missing; read another layer as well, or only the one "
-                "that has the branch you want",
+                f"batches from position {position} onward belong to another branch of this log, and the connecting "
+                f"batch at position {position - 1} is missing; read another layer too, or only the one with the "
+                "branch you want",
                 position=position - 1,
             )
         if self._chosen.get(position) == self._digest_at(position):
@@ -156,7 +156,7 @@ class Branches:
             return True
         is_named, was_followed_on = (position, root.digest) in named, position < self.end
         if is_named == was_followed_on:
-            raise _undecided(position, "and nothing shows which was committed")
+            raise _undecided(position, "and it is unknown which was committed")
         if is_named:
             raise OtherBranch(position, root.digest)
         return True

@@ -47,7 +47,9 @@ class CircuitBreaker(WrappedLayer):
             return health
         if self._retry is None or self._retry.done():
             self._retry = asyncio.create_task(self._put_again(self._failed), name=f"trial {self.name}")
-        raise LayerFailed(f"it answers, and its last {self._failed_count} puts failed: {self._reason}", layer=self.name)
+        raise LayerFailed(
+            f"it responds, but its last {self._failed_count} puts failed: {self._reason}", layer=self.name
+        )
 
     async def close(self) -> None:
         """Close connections."""

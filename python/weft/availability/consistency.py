@@ -84,7 +84,7 @@ async def _find(
                     blob = await read_blob(layers[role], commitment)
                 mended += [] if copies is None else await copies.mend(commitment, blob)
             except LayerFailed as error:
-                troubles.append(f"{commitment}: {role.value} answers {spell_failure(error)}")
+                troubles.append(f"{commitment}: {role.value} returned {spell_failure(error)}")
         if not troubles:
             return mended
         first = first or troubles

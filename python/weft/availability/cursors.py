@@ -106,7 +106,7 @@ class Cursors:
             log.warning(
                 "a layer was replaced; the log is shipped to the new one from the start"
                 if role is Role.PRIMARY
-                else "a layer was replaced; what only the old one had is shipped again",
+                else "a layer was replaced; batches that only the old one had are shipped again",
                 role=role.value,
                 before=self._notes.get(f"place {role.value}"),
                 now=layers[role].identity,

@@ -47,14 +47,14 @@ class Monitor:
             async with asyncio.timeout((patience_ms or self.patience_ms(role)) / 1_000):
                 health = await layer.probe()
         except TimeoutError:
-            trouble = "it did not answer a check in time"
+            trouble = "its health check timed out"
         except WeftError as error:
             trouble = error.message
         except Exception as error:
-            self._log.error("a check of a layer failed unexpectedly", error, role=role.value)
+            self._log.error("a layer health check failed unexpectedly", error, role=role.value)
             trouble = "the check failed unexpectedly; see the log"
         if trouble and trouble != self._state.now.layers[role].trouble:
-            self._log.warning("a layer takes no writes", role=role.value, layer=layer.name, reason=trouble)
+            self._log.warning("a layer is not accepting writes", role=role.value, layer=layer.name, reason=trouble)
         self._state.observe(role, health, trouble)
 
     async def check_all(self) -> None:

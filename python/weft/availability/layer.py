@@ -131,7 +131,7 @@ async def read_blob(layer: Layer, commitment: Commitment) -> bytes:
         async with asyncio.timeout(REQUEST_MS_MAX / 1_000):
             blob = await layer.get(commitment)
     except TimeoutError as error:
-        raise LayerFailed(f"{layer.name} did not answer in {REQUEST_MS_MAX} ms", layer=layer.name) from error
+        raise LayerFailed(f"{layer.name} timed out after {REQUEST_MS_MAX} ms", layer=layer.name) from error
     if commit_to(blob) != commitment:
         raise BlobDamaged(
             f"{layer.name} returned wrong bytes for {commitment}", layer=layer.name, commitment=commitment

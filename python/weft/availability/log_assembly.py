@@ -138,7 +138,8 @@ _AGAINST: Final = MappingProxyType(
             "batches of a later term differ from it, so it belongs to a branch that was abandoned at position"
         ),
         Relation.RIVAL: (
-            "the available batches are of another branch, and nothing shows which one counts; they differ from position"
+            "the available batches are of another branch, and it is unknown which one is authoritative; they differ "
+            "from position"
         ),
     }
 )
@@ -199,7 +200,7 @@ async def rebuild_from_layers(
             return chosen
     names = ", ".join(layer.name for layer in layers)
     raise JournalDamaged(
-        f"the log forks more often in {names} than {REBUILD_FORKS_MAX} times, last at position {max(chosen)}",
+        f"the log in {names} forks more than {REBUILD_FORKS_MAX} times, last at position {max(chosen)}",
         path=names,
         position=max(chosen),
     )
@@ -297,13 +298,13 @@ class _Assembly:
             missing = self._position + 1
             passed_over = "".join(f"; {doubt}" for doubt in self._target.doubts if not doubt.is_followed)
             raise JournalDamaged(
-                f"{names} has no batch that fits position {missing}, and the log continues at "
-                f"{min(self._waiting)}; read another layer as well, or the journal{passed_over}",
+                f"{names} has no batch for position {missing}, and the log continues at {min(self._waiting)}; read "
+                f"another layer as well, or the journal{passed_over}",
                 path=names,
                 position=missing,
             )
         if self._position == 0:
-            raise JournalDamaged(f"nothing of this cluster's log is in {names}", path=names, position=1)
+            raise JournalDamaged(f"no part of this cluster's log is in {names}", path=names, position=1)
 
     @property
     def _position(self) -> Position:
@@ -322,7 +323,7 @@ class _Assembly:
         chosen = [sealed for sealed in fitting if sealed.digest in named]
         if at_the_end and len(chosen) != 1:
             raise LogForked(
-                f"two batches claim position {self._position + 1}, and nothing shows which was committed",
+                f"two batches claim position {self._position + 1}, and it is unknown which was committed",
                 position=self._position + 1,
             )
         return chosen[0] if len(chosen) == 1 else None
@@ -382,13 +383,15 @@ class _Assembly:
             return False
         if here.relation is Relation.COUNTS:
             why = f"batches of an earlier term differ from it at position {here.position}"
-            self._doubt(snapshot, f"{why}, and are dropped from there on", is_followed=True)
+            self._doubt(snapshot, f"{why}, and are dropped from that position onward", is_followed=True)
         is_shown = any(one.relation is Relation.SAME for _, one in beside)
         if here.relation is Relation.UNKNOWN and not (is_shown and self._position == 0):
             what = (
-                f"continues the log up to position {self._position}" if self._position else "is of the log that counts"
+                f"continues the log up to position {self._position}"
+                if self._position
+                else "belongs to the authoritative log"
             )
-            self._doubt(snapshot, f"nothing shows whether it {what}; check this", is_followed=True)
+            self._doubt(snapshot, f"it is unknown whether it {what}; check this", is_followed=True)
         return True
 
     def _drop(self, runs: Iterable[RunLineage]) -> None:

@@ -59,8 +59,8 @@ COMMIT;
 """
 _NOTE: Final = "INSERT OR REPLACE INTO notes VALUES (?, ?)"
 _REMEDY: Final = (
-    ". It says what fallbacks hold and the primary does not: restore it, or move it away and run "
-    "`weft ledger rebuild --from layers`, which reads them all"
+    ". It lists the blobs that only the fallbacks have: restore it, or move it away and run `weft ledger rebuild "
+    "--from layers`, which reads them all"
 )
 
 
@@ -161,8 +161,8 @@ class Notes:
         count = 0 if row is None else int(row[0])
         if count < noted.position and not was_cut_by_copying(path, tail_path):
             raise PendingFailed(
-                f"{path} has lost the last {noted.position - count} of its {noted.position} changes: it is damaged at "
-                f"its end, or an older copy{_REMEDY}",
+                f"{path} has lost the last {noted.position - count} of its {noted.position} changes: it is truncated, "
+                f"or an older copy{_REMEDY}",
                 path=str(path),
             )
 

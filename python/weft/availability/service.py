@@ -170,14 +170,16 @@ class LogAvailability:
         await follower.catch_up()
         now = self.state.now
         copied, failed = now.in_primary - before.in_primary if before.lag else 0, int(now.lag > 0)
-        errors = [f"the batch at position {now.in_primary + 1}: {follower.last_error or 'the primary is out'}"] * failed
+        errors = [
+            f"the batch at position {now.in_primary + 1}: {follower.last_error or 'the primary is down'}"
+        ] * failed
         report = Report(processed=copied + failed, reconciled=copied, failed=failed, errors=errors)
         try:
             await self.posted.copy_all(report, with_stuck=True)
         except PendingFailed as error:
             if not report.processed:
                 raise ReconciliationFailed(
-                    f"reconciliation ended before the first blob: {error.message}", report=msgspec.to_builtins(report)
+                    f"reconciliation stopped before the first blob: {error.message}", report=msgspec.to_builtins(report)
                 ) from error
             report.errors.append(error.message)
         self.state.reconcile()
@@ -235,7 +237,7 @@ class LogAvailability:
             group.create_task(self._end_outages(), name="outages")
             group.create_task(self._write_checkpoints(), name="checkpoints")
             group.create_task(self.branches.run(self._cluster_id), name="branches")
-        raise Failed("availability ended unexpectedly")
+        raise Failed("the availability service stopped unexpectedly")
 
     async def _find_cursors(self) -> None:
         """Each time this coordinator becomes the writer, find out how far others have shipped the log."""

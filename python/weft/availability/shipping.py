@@ -53,8 +53,12 @@ class Shipping:
         self.is_paused = False
         self.last_error: str | None = None
         """Why a follower failed since a cursor last moved."""
-        self._batches = metrics.counter("weft_batches_shipped_total", "Batches a layer took, by role.", ("role",))
-        metrics.gauge("weft_available_position", "How far the log is in a layer.", lambda: state.now.available)
+        self._batches = metrics.counter(
+            "weft_batches_shipped_total", "Batches accepted by a layer, by role.", ("role",)
+        )
+        metrics.gauge(
+            "weft_available_position", "The log position that a layer has reached.", lambda: state.now.available
+        )
 
     @property
     def blob_bytes_max(self) -> int:
@@ -84,7 +88,7 @@ class Shipping:
     def check(self) -> None:
         """Raise `NoLayer` when no write could be acknowledged now."""
         if self._waits and self._state.now.active is None:
-            raise NoLayer("no availability layer can take a write now, and nothing was done; try again")
+            raise NoLayer("no availability layer can accept a write now, and nothing was done; try again")
 
     async def has_room(self, within_ms: int) -> bool:
         """Wait until another batch may be committed, at most this long."""

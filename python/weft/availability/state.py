@@ -163,15 +163,11 @@ class AvailabilityState:
             failover_count=int(watched.standing is not LayerStanding.HEALTHY),
         )
         self._checks = metrics.counter(
-            "weft_layer_checks_total", "Checks of availability layers, by role and finding.", ("role", "health")
+            "weft_layer_checks_total", "Health checks of availability layers, by role and result.", ("role", "health")
         )
-        self._failovers = metrics.counter(
-            "weft_failovers_total", "Times that writes switched away from the primary layer."
-        )
-        metrics.gauge(
-            "weft_pending_blobs", "Blobs the primary layer is not known to hold.", lambda: self.now.unconfirmed
-        )
-        metrics.gauge("weft_stuck_blobs", "Pending blobs whose retries are used up.", lambda: self.now.stuck)
+        self._failovers = metrics.counter("weft_failovers_total", "Failovers from the primary layer.")
+        metrics.gauge("weft_pending_blobs", "Blobs not confirmed in the primary layer.", lambda: self.now.unconfirmed)
+        metrics.gauge("weft_stuck_blobs", "Pending blobs that have exhausted their retries.", lambda: self.now.stuck)
 
     def observe(self, role: Role, health: LayerHealth, trouble: str = "") -> None:
         """Record the result of a layer's check."""
@@ -223,7 +219,7 @@ class AvailabilityState:
             # Takes the error of a put whose caller was cancelled.
             await asyncio.gather(task, return_exceptions=True)
         if task.cancelled():
-            raise LayerUnknown("the layer had not answered when the put was cancelled")
+            raise LayerUnknown("the layer had not responded when the put was cancelled")
         return task.result()
 
     def _publish(self, after: Routing) -> None:

@@ -66,7 +66,7 @@ class WatchedLayer(WrappedLayer):
             counts.error_count += 1
             if error.code != self._failure:
                 self._log.warning(
-                    "a layer did not take a blob", role=self.role.value, code=error.code, reason=error.message
+                    "a layer did not accept a blob", role=self.role.value, code=error.code, reason=error.message
                 )
             self._failure = error.code
             raise

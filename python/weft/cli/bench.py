@@ -12,7 +12,7 @@ from weft.model.sizes import format_size
 
 @click.group()
 def bench() -> None:
-    """Measure how fast bytes move."""
+    """Measure transfer latency and throughput."""
 
 
 @bench.command("transfer")
@@ -20,7 +20,7 @@ def bench() -> None:
 @with_cluster
 @json_option
 def transfer(node_id: str, cluster: Cluster, as_json: bool) -> None:
-    """Read and write 8 B to 64 MiB of a node's memory, one call at a time, and check every byte."""
+    """Read and write 8 B to 64 MiB of a node's memory, one call at a time, and verify every byte."""
     measurements = list(measure_transfers(cluster, node_id))
     if as_json:
         print_json(measurements, on_one_line=True)
@@ -37,6 +37,6 @@ def transfer(node_id: str, cluster: Cluster, as_json: bool) -> None:
         )
     console().print(table)
     click.echo(
-        f"every byte was checked and is correct; {measurements[0].rounds} rounds of the smallest, "
-        f"{measurements[-1].rounds} of the largest"
+        f"all data verified; {measurements[0].rounds} rounds of the smallest size, {measurements[-1].rounds} of the "
+        "largest"
     )

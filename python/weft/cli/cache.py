@@ -24,7 +24,7 @@ from weft.model.sizes import format_size, parse_size
 )
 @click.pass_context
 def cache(context: click.Context) -> None:
-    """List, create, clear and delete caches: blocks under keys, in memory that regions leave free."""
+    """List, create, clear and delete caches: key-value blocks in memory that regions leave free."""
     if context.invoked_subcommand is None:
         context.invoke(list_caches)
 
@@ -40,24 +40,24 @@ def list_caches(client: Client, as_json: bool) -> None:
     elif listed.caches:
         console().print(cache_table(listed.caches))
     else:
-        click.echo("no caches; `weft cache create NAME` makes one")
+        click.echo("no caches; `weft cache create NAME` creates one")
 
 
 @cache.command("create")
 @click.argument("name")
-@click.option("--size", help="The most that it may hold, such as 200GiB. By default all lent memory that is free.")
+@click.option("--size", help="Maximum size, such as 200GiB; by default all free lent memory.")
 @with_client
 @json_option
 def create_cache(name: str, size: str | None, client: Client, as_json: bool) -> None:
-    """Create a cache, or change its size. It takes memory only as blocks arrive."""
+    """Create or resize a cache. Memory is allocated as blocks are stored."""
     made = client.define_cache(name=name, size_bytes=None if size is None else parse_size(size))
     if as_json:
         print_json(made)
         return
-    limit = "all lent memory that is free" if made.size_bytes is None else f"at most {format_size(made.size_bytes)}"
+    limit = "all free lent memory" if made.size_bytes is None else f"at most {format_size(made.size_bytes)}"
     click.echo(f"cache {made.name} may use {limit}, on {format_count(len(made.lenders), 'machine')}")
     if not made.lenders:
-        click.echo("no machine lends memory now, so everything is a miss; see `weft status`", err=True)
+        click.echo("no machine is lending memory, so every lookup misses; see `weft status`", err=True)
 
 
 @cache.command("clear")

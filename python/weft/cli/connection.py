@@ -18,7 +18,7 @@ coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.o
     "--coordinator", metavar="URL", help="The coordinator's URL; by default WEFT_COORDINATOR, or http://127.0.0.1:8080."
 )
 json_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--json", "as_json", is_flag=True, help="Print JSON for programs."
+    "--json", "as_json", is_flag=True, help="Print machine-readable JSON."
 )
 
 # Long enough for a coordinator that is just starting, and short enough for a person who waits.
@@ -48,7 +48,9 @@ def end_without_nodes(cluster: Cluster) -> Iterator[None]:
     try:
         yield
     except ClusterNotFound:
-        click.echo(f"the coordinator at {cluster.url} runs, and has no nodes yet; `weft node --lend SIZE` adds one")
+        click.echo(
+            f"the coordinator at {cluster.url} is running but has no nodes yet; add one with `weft node --lend SIZE`"
+        )
         raise Exit(0) from None
 
 

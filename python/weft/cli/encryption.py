@@ -31,12 +31,12 @@ _ASKED_AT_ONCE: Final = 32
 
 @click.command()
 @click.argument("setting", type=click.Choice(["on", "off"]), required=False)
-@click.option("--force", is_flag=True, help="Turn it on even if that locks out nodes or programs of earlier versions.")
+@click.option("--force", is_flag=True, help="Turn it on even if that locks out nodes or programs of older versions.")
 @with_cluster
 def encryption(setting: str | None, force: bool, cluster: Cluster) -> None:
     """Show which links are encrypted, or turn encryption on or off.
 
-    Change it on the coordinator's machine. Nodes and running programs follow without a restart, and keep their memory.
+    Change it on the coordinator's machine. Nodes and running programs switch without a restart and keep their memory.
     """
     if setting is not None:
         if setting == "on" and not force:
@@ -48,7 +48,7 @@ def encryption(setting: str | None, force: bool, cluster: Cluster) -> None:
     for line in (protection.summary, *protection.gaps):
         click.echo(line)
     if not has_followed:
-        raise CommandFailed("some nodes have not followed; unset WEFT_ENCRYPTION on them, or upgrade them")
+        raise CommandFailed("some nodes have not switched; unset WEFT_ENCRYPTION on them, or upgrade them")
 
 
 def _refuse_earlier_versions(cluster: Cluster) -> None:
@@ -72,7 +72,7 @@ def _unable_at(connector: Connector, node: str) -> list[str]:
     except EndpointNotFound:
         return []
     except WeftError:
-        return [f"node {node} (an earlier version, or unreachable)"]
+        return [f"node {node} (an older version, or unreachable)"]
 
 
 def _switch_coordinator(cluster: Cluster, setting: str) -> None:
@@ -88,7 +88,7 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
             return http.send(PROBE, PATIENCE_S).headers.get(ENCRYPTION_HEADER)
 
         if announced() is None:
-            raise CommandFailed(f"the coordinator at {cluster.url} is of an earlier version; upgrade it first")
+            raise CommandFailed(f"the coordinator at {cluster.url} runs an older version; upgrade it first")
         was_on, has_followed = config.is_encrypted({}, cluster.secret, directory), False
         config.store_encryption(directory, cluster.secret, is_on=setting == "on")
         try:
@@ -97,7 +97,7 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
             if not has_followed:
                 config.store_encryption(directory, cluster.secret, is_on=was_on)
     if not has_followed:
-        raise CommandFailed(f"the coordinator did not follow; {remedy}, and start it without WEFT_ENCRYPTION")
+        raise CommandFailed(f"the coordinator did not switch; {remedy}, and start it without WEFT_ENCRYPTION")
 
 
 def _have_nodes_followed(cluster: Cluster, setting: str) -> bool:

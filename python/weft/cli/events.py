@@ -15,7 +15,7 @@ from weft.model.errors import ClusterNotFound
 @click.option(
     "--from", "since", default="0", show_default=True, metavar="POSITION", help="Start after this position or event."
 )
-@click.option("--follow", "-f", is_flag=True, help="Keep running and show new events.")
+@click.option("--follow", "-f", is_flag=True, help="Keep running and print new events.")
 @with_client
 @json_option
 def events(since: str, follow: bool, client: Client, as_json: bool) -> None:

@@ -35,7 +35,7 @@ def failures_as_sentences() -> Iterator[None]:
 def _coordinator_elsewhere(error: WeftError) -> str | None:
     """What to do if another machine's coordinator, which this one has joined, does not answer."""
     url = error.facts.get("url")
-    if not isinstance(error, Unreachable) or not error.message.startswith("no coordinator answers"):
+    if not isinstance(error, Unreachable) or not error.message.startswith("cannot reach the coordinator"):
         return None
     try:
         machine = config.read_machine(config.data_directory(os.environ))
@@ -44,8 +44,8 @@ def _coordinator_elsewhere(error: WeftError) -> str | None:
     if machine is None or machine.coordinator != url:
         return None
     return (
-        f"no coordinator answers at {url}. Is `weft up` running there? If that machine has another address now, run "
-        "`weft join` there, and the line that it prints here; this machine's memory stays as it is"
+        f"cannot reach the coordinator at {url}. Is `weft up` running there? If its address has changed, run `weft "
+        "join` there, then run the printed command here; this machine's memory is preserved"
     )
 
 

@@ -25,7 +25,7 @@ from weft.model.constants import COORDINATOR_PORT
     "--lend", default="4GiB", show_default=True, metavar="SIZE", help="How much memory the other machine lends."
 )
 def join(cluster: Cluster, lend: str) -> None:
-    """Print the command that makes another machine a node."""
+    """Print the command that joins another machine to the cluster."""
     cluster.health()
     if config.is_loopback(urlsplit(cluster.url).hostname or "") and (
         advice := config.advice_for_second_user(os.environ)
@@ -56,7 +56,7 @@ def instructions(url: str, host: str, lend: str, *, secret_file: str, secret_kno
         own_port = "" if port == COORDINATOR_PORT else f" --port {port}"
         secret = "" if from_variable else f'WEFT_SECRET="$(cat {shlex.quote(secret_file)})" '
         lines += [
-            f"The coordinator listens only at {host}, which other machines cannot reach.",
+            f"The coordinator listens only on {host}, which other machines cannot reach.",
             "Restart it, and the nodes of this machine:",
             "",
             f"  {secret}weft coordinator --host {here}{own_port}",
@@ -73,7 +73,7 @@ def instructions(url: str, host: str, lend: str, *, secret_file: str, secret_kno
         lines += [*needed[1:], ""]
     if secret_known:
         where = "$WEFT_SECRET here" if from_variable else secret_file
-        lines.append(f"The secret is the content of {where}. It gives access to every region, so treat it like a key.")
+        lines.append(f"The secret is in {where}. It gives access to every region, so keep it private.")
     else:
         lines.append("The secret is on the coordinator's machine, and this user cannot read it: run `weft join` there.")
     return lines

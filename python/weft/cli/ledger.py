@@ -22,9 +22,13 @@ _PAGE = 1_000
 def _place_options(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options that say where the log is. They reach the coordinator's program under the same names."""
     data_dir = click.option(
-        "--data-dir", metavar="DIRECTORY", help="The data directory; WEFT_DATA_DIR, or the default one."
+        "--data-dir",
+        metavar="DIRECTORY",
+        help="The data directory; by default WEFT_DATA_DIR, or the standard location.",
     )
-    journal = click.option("--journal", metavar="URL", help="The journal; WEFT_JOURNAL, or sqlite in that directory.")
+    journal = click.option(
+        "--journal", metavar="URL", help="The journal; by default WEFT_JOURNAL, or sqlite in the data directory."
+    )
     return data_dir(journal(command))
 
 
@@ -44,15 +48,15 @@ def status(client: Client, as_json: bool) -> None:
         return
     click.echo(f"committed up to position {shown.committed_position}, available up to {shown.available_position}")
     if shown.da_state is None:
-        click.echo("no availability layer is configured: answers wait only for the journal")
+        click.echo("no availability layer is configured: responses wait only for the journal")
         return
-    click.echo(f"availability is {shown.da_state}{_since(shown.since)}; answers wait for {shown.acknowledgement}")
+    click.echo(f"availability is {shown.da_state}{_since(shown.since)}; responses wait for {shown.acknowledgement}")
     click.echo(
         f"{shown.pending} blobs pending, {shown.stuck} of them stuck, {shown.unshipped} batches being shipped; "
         f"{shown.failover_count} failovers, {shown.reconciliation_count} reconciliations since the coordinator started"
     )
     if shown.trouble:
-        click.echo(f"writes wait: {shown.trouble}")
+        click.echo(f"writes are blocked: {shown.trouble}")
     for branch in shown.branches:
         click.echo(f"the log has another {branch}. To choose one, stop the coordinator and run: weft ledger branches")
 
@@ -61,7 +65,7 @@ def status(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def layers(client: Client, as_json: bool) -> None:
-    """Show every layer: its health, whether it takes writes, and its requests."""
+    """Show every layer: its health, whether it accepts writes, and its requests."""
     shown = client.show_ledger().layers
     if as_json:
         print_json(shown)
@@ -69,7 +73,7 @@ def layers(client: Client, as_json: bool) -> None:
         console().print(layer_table(shown))
         for layer in shown:
             if layer.trouble:
-                click.echo(f"{layer.role} ({layer.name}) takes no writes: {layer.trouble}")
+                click.echo(f"{layer.role} ({layer.name}) is not accepting writes: {layer.trouble}")
     else:
         click.echo("no availability layer is configured; set DA_RPC_URL and DA_NAMESPACE, or USE_MOCK_DA=true")
 
@@ -100,17 +104,17 @@ def _since(at_ms: int | None) -> str:
 @with_client
 @json_option
 def pending(limit: int, client: Client, as_json: bool) -> None:
-    """List the blobs that a fallback has for the primary, in the order in which they are copied."""
+    """List the blobs waiting to be copied from a fallback to the primary, in copy order."""
     _show_pending(client, limit, as_json, stuck=None, nothing="nothing is pending")
 
 
 @ledger.command()
-@click.option("--retry", is_flag=True, help="Retry them now, and everything else that is pending.")
+@click.option("--retry", is_flag=True, help="Retry them now, along with all other pending blobs.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="How many to show.")
 @with_client
 @json_option
 def stuck(retry: bool, limit: int, client: Client, as_json: bool) -> None:
-    """List the pending blobs that failed too often."""
+    """List the pending blobs that have exhausted their retries."""
     if not retry:
         _show_pending(client, limit, as_json, stuck=True, nothing="nothing is stuck")
         return
@@ -151,7 +155,7 @@ def _read_pending(client: Client, limit: int, stuck: bool | None) -> Iterator[An
 
 
 def _pending_table(lines: list[Any]) -> Table:
-    table = new_table("commitment", "kept by", "since", ">size", ">position", ">retries", "last error")
+    table = new_table("commitment", "stored in", "since", ">size", ">position", ">retries", "last error")
     for line in lines:
         table.add_row(
             line.commitment[:16],
@@ -172,23 +176,23 @@ def _pending_table(lines: list[Any]) -> Table:
     default="layers",
     show_default=True,
     metavar="SOURCE",
-    help="A layer's name, several with commas, `layers` for all that are configured, or `journal`.",
+    help="A layer name, a comma-separated list, `layers` for all configured layers, or `journal`.",
 )
 @_place_options
-@click.option("--cluster", metavar="ID", help="The cluster, by the beginning of its id, if the layers have several.")
+@click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
 @click.option(
     "--list", "only_lists", is_flag=True, help="List the clusters whose logs are in the layers, and change nothing."
 )
 @click.option(
     "--force",
     is_flag=True,
-    help="Give up acknowledged batches that are missing or damaged; a copy of the old data is kept.",
+    help="Discard acknowledged batches that are missing or damaged; a copy of the old data is kept.",
 )
 def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) -> None:
-    """Replace this machine's journal and snapshots with rebuilt ones, while no coordinator runs here.
+    """Rebuild this machine's journal and snapshots. Stop its coordinator first.
 
-    A log without all batches that this machine knows to be acknowledged is refused. The old data is kept under another
-    name. At the end, the position and the digest of the state are printed.
+    Fails if the log lacks a batch that this machine recorded as acknowledged. The old data is kept under another name.
+    Prints the final position and state digest.
     """
     work = ["--list-logs" if only_lists else "--rebuild-from", source]
     _run_offline([*work, "--force"] if force else work, place)
@@ -197,9 +201,9 @@ def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) 
 @ledger.command()
 @_place_options
 def begin(**place: str | None) -> None:
-    """Begin a new, empty log, although this disk or its layers have another, while no coordinator runs here.
+    """Start a new, empty log even if this disk or its layers have one. Stop the coordinator first.
 
-    A coordinator without a journal restores the log from its layers. This command begins a new cluster instead. The old
+    A coordinator without a journal restores the log from its layers. This command starts a new cluster instead. The old
     journal is kept under another name, and the old log stays in the layers.
     """
     _run_offline(["--begin-log"], place)
@@ -208,9 +212,9 @@ def begin(**place: str | None) -> None:
 @ledger.command()
 @_place_options
 def branches(**place: str | None) -> None:
-    """List the branches of a log that forked, while no coordinator runs here.
+    """List the branches of a forked log. Stop the coordinator first.
 
-    A log forks when a coordinator continued an older copy of it while a layer with the newer part was away.
+    A log forks when a coordinator continues an older copy while the layer with the newer part is down.
     """
     _run_offline(["--list-branches"], place)
 
@@ -218,12 +222,12 @@ def branches(**place: str | None) -> None:
 @ledger.command()
 @click.argument("branch")
 @_place_options
-@click.option("--cluster", metavar="ID", help="The cluster, by the beginning of its id, if the layers have several.")
+@click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
 def choose(branch: str, **place: str | None) -> None:
-    """Make BRANCH the log, while no coordinator runs here. Nothing is deleted.
+    """Make BRANCH the log. Stop the coordinator first. Nothing is deleted.
 
-    `weft ledger branches` lists them; the beginning of an id is enough. The others are kept in the data directory, and
-    can be chosen later.
+    `weft ledger branches` lists the branches; an id prefix is enough. The others are kept in the data directory and can
+    be chosen later.
     """
     _run_offline(["--choose-branch", branch], place)
 
@@ -244,7 +248,10 @@ def state(client: Client, as_json: bool) -> None:
         print_json(found, on_one_line=True)
         return
     click.echo(f"position      {found.position}, the log begins at {found.oldest}, {found.events} events")
-    click.echo(f"term          {found.term}, written by {found.writer}{'' if found.writes else ', followed here'}")
+    click.echo(
+        f"term          {found.term}, written by "
+        f"{found.writer}{('' if found.writes else ', this coordinator is a follower')}"
+    )
     click.echo(f"log digest    {found.log_digest}")
     click.echo(f"state digest  {found.state_digest}")
     click.echo(f"snapshot      {found.snapshot or '-'}")
@@ -258,7 +265,7 @@ def state(client: Client, as_json: bool) -> None:
     default="journal",
     show_default=True,
     metavar="SOURCE",
-    help="`journal`, a layer's name, several with commas, or `layers` for all of them.",
+    help="`journal`, a layer name, a comma-separated list, or `layers` for all layers.",
 )
 @with_client
 @json_option
@@ -271,11 +278,11 @@ def verify(source: str, client: Client, as_json: bool) -> None:
         click.echo(f"{report.source}: {report.events} events up to position {report.position}, {report.took_ms} ms")
         if report.passed_over:
             click.echo(
-                f"passed over   {report.passed_over} of {report.blobs} blobs, which are not of this log: programs "
-                "posted them, they come from other clusters, or they are damaged"
+                f"skipped       {report.passed_over} of {report.blobs} blobs that are not part of this log: posted by "
+                "programs, from other clusters, or damaged"
             )
         if report.behind:
-            click.echo(f"behind        {report.behind} batches have not arrived there yet")
+            click.echo(f"behind        {report.behind} batches are not shipped there yet")
         click.echo(f"state digest  {report.state_digest}")
         for doubt in report.doubts:
             click.echo(f"warning       {doubt}")
@@ -284,15 +291,17 @@ def verify(source: str, client: Client, as_json: bool) -> None:
     if not report.same:
         raise CommandFailed(f"the state rebuilt from {report.source} differs from this coordinator's state")
     if report.mended:
-        raise CommandFailed(f"{report.source} lacked a part of the log, which was put there again; verify once more")
+        raise CommandFailed(
+            f"{report.source} was missing part of the log, which has been shipped again; rerun the verification"
+        )
     if not as_json:
-        click.echo("the same as the live state")
+        click.echo("matches the live state")
 
 
 @ledger.command()
 @with_client
 def snapshot(client: Client) -> None:
-    """Take a snapshot now and store it in the layers, which then can restore the log without older batches."""
+    """Take a snapshot and store it in the layers, so that a restore needs no older batches."""
     taken = client.take_snapshot()
-    where = "on the coordinator's disk and in the layers" if taken.available else "on the coordinator's disk alone"
+    where = "on the coordinator's disk and in the layers" if taken.available else "only on the coordinator's disk"
     click.echo(f"the state at position {taken.position} is {where}")

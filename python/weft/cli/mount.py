@@ -25,16 +25,16 @@ _FUSE: Final = "/dev/fuse"
 @click.command("mount")
 @click.argument("what", nargs=-1, required=True, metavar="[NAME] FOLDER")
 @click.option(
-    "--allow-other", is_flag=True, help="Let other users, and containers, use the files, as far as permissions allow."
+    "--allow-other", is_flag=True, help="Allow access by other users and containers, subject to file permissions."
 )
-@click.option("-d", "--background", is_flag=True, help="Return when the files are there; `umount FOLDER` removes them.")
+@click.option("-d", "--background", is_flag=True, help="Return once mounted; `umount FOLDER` unmounts.")
 @coordinator_option
 def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinator: str | None) -> None:
-    """Show regions and objects as files, until Ctrl-C or `umount`.
+    """Mount regions and objects as files (FUSE), until Ctrl-C or `umount`.
 
-    FOLDER then has `regions/` and `objects/`; with a NAME, only the region of that name, or the objects whose names
-    begin with it. `cp`, `cat` and `mmap` work on them. A file that is copied into `objects/` becomes an object when
-    it is closed, and one in `regions/` a sealed region.
+    FOLDER contains `regions/` and `objects/`; with NAME, only that region, or the objects with that name prefix. `cp`,
+    `cat` and `mmap` work on them. On close, a file copied into `objects/` becomes an object, and one in `regions/` a
+    sealed region.
     """
     if len(what) > 2:
         raise click.UsageError(f"mount takes a name and a folder, not {len(what)} arguments")
@@ -53,22 +53,25 @@ def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinato
             signal.signal(number, end)
         with show_files(cluster, folder, name, allow_other=allow_other) as mounted:
             keys = "" if background else "Ctrl-C or "
-            click.echo(f"{folder} shows {name or 'regions/ and objects/'}; {keys}`umount {folder}` ends this")
+            click.echo(f"{folder} shows {name or 'regions/ and objects/'}; {keys}`umount {folder}` unmounts it")
             sys.stdout.flush()
             if ready is not None:
                 ready()
             while not ended.wait(_LOOKED_S) and not mounted.is_over:
                 pass
             if not mounted.unmount():
-                raise CommandFailed(f"{folder} is unmounted, and some program still has a file of it open")
+                raise CommandFailed(f"{folder} is unmounted, but a program still has one of its files open")
 
 
 def find_mount_obstacle() -> str | None:
     """The first thing that `weft mount` lacks, with its remedy; None if there is none."""
     if not os.access(_FUSE, os.R_OK | os.W_OK):
-        return f"{_FUSE} is missing, or closed to this user; `modprobe fuse` adds it, and containers need it passed on"
+        return (
+            f"{_FUSE} is missing or not accessible to this user; run `modprobe fuse`, and in a container pass the "
+            "device through"
+        )
     if os.geteuid() == 0 and not may_administer():
-        return "this container may not mount anything; start it with `--privileged`"
+        return "this container has no permission to mount; start it with `--privileged`"
     if os.geteuid() != 0 and shutil.which("fusermount3") is None:
-        return "`fusermount3` is not installed; it is in the package fuse3, and only root can do without it"
+        return "`fusermount3` is not installed; install the fuse3 package, or run as root"
     return None

@@ -45,7 +45,7 @@ class NodeLines(Struct, frozen=True, kw_only=True):
 @with_client
 @json_option
 def list_nodes(client: Client, as_json: bool) -> None:
-    """List the nodes, whatever their status."""
+    """List all nodes and their status."""
     listed = _read_nodes(client)
     if as_json:
         print_json(listed)
@@ -57,21 +57,23 @@ def list_nodes(client: Client, as_json: bool) -> None:
 
 @click.command("drain")
 @click.argument("node_id")
-@click.option("--wait", is_flag=True, help="Wait until the machine may go: other nodes have its memory and objects.")
+@click.option(
+    "--wait", is_flag=True, help="Wait until other nodes have its memory and objects, so that it is safe to shut down."
+)
 @with_client
 @json_option
 def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
-    """Give a node no new work, and move what it holds to others."""
+    """Assign a node no new work, and migrate its data to other nodes."""
     undo = f"`weft node resume {node_id}` undoes this"
     standing = client.drain_node(node_id=node_id)
     if wait:
         try:
             left = _wait_until_moved(client, node_id)
         except KeyboardInterrupt:
-            raise CommandFailed(f"node {node_id} goes on moving what it holds; {undo}") from None
+            raise CommandFailed(f"node {node_id} is still migrating its data; {undo}") from None
         if left.extents:
             raise CommandFailed(f"{_what_stays(client, left)}. Node {node_id} gets no new work; {undo}")
-    done = "holds nothing that other nodes lack; the machine may go" if wait else "gets no new work"
+    done = "holds no data that other nodes lack; it is safe to shut down" if wait else "gets no new work"
     _print(standing, as_json, f"node {node_id} {done}; {undo}")
 
 
@@ -80,22 +82,22 @@ def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def resume_node(node_id: str, client: Client, as_json: bool) -> None:
-    """Give a drained node work again."""
+    """Resume assigning work to a drained node."""
     standing = client.resume_node(node_id=node_id)
     _print(standing, as_json, f"node {node_id} gets work again")
 
 
 @click.command("remove")
 @click.argument("node_id")
-@click.option("--force", is_flag=True, help="Also if it runs, and regions lose memory that no other node has.")
+@click.option("--force", is_flag=True, help="Remove it even if it is running and has the only copy of region data.")
 @with_client
 @json_option
 def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> None:
-    """Remove a node from the cluster; what it held is lost."""
+    """Remove a node from the cluster; its data is lost."""
     if not force and (alone := client.show_node_memory(node_id=node_id).alone) and _is_running(client, node_id):
         raise CommandFailed(
-            f"node {node_id} runs, and only it has extents of these regions: {_count_extents(alone)}; "
-            f"`weft node drain {node_id} --wait` moves them, and --force loses them"
+            f"node {node_id} is running and has the only copy of extents of these regions: {_count_extents(alone)}; "
+            f"`weft node drain {node_id} --wait` migrates them, and --force discards them"
         )
     removed = client.remove_node(node_id=node_id)
     _print(
@@ -115,14 +117,14 @@ def _wait_until_moved(client: Client, node_id: str) -> NodeMemoryInfo:
     """Wait until no more of what a drained node holds can move, and return what is left there."""
     held: NodeMemoryInfo = client.show_node_memory(node_id=node_id)
     total_bytes, looks_since_copied = held.held_bytes, 0
-    with progress_bar(f"moving memory from {node_id}", total_bytes) as advance:
+    with progress_bar(f"migrating memory from {node_id}", total_bytes) as advance:
         while held.extents and held.moving:
             time.sleep(_LOOK_S)
             held = client.show_node_memory(node_id=node_id)
             advance(total_bytes - held.held_bytes)
             looks_since_copied = looks_since_copied + 1 if held.copied == held.moving else 0
             if looks_since_copied == _LOOKS_BEFORE_HINT:
-                click.echo(f"it is copied; {node_id} keeps it until the programs that write to it flush", err=True)
+                click.echo(f"copied; {node_id} keeps it until its writers flush", err=True)
     while client.list_objects(limit=1).under_replicated:
         time.sleep(_LOOK_S)
     return held
@@ -137,14 +139,14 @@ def _what_stays(client: Client, left: NodeMemoryInfo) -> str:
         holders = {one.node_id for band in region.layout.bands for extent in band.extents for one in extent.replicas}
         if left.node_id in holders and region.replicas > max(1, others):
             return (
-                f"{stays}: region {region.name} has {region.replicas} replicas, each on a machine of its own, and "
-                f"without {left.node_id} the cluster has {format_count(others, 'lender')}; add a machine, as "
-                "`weft join` says"
+                f"{stays}: region {region.name} has {region.replicas} replicas, each on a separate machine, and "
+                f"without {left.node_id} the cluster has {format_count(others, 'lender')}; add a machine (see `weft "
+                "join`)"
             )
     lost = f"; without this machine, these regions lose extents: {_count_extents(left.alone)}" if left.alone else ""
     return (
-        f"{stays}, since no other node has room{lost}; "
-        f"lend more with `{config.lend_command(os.environ)} SIZE` on any machine"
+        f"{stays}, because no other node has free capacity{lost}; lend more with `{config.lend_command(os.environ)} "
+        "SIZE` on any machine"
     )
 
 

@@ -27,7 +27,7 @@ _SHORT = 16
 
 @click.command()
 @click.argument("file", metavar="FILE", type=FilePath(dir_okay=False, allow_dash=True))
-@click.option("--name", metavar="NAME", help="A name to find it by, such as data/train.parquet.")
+@click.option("--name", metavar="NAME", help="A name for the object, such as data/train.parquet.")
 @click.option("--replicas", type=click.IntRange(min=1), default=REPLICA_COUNT, show_default=True, help="Copies.")
 @with_cluster
 @json_option
@@ -53,17 +53,17 @@ def put(file: Path, name: str | None, replicas: int, cluster: Cluster, as_json: 
         click.echo(f"weft: node {node_id} did not store it: {reason}", err=True)
     if len(stored.nodes) < stored.wanted:
         rest = (
-            "the cluster makes the rest"
+            "the cluster will create the rest"
             if stored.reasons
-            else "no other node has an object store; the rest is made when there are more"
+            else "no other node has an object store; the rest are created when one joins"
         )
         click.echo(f"weft: {len(stored.nodes)} of {stored.wanted} copies are stored; {rest}", err=True)
 
 
 @click.command()
 @click.argument("hash", metavar="OBJECT")
-@click.option("--offset", metavar="SIZE", help="Fetch only the part that begins here.")
-@click.option("--size", metavar="SIZE", help="Fetch only this much of it.")
+@click.option("--offset", metavar="SIZE", help="Start at this byte offset.")
+@click.option("--size", metavar="SIZE", help="Fetch only this many bytes.")
 @click.option(
     "-o",
     "--output",
@@ -81,15 +81,15 @@ def get(
     cluster: Cluster,
     as_json: bool,
 ) -> None:
-    """Fetch an object by its name, its hash or at least the first 16 digits of the hash.
+    """Fetch an object by name, hash, or a hash prefix of at least 16 digits.
 
-    A whole object is checked against its hash, and a part against the sums that were stored with the object. A new file
-    appears complete or not at all.
+    A whole object is verified against its hash, and a range against the checksums stored with it. A new file is created
+    atomically.
     """
     if output is not None and str(output) == "-":
         output = None
     if as_json and output is None:
-        raise click.UsageError("--json prints the result on standard output; name a file for the bytes with -o")
+        raise click.UsageError("--json uses standard output; write the object to a file with -o")
     with transfer_bar(f"fetching {hash}") as progress:
         if offset is not None or size is not None:
             _get_part(cluster, hash, offset or "0", size, output)
@@ -147,7 +147,7 @@ objects.add_command(get)
 @with_cluster
 @json_option
 def list_names(folder: str, cluster: Cluster, as_json: bool) -> None:
-    """List the names of objects, all or those in a folder."""
+    """List object names: all, or those in a folder."""
     named = list(cluster.names(folder))
     if as_json:
         print_json(named)
@@ -157,12 +157,12 @@ def list_names(folder: str, cluster: Cluster, as_json: bool) -> None:
             table.add_row(one.name, "deleted" if one.size is None else format_size(one.size), f"{one.hash[:_SHORT]}…")
         console().print(table)
     else:
-        click.echo("no names; weft put FILE --name NAME gives one")
+        click.echo("no names; weft put FILE --name NAME assigns one")
 
 
 @objects.command("list")
-@click.option("--under-replicated", is_flag=True, help="Only those that need more copies and can get them.")
-@click.option("--absent", is_flag=True, help="Only those without any copy.")
+@click.option("--under-replicated", is_flag=True, help="Only under-replicated objects that can be repaired.")
+@click.option("--absent", is_flag=True, help="Only objects with no copy.")
 @with_cluster
 @json_option
 def list_objects(under_replicated: bool, absent: bool, cluster: Cluster, as_json: bool) -> None:
@@ -177,7 +177,7 @@ def list_objects(under_replicated: bool, absent: bool, cluster: Cluster, as_json
         click.echo("no such objects" if under_replicated or absent else "no objects; weft put FILE stores one")
     if listed.under_replicated or listed.absent:
         click.echo(
-            f"{listed.total} objects, {listed.under_replicated} short of copies, {listed.absent} without any, "
+            f"{listed.total} objects, {listed.under_replicated} under-replicated, {listed.absent} with no copy, "
             f"{listed.healing} copies in progress"
         )
 
@@ -205,9 +205,9 @@ def locate(hash: str, cluster: Cluster, as_json: bool) -> None:  # noqa: A002 �
 @with_cluster
 @json_option
 def remove(hash: str, cluster: Cluster, as_json: bool) -> None:  # noqa: A002 — its name on the command line.
-    """Delete an object on every machine that holds it. OBJECT is its name or all 64 digits of its hash.
+    """Delete an object from all machines. OBJECT is its name or full 64-digit hash.
 
-    An object that is given by name loses that name. It is deleted if it has no other name.
+    Given a name, this removes the name, and deletes the object if it has no other.
     """
     cluster.objects.remove(hash)
     if as_json:

@@ -12,14 +12,14 @@ from weft.model.errors import NoSuitableNode
 
 @click.command()
 @click.argument("key", metavar="HASH")
-@click.option("--rf", type=click.IntRange(0, 1_024), default=3, show_default=True, help="How many replicas.")
+@click.option("--rf", type=click.IntRange(0, 1_024), default=3, show_default=True, help="Number of replicas.")
 @click.option(
     "--receipt", is_flag=True, help="Have several coordinators certify it; `weft receipt get` shows the receipt."
 )
 @with_client
 @json_option
 def placement(key: str, rf: int, receipt: bool, client: Client, as_json: bool) -> None:
-    """Show the nodes on which an object's hash belongs, in order of preference."""
+    """Show the nodes that should store an object's hash, in order of preference."""
     nodes: list[str] = (
         client.request_receipt(workload=key, rf=rf).nodes if receipt else client.place_key(hash=key, rf=rf)
     )
@@ -30,14 +30,14 @@ def placement(key: str, rf: int, receipt: bool, client: Client, as_json: bool) -
 
 
 @click.command()
-@click.option("--cpu", type=click.FloatRange(0, 1), help="The share of its processors that must be free.")
-@click.option("--ram-mb", type=click.FloatRange(0), help="The memory that must be free, in MB.")
-@click.option("--gpu", type=click.FloatRange(0), help="How much of its GPU must be free.")
-@click.option("--max-latency-ms", type=click.FloatRange(0), help="The longest it may take to answer.")
+@click.option("--cpu", type=click.FloatRange(0, 1), help="Required fraction of free CPU.")
+@click.option("--ram-mb", type=click.FloatRange(0), help="Required free memory, in MB.")
+@click.option("--gpu", type=click.FloatRange(0), help="Required free GPU capacity.")
+@click.option("--max-latency-ms", type=click.FloatRange(0), help="Maximum latency.")
 @click.option(
     "--io-tolerance", type=click.FloatRange(0, 1), help="The highest I/O pressure that the workload tolerates."
 )
-@click.option("--explain", is_flag=True, help="Show the rating of every node.")
+@click.option("--explain", is_flag=True, help="Show every node's score.")
 @with_client
 @json_option
 def schedule(
@@ -50,7 +50,7 @@ def schedule(
     client: Client,
     as_json: bool,
 ) -> None:
-    """Show the node that suits a workload best."""
+    """Show the best node for a workload."""
     needs = {
         "cpu_req": cpu,
         "ram_req_mb": ram_mb,
@@ -65,7 +65,7 @@ def schedule(
             _show(error.facts.get("explanation", []))
         elif explain:
             print_json({"node_id": None, "explanation": error.facts["explanation"]}, on_one_line=True)
-        raise CommandFailed("no suitable node; --explain says why each was refused") from error
+        raise CommandFailed("no suitable node; --explain shows why each was rejected") from error
     if as_json:
         print_json(chosen, on_one_line=True)
         return
@@ -75,7 +75,7 @@ def schedule(
 
 
 def _show(explanation: list[dict[str, object]]) -> None:
-    table = new_table("node", ">score", "refused because")
+    table = new_table("node", ">score", "rejected because")
     for verdict in explanation:
         score = verdict["score"]
         table.add_row(

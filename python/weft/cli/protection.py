@@ -34,7 +34,7 @@ def describe_protection(url: str, cluster: ClusterInfo, endpoints: Mapping[str, 
         for kind, remark in (
             ("checksums", ""),
             ("none", ", and without checksums (WEFT_CHECKSUMS=off)"),
-            ("", ", and without checksums (an earlier version)"),
+            ("", ", and without checksums (an older version)"),
         )
         if (names := [name for name, found in kinds.items() if found == kind])
     ]

@@ -31,7 +31,7 @@ def receipt() -> None:
 
 @receipt.command()
 @click.argument("workload")
-@click.option("--rf", type=click.IntRange(1, 1_024), default=3, show_default=True, help="How many nodes.")
+@click.option("--rf", type=click.IntRange(1, 1_024), default=3, show_default=True, help="Number of nodes.")
 @click.option("--output", "-o", type=_FILE, help="Write the coordinator's own, optimistic receipt to this file.")
 @with_client
 @json_option
@@ -70,12 +70,12 @@ def get(workload: str, wait_s: int, output: Path | None, client: Client) -> None
 
 @receipt.command()
 @click.argument("file", type=_EXISTING_FILE)
-@click.option("--key", metavar="HEX", help="The committee's public key, from a source that you trust.")
+@click.option("--key", metavar="HEX", help="The committee's public key, from a trusted source.")
 def verify(file: Path, key: str | None) -> None:
-    """Verify a receipt in a file. This needs no cluster.
+    """Verify a receipt file offline.
 
-    Without --key, this cannot succeed: anybody can make a committee that signs anything. `weft receipt committee` lists
-    the keys of a cluster.
+    Verification requires --key, because anyone can create a committee that signs anything. `weft receipt committee`
+    lists a cluster's keys.
     """
     from weft.receipts.verification import verify_receipt
 
@@ -91,8 +91,8 @@ def verify(file: Path, key: str | None) -> None:
         click.echo(f"log       requested by position {found.log_position}, where its digest is {found.log_digest}")
     if key is None:
         raise CommandFailed(
-            f"not verified: the receipt is signed under the key in the file itself, {signed_by.group_key}, which "
-            "anybody can make. Pass the cluster's key from a source that you trust: --key HEX"
+            f"not verified: the receipt is signed with the key in the file itself, {signed_by.group_key}, which "
+            "anyone can generate. Pass the cluster's key from a trusted source: --key HEX"
         )
 
 
@@ -100,7 +100,7 @@ def verify(file: Path, key: str | None) -> None:
 @click.argument("optimistic", type=_EXISTING_FILE)
 @click.argument("file", type=_EXISTING_FILE)
 def challenge(optimistic: Path, file: Path) -> None:
-    """Compare a coordinator's optimistic receipt with the committee's in FILE. This needs no cluster."""
+    """Compare a coordinator's optimistic receipt with the committee's in FILE. Works offline."""
     from weft.receipts.optimistic import Verdict
     from weft.receipts.optimistic import challenge as compare
 
@@ -108,12 +108,12 @@ def challenge(optimistic: Path, file: Path) -> None:
     with failures_as_sentences():
         verdict = compare(promised, _read(file, SignedReceipt), time.time_ns() // 1_000_000)
     if verdict is not Verdict.CONFIRMED:
-        raise CommandFailed(f"{verdict}: coordinator {promised.issuer} signed something other than its committee")
+        raise CommandFailed(f"{verdict}: coordinator {promised.issuer} signed a different receipt than its committee")
     click.echo(f"{verdict}: receipt {promised.number}")
 
 
 @receipt.command(name="list")
-@click.option("--after", type=click.IntRange(0), default=0, help="Begin after this number.")
+@click.option("--after", type=click.IntRange(0), default=0, help="Start after this number.")
 @click.option("--limit", type=click.IntRange(1, 1_000), default=100, show_default=True, help="Show up to this many.")
 @with_client
 @json_option
@@ -133,10 +133,10 @@ def list_receipts(after: int, limit: int, client: Client, as_json: bool) -> None
 
 @receipt.command()
 @click.option(
-    "--rotate", is_flag=True, help="Begin a new epoch: all coordinators make a new key, the old one signs it."
+    "--rotate", is_flag=True, help="Start a new epoch: all coordinators generate a new key, and the old key signs it."
 )
 @click.option(
-    "--replace", is_flag=True, help="As --rotate, for a committee that can no longer sign: without a hand-over."
+    "--replace", is_flag=True, help="Like --rotate, but without a handover, for a committee that can no longer sign."
 )
 @with_client
 @json_option
@@ -167,11 +167,11 @@ def _read(file: Path, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(file.read_bytes(), type=kind)
     except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CommandFailed(one_sentence(f"{file} is not such a receipt: {error}")) from error
+        raise CommandFailed(one_sentence(f"{file} is not a valid receipt of this type: {error}")) from error
 
 
 def _write(file: Path, found: object) -> None:
     try:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(found), indent=2) + b"\n")
     except OSError as error:
-        raise CommandFailed(f"{file} cannot be written: {error.strerror}") from error
+        raise CommandFailed(f"cannot write {file}: {error.strerror}") from error

@@ -26,7 +26,7 @@ replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.opti
     type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
     default=1,
     show_default=True,
-    help="Keep each part on this many machines.",
+    help="Store each page on this many machines.",
 )
 
 
@@ -58,7 +58,7 @@ def list_regions(cluster: Cluster, as_json: bool) -> None:
 @region.command("create")
 @click.argument("name")
 @click.argument("size")
-@click.option("--lenders", type=click.IntRange(min=1), help="Spread it over at most this many machines.")
+@click.option("--lenders", type=click.IntRange(min=1), help="Stripe it across at most this many machines.")
 @replicas_option
 @with_cluster
 @json_option
@@ -76,13 +76,13 @@ def create_region(name: str, size: str, lenders: int | None, replicas: int, clus
 @with_cluster
 @json_option
 def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
-    """Show where each part of a region is, and how often programs read it over the network."""
+    """Show where each extent of a region is stored, and its remote read rate."""
     info = cluster.ask(cluster.coordinator.region(name))
     if as_json:
         print_json(info)
         return
     console().print(region_table([info]))
-    table = new_table(">extent", ">size", "on", ">reads/s", "heat", ">a read takes")
+    table = new_table(">extent", ">size", "on", ">reads/s", "heat", ">read latency")
     rates = {extent.index: extent.heat.reads_per_s for extent in _extents(info) if extent.heat is not None}
     hottest = max(rates.values(), default=0.0)
     for extent in _extents(info):
@@ -102,7 +102,7 @@ def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
 @click.argument("name")
 @with_cluster
 def seal_region(name: str, cluster: Cluster) -> None:
-    """End writing to a region, so that any number of programs may read it."""
+    """Make a region read-only, so that any number of programs can read it."""
     cluster.region(name).seal()
     click.echo(f"region {name} is sealed; `weft region unseal {name}` undoes this")
 
@@ -111,14 +111,14 @@ def seal_region(name: str, cluster: Cluster) -> None:
 @click.argument("name")
 @with_cluster
 def unseal_region(name: str, cluster: Cluster) -> None:
-    """Allow writing to a sealed region again."""
+    """Make a sealed region writable again."""
     cluster.region(name).unseal()
-    click.echo(f"region {name} can be written")
+    click.echo(f"region {name} is writable")
 
 
 @region.command("delete")
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Close its attachments first; what they did not flush is lost.")
+@click.option("--force", is_flag=True, help="Close its attachments first; their unflushed writes are lost.")
 @with_cluster
 @json_option
 def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> None:
@@ -126,7 +126,7 @@ def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> No
     try:
         cluster.ask(cluster.coordinator.delete_region(name, force=force))
     except RegionInUse as error:
-        raise CommandFailed(f"{error}; --force closes them, and loses what they did not flush") from error
+        raise CommandFailed(f"{error}; --force closes them and discards their unflushed writes") from error
     if as_json:
         print_json({"status": "deleting", "name": name}, on_one_line=True)
     else:
@@ -139,7 +139,7 @@ def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> No
 @with_cluster
 @json_option
 def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool) -> None:
-    """Close the attachments of a region whose holders are gone; their unflushed writes are lost."""
+    """Close a region's attachments after their holders have exited; unflushed writes are lost."""
     open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
     closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
     # A shared attachment is in no writer's way, and closing the last one deletes a temporary array.
@@ -167,7 +167,7 @@ def losses_table(regions: Sequence[RegionInfo]) -> Table | None:
                 losses[info.name] = losses.get(info.name, 0) + extent.stripes * info.layout.stripe_bytes
     if not alone:
         return None
-    table = new_table("if this machine ends", "these regions lose")
+    table = new_table("if this machine fails", "these regions lose")
     for node_id, losses in sorted(alone.items()):
         table.add_row(node_id, ", ".join(f"{format_size(size)} of {name}" for name, size in sorted(losses.items())))
     return table
@@ -186,7 +186,7 @@ def _homes(info: RegionInfo, extent: ExtentInfo) -> str:
 
 def region_table(regions: Sequence[RegionInfo]) -> Table:
     """A table of regions."""
-    table = new_table("region", ">size", ">replicas", "state", "sealed", "over", "attached")
+    table = new_table("region", ">size", ">replicas", "state", "sealed", "lenders", "attached")
     for info in regions:
         table.add_row(
             region_title(info),
@@ -215,6 +215,6 @@ def _attached(attachment: AttachmentInfo) -> str:
         return who
     here = f"{format_size(reported.resident_bytes)} of {format_size(reported.budget_bytes)} local"
     if (use := attachment.compressed) is not None and use.size_bytes:
-        here += f" ({format_size(use.memory_bytes)} of it hold {format_size(use.size_bytes)} compressed)"
+        here += f" ({format_size(use.memory_bytes)} of it holds {format_size(use.size_bytes)} compressed)"
     waited_s = reported.remote_fault_us_sum / 1_000_000
     return f"{who}, {here}, {reported.remote_faults:,} faults took {waited_s:,.1f} s"

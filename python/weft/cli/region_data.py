@@ -26,16 +26,16 @@ _PART_BYTES = 8 << 20
 @replicas_option
 @with_cluster
 def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
-    """Make a sealed region from a file."""
+    """Create a sealed region from a file."""
     size_bytes = file.stat().st_size
     if not size_bytes:
-        raise CommandFailed(f"{file} is empty, and a region has at least one byte")
+        raise CommandFailed(f"{file} is empty, and a region needs at least one byte")
     with file.open("rb") as source:
 
         def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
             data = source.read(part_bytes)
             if len(data) < part_bytes:
-                raise CommandFailed(f"{file} became shorter while it was read")
+                raise CommandFailed(f"{file} was truncated while being read")
             memory.write(offset, data)
 
         _make(cluster, name, size_bytes, replicas, fill)
@@ -47,7 +47,7 @@ def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
 @click.argument("file", type=FilePath(dir_okay=False))
 @with_cluster
 def save_region(name: str, file: Path, cluster: Cluster) -> None:
-    """Write a sealed region to a file, which appears when it is complete, or to a device or a pipe."""
+    """Write a sealed region to a file (created atomically), a device or a pipe."""
     source = cluster.region(name)
     with source.attach("read") as memory, progress_bar(f"saving {name}", source.size_bytes) as advance:
 
@@ -68,7 +68,7 @@ def save_region(name: str, file: Path, cluster: Cluster) -> None:
 @replicas_option
 @with_cluster
 def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None:
-    """Make another sealed region with the content of a sealed one."""
+    """Copy a sealed region to a new sealed region."""
     original = cluster.region(source)
     with original.attach("read") as content:
 
@@ -89,7 +89,7 @@ def _make(
 ) -> Region:
     """Create, fill and seal a region. Deletes it if that fails, so that no half-filled region stays."""
     if any(name in (one.name, one.info.alias) for one in cluster.regions()):
-        raise CommandFailed(f"a region {name!r} exists already; choose another name")
+        raise CommandFailed(f"region {name!r} already exists; choose another name")
     if array is not None:
         cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, replicas, temporary=False))
     made = cluster.region(name, size=size_bytes, replicas=replicas)

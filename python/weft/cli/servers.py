@@ -18,7 +18,7 @@ _PASS_EVERYTHING = {"ignore_unknown_options": True, "allow_extra_args": True, "a
 @click.command(context_settings=_PASS_EVERYTHING, add_help_option=False, short_help="Run the coordinator.")
 @click.pass_context
 def coordinator(context: click.Context) -> None:
-    """Run the coordinator, which keeps the list of nodes and what each one holds."""
+    """Run the coordinator, which tracks the nodes and what each one stores."""
     exec_module("weft.coordinator", context.args)
 
 

@@ -35,7 +35,7 @@ _COMMAND_S: Final = 120.0
 
 @click.group()
 def service() -> None:
-    """Let systemd run this machine's part in the cluster."""
+    """Run Weft on this machine as a systemd service."""
 
 
 @service.command("install")
@@ -43,9 +43,9 @@ def service() -> None:
 def install(
     invitation: str | None, lend: str | None, name: str | None, host: str | None, port: int | None, no_encryption: bool
 ) -> None:
-    """Write a unit and start it, with the settings of this shell. The flags are those of `weft up`.
+    """Install and start a unit with this shell's settings. Takes the flags of `weft up`.
 
-    If it does not start, everything is as it was before.
+    If it fails to start, all changes are rolled back.
     """
     with failures_as_sentences():
         directory = config.data_directory(os.environ).absolute()
@@ -59,7 +59,7 @@ def install(
         was_running = running_pid(directory) is not None
         try:
             if was_running:
-                click.echo("ending the `weft up` that runs now; the service takes its place")
+                click.echo("stopping the running `weft up`; the service replaces it")
                 stop_running(directory, click.echo)
             with remembered(directory, flags, invited):
                 _write_settings(directory)
@@ -68,9 +68,9 @@ def install(
         except BaseException:
             _restore(before, directory, path, was_running=was_running)
             raise
-    click.echo(f"{path} runs, and starts with this machine; `systemctl{_scope()} status weft` shows it")
+    click.echo(f"{path} is running and starts at boot; see `systemctl{_scope()} status weft`")
     if os.geteuid():
-        click.echo("To have it run while you are not logged in: loginctl enable-linger")
+        click.echo("To keep it running while you are logged out: loginctl enable-linger")
 
 
 def _start_unit() -> None:
@@ -131,15 +131,15 @@ def _restore(before: dict[Path, bytes | None], directory: Path, unit_path: Path,
             _systemctl("enable", *(("--now",) if was_running else ()), UNIT)
     if was_running and running_pid(directory) is None:
         start_in_background(directory)
-        click.echo("weft: the `weft up` that ran before runs again", err=True)
+        click.echo("weft: restarted the previous `weft up`", err=True)
 
 
 @service.command("remove")
 def remove() -> None:
-    """End the service and remove its unit and settings. The data stays."""
+    """Stop the service and remove its unit and settings. The data is kept."""
     path = _unit_folder() / UNIT
     if not path.exists():
-        raise CommandFailed(f"there is no {path}")
+        raise CommandFailed(f"{path} does not exist")
     try:
         _systemctl("disable", "--now", UNIT)
     finally:
@@ -211,13 +211,13 @@ def _systemctl(*arguments: str) -> None:
     except (OSError, subprocess.TimeoutExpired) as error:
         raise CommandFailed(f"systemctl {' '.join(arguments)} failed: {error}") from error
     if done.returncode:
-        output = done.stderr.strip().splitlines() or ["it says nothing"]
+        output = done.stderr.strip().splitlines() or ["no output"]
         if os.geteuid() and "connect to bus" in done.stderr:
             raise CommandFailed(
-                f"this user's systemd cannot be reached: {output[-1]}; log in as this user by ssh or at the machine, "
-                "because su and sudo start none, or install the service as root"
+                f"cannot reach this user's systemd: {output[-1]}; log in as this user over ssh or at the console (su "
+                "and sudo do not start one), or install the service as root"
             )
         raise CommandFailed(
-            f"systemctl {' '.join(arguments)} failed: {output[-1]}; `journalctl{_scope()} -u weft` may say why. "
-            "Without systemd, have your supervisor run `weft up --foreground`"
+            f"systemctl {' '.join(arguments)} failed: {output[-1]}; see `journalctl{_scope()} -u weft`. Without "
+            "systemd, have your supervisor run `weft up --foreground`"
         )

@@ -102,7 +102,7 @@ def _region_table(regions: Sequence[RegionInfo]) -> Table:
 
 def _peer_table(shown: Status) -> Table:
     """How each node reaches others."""
-    table = new_table("from", "to", "by", ">round trip", "distance", "moved")
+    table = new_table("from", "to", "transport", ">round trip", "distance", "transferred")
     for member in shown.cluster.members:
         for peer in member.peers:
             how, round_trip = spell(peer.transport, tls=peer.tls), f"{peer.rtt_us:.0f} us"

@@ -20,18 +20,18 @@ _DAYS_MAX = 36_500
 
 @click.group(name="tls")
 def tls() -> None:
-    """Make certificates, so that traffic between machines cannot be read by others."""
+    """Create TLS certificates to encrypt traffic between machines."""
 
 
 @tls.command()
 @click.argument("directory", type=FilePath(file_okay=False))
 @click.option("--days", type=click.IntRange(1, _DAYS_MAX), default=AUTHORITY_DAYS, show_default=True)
 def init(directory: Path, days: int) -> None:
-    """Create the cluster's authority in DIRECTORY: ca.pem for every machine, and ca.key, which you keep secret."""
+    """Create the cluster's CA in DIRECTORY: ca.pem for every machine, and ca.key, which you keep secret."""
     with failures_as_sentences():
         certificate, key = make_authority(now_s=int(time.time()), lasts_s=days * _DAY_S)
         _write_new(directory, {"ca.key": key, "ca.pem": certificate})
-    click.echo(f"The authority is in {directory}. Next, for each machine: weft tls issue {directory} NAME")
+    click.echo(f"The CA is in {directory}. Next, for each machine: weft tls issue {directory} NAME")
 
 
 @tls.command()
@@ -40,7 +40,7 @@ def init(directory: Path, days: int) -> None:
 @click.argument("others", nargs=-1, metavar="[NAME]...")
 @click.option("--days", type=click.IntRange(1, _DAYS_MAX), default=CERTIFICATE_DAYS, show_default=True)
 def issue(directory: Path, name: str, others: tuple[str, ...], days: int) -> None:
-    """Create a machine's certificate. NAME is the name of its node; give several names if it runs several nodes."""
+    """Create a machine's certificate. NAME is its node's name; pass several names if it runs several nodes."""
     with failures_as_sentences():
         names = tuple(str(parse_node_id(each, "NAME")) for each in (name, *others))
         authority = directory / "ca.key"
@@ -48,12 +48,14 @@ def issue(directory: Path, name: str, others: tuple[str, ...], days: int) -> Non
             authority_key = authority.read_text()
         except OSError as error:
             raise BadArgument(
-                f"cannot read {authority}: {error.strerror}; make the authority with `weft tls init {directory}`"
+                f"cannot read {authority}: {error.strerror}; create the CA with `weft tls init {directory}`"
             ) from error
         certificate, key = issue_certificate(authority_key, names, now_s=int(time.time()), lasts_s=days * _DAY_S)
         _write_new(directory, {f"{name}.key": key, f"{name}.pem": certificate})
     here = directory.absolute()
-    click.echo(f"Copy ca.pem, {name}.pem and {name}.key of {directory} to the machine, and start everything there with")
+    click.echo(
+        f"Copy ca.pem, {name}.pem and {name}.key from {directory} to the machine, and start everything there with"
+    )
     click.echo(f"  WEFT_TLS_CA={here}/ca.pem WEFT_TLS_CERT={here}/{name}.pem WEFT_TLS_KEY={here}/{name}.key")
     click.echo("or with their paths on that machine. ca.key stays here.")
 
@@ -73,5 +75,5 @@ def _write_new(directory: Path, files: dict[str, str]) -> None:
     except OSError as error:
         for path in made:
             path.unlink(missing_ok=True)
-        what = "it exists already; move it away first" if isinstance(error, FileExistsError) else error.strerror
+        what = "it already exists; move it first" if isinstance(error, FileExistsError) else error.strerror
         raise BadArgument(f"cannot write {error.filename or directory}: {what}") from error

@@ -13,13 +13,13 @@ from weft.dataplane.own_address import own_address
 @click.command()
 @with_cluster
 def ui(cluster: Cluster) -> None:
-    """Print the link to the page that shows the cluster in a browser."""
+    """Print the dashboard's URL."""
     cluster.health()
     token = config.client_token(os.environ)
     link = f"{_reached_from_elsewhere(cluster.url)}/ui"
     click.echo(link + (f"#token={token}" if token is not None else ""))
     if token is not None:
-        click.echo("The link has a token, which gives access to the cluster. Treat it like a key.", err=True)
+        click.echo("The URL contains a token that gives access to the cluster. Keep it private.", err=True)
 
 
 def _reached_from_elsewhere(url: str) -> str:

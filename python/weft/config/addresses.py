@@ -76,7 +76,7 @@ def resolve_host(host: str, variable: str) -> str:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise Misconfigured(f"{variable} {host} has no address: {error.strerror}", variable=variable) from error
+        raise Misconfigured(f"cannot resolve {variable} {host}: {error.strerror}", variable=variable) from error
     return str(min(found, key=lambda one: one[0] != socket.AF_INET)[4][0])
 
 
@@ -90,7 +90,7 @@ def route_from(host: str) -> str:
             return found
     except OSError as error:
         raise Misconfigured(
-            f"this machine has no route to {host}: {error.strerror}; give --host", variable="--host"
+            f"this machine has no route to {host}: {error.strerror}; pass --host", variable="--host"
         ) from error
 
 
@@ -113,7 +113,7 @@ def parse_web_address(text: str, name: str) -> str:
     full = address if "://" in address else f"http://{address}"
     if not is_web_url(full):
         raise Misconfigured(
-            f"{name} is not an address: {text!r}; write http://HOST:PORT or HOST:PORT, an IPv6 address in brackets",
+            f"{name} is not an address: {text!r}; use http://HOST:PORT or HOST:PORT, with an IPv6 address in brackets",
             variable=name,
         )
     return full.rstrip("/")

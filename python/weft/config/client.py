@@ -65,7 +65,8 @@ def rdma_choice(env: Mapping[str, str], *, is_encrypted: bool = False) -> str:
         return "auto" if choice == "on" else choice
     if choice not in ("auto", "off"):
         raise Misconfigured(
-            f"WEFT_RDMA={choice} asks for RDMA, which does not encrypt, and WEFT_TLS_CERT for TLS; unset one of them",
+            f"WEFT_RDMA={choice} requires RDMA, which is unencrypted, and WEFT_TLS_CERT requires TLS; unset one of "
+            "them",
             variable="WEFT_RDMA",
         )
     return "off"

@@ -26,7 +26,7 @@ def read_committee_settings(env: Mapping[str, str]) -> CommitteeSettings:
     """Read the settings. Raises `Misconfigured`."""
     texts = [text for text in text_of(env, "WEFT_PEERS").split(",") if text.strip()]
     if len(texts) >= COMMITTEE_MEMBERS_MAX:
-        raise Misconfigured(f"WEFT_PEERS has up to {COMMITTEE_MEMBERS_MAX - 1} addresses", variable="WEFT_PEERS")
+        raise Misconfigured(f"WEFT_PEERS allows at most {COMMITTEE_MEMBERS_MAX - 1} addresses", variable="WEFT_PEERS")
     peers = tuple(dict.fromkeys(parse_web_address(text, "WEFT_PEERS") for text in texts))
     return CommitteeSettings(peers=peers, threshold=count_of(env, "WEFT_RECEIPT_THRESHOLD", 0))
 

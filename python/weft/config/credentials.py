@@ -37,7 +37,7 @@ def data_directory(env: Mapping[str, str]) -> Path:
         return Path.home() / ".local" / "share" / "weft"
     except RuntimeError as error:
         raise Misconfigured(
-            "this user has no home directory to keep Weft's files in; set WEFT_DATA_DIR to a directory of its own",
+            "this user has no home directory; set WEFT_DATA_DIR to a directory for Weft's files",
             variable="WEFT_DATA_DIR",
         ) from error
 
@@ -89,8 +89,8 @@ def require_secret(env: Mapping[str, str]) -> bytes:
     """The cluster's secret. Raises `Misconfigured` if this process has none."""
     if (secret := find_secret(env)) is None:
         raise Misconfigured(
-            f"the cluster's secret is neither in WEFT_SECRET nor in {data_directory(env) / SECRET_FILE}; "
-            "`weft join` on the coordinator's machine says where it is",
+            f"the cluster's secret is neither in WEFT_SECRET nor in {data_directory(env) / SECRET_FILE}; `weft join` "
+            "on the coordinator's machine shows where it is",
             variable="WEFT_SECRET",
         )
     return secret
@@ -99,9 +99,7 @@ def require_secret(env: Mapping[str, str]) -> bytes:
 def _given_secret(env: Mapping[str, str]) -> bytes:
     text = text_of(env, "WEFT_SECRET", with_quotes=True)
     if "WEFT_SECRET" in env and not text:
-        raise Misconfigured(
-            "WEFT_SECRET is set and empty; give it the cluster's secret, or unset it", variable="WEFT_SECRET"
-        )
+        raise Misconfigured("WEFT_SECRET is empty; set it to the cluster's secret, or unset it", variable="WEFT_SECRET")
     if (path := path_of(env, "WEFT_SECRET_FILE")) is None:
         return text.encode()
     in_file = _read_secret(path, "WEFT_SECRET_FILE")
@@ -117,7 +115,7 @@ def _read_secret(path: Path, variable: str) -> bytes:
     if not text:
         raise Misconfigured(
             f"{path} is empty; copy the file from another machine of the cluster or from a backup, because a new "
-            "secret would open neither the cluster's memory nor its log",
+            "secret cannot access the cluster's memory or log",
             variable=variable,
         )
     return text.encode()
@@ -134,7 +132,7 @@ def create_secret(directory: Path) -> bytes:
         _create_secret(path)
     except OSError as error:
         raise Misconfigured(
-            with_remedy(f"cannot keep the cluster's secret in {directory}: {error.strerror}", error.errno, ends=True),
+            with_remedy(f"cannot store the cluster's secret in {directory}: {error.strerror}", error.errno, ends=True),
             variable="WEFT_DATA_DIR",
         ) from error
     return _read_secret(path, "WEFT_DATA_DIR")
@@ -216,7 +214,7 @@ def split_tokens(text: str, variable: str) -> tuple[str, ...]:
     tokens = tuple(token for token in map(clean, text.split(",")) if token)
     for token in tokens:
         if not token.isascii() or not token.isprintable() or " " in token:
-            raise Misconfigured(f"{variable} holds a token with spaces or unprintable letters", variable=variable)
+            raise Misconfigured(f"{variable} holds a token with spaces or unprintable characters", variable=variable)
     return tokens
 
 
@@ -229,7 +227,7 @@ def check_token_length(tokens: Sequence[str]) -> None:
     """Refuse tokens that others could guess. Raises `Misconfigured`."""
     if any(len(token) < TOKEN_LENGTH_MIN for token in tokens):
         raise Misconfigured(
-            f"LLORCH_API_TOKEN or its file holds a token of fewer than {TOKEN_LENGTH_MIN} letters, which can be "
-            "guessed; make one with `openssl rand -hex 32`",
+            f"LLORCH_API_TOKEN or its file holds a token of fewer than {TOKEN_LENGTH_MIN} characters, which can be "
+            "guessed; generate one with `openssl rand -hex 32`",
             variable="LLORCH_API_TOKEN",
         )

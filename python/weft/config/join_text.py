@@ -56,7 +56,8 @@ def parse_invitation(text: str) -> Invitation:
     secret, at, host = clean_invitation(text).rpartition("@")
     if not at or not secret or not host or "/" in host:
         raise Misconfigured(
-            "--join wants SECRET@HOST, as `weft up` printed it on the first machine; `weft join` there prints it again",
+            "--join expects SECRET@HOST, as printed by `weft up` on the first machine; `weft join` there prints it "
+            "again",
             variable="--join",
         )
     url = parse_web_address(host, "--join")
@@ -94,8 +95,8 @@ def keep_secret(directory: Path, secret: str) -> None:
         return
     if known is not None and (directory / _JOURNAL).exists():
         raise Misconfigured(
-            f"{directory} has the log and the secret of a cluster that this machine began; move the directory away, "
-            "or set WEFT_DATA_DIR to another one, and join again",
+            f"{directory} has the log and the secret of a cluster that this machine created; move the directory, or "
+            "set WEFT_DATA_DIR to another one, and join again",
             variable="WEFT_DATA_DIR",
         )
     replace_private_file(path, secret.encode() + b"\n")

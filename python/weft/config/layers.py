@@ -127,7 +127,7 @@ def _celestia(env: Mapping[str, str]) -> CelestiaSettings | None:
             )
     network = text_of(env, "DA_NETWORK") or "local"
     if network not in NETWORKS:
-        raise Misconfigured(f"DA_NETWORK is one of {', '.join(NETWORKS)}, not {network!r}", variable="DA_NETWORK")
+        raise Misconfigured(f"DA_NETWORK must be one of {', '.join(NETWORKS)}, not {network!r}", variable="DA_NETWORK")
     if network == "mainnet" and token is None:
         raise Misconfigured("DA_AUTH_TOKEN is missing, and mainnet refuses writes without it", variable="DA_AUTH_TOKEN")
     try:
@@ -138,7 +138,7 @@ def _celestia(env: Mapping[str, str]) -> CelestiaSettings | None:
     header = text_of(env, "WEFT_DA_AUTH_HEADER") or "Authorization"
     if not header.isascii() or not header.replace("-", "").isalnum():
         raise Misconfigured(
-            f"WEFT_DA_AUTH_HEADER is the name of a header, not {header!r}", variable="WEFT_DA_AUTH_HEADER"
+            f"WEFT_DA_AUTH_HEADER must be a header name, not {header!r}", variable="WEFT_DA_AUTH_HEADER"
         )
     return CelestiaSettings(
         rpc_url=_url(given["DA_RPC_URL"], "DA_RPC_URL"),
@@ -159,7 +159,7 @@ def _fallback_kinds(env: Mapping[str, str]) -> frozenset[str]:
     known = {"quorum", "emergency"}
     if kinds != ["none"] and (not set(kinds) <= known or len(set(kinds)) < len(kinds)):
         raise Misconfigured(
-            f"FALLBACK_DA_TYPE is none, quorum, emergency or quorum,emergency, not {text!r}",
+            f"FALLBACK_DA_TYPE must be none, quorum, emergency or quorum,emergency, not {text!r}",
             variable="FALLBACK_DA_TYPE",
         )
     if not is_set(env, "ENABLE_FALLBACK"):
@@ -179,11 +179,11 @@ def _quorum(env: Mapping[str, str]) -> QuorumSettings:
     if not entries:
         raise Misconfigured(f"{variable} is missing, and FALLBACK_DA_TYPE names quorum", variable=variable)
     if len(entries) > QUORUM_VALIDATORS_MAX:
-        raise Misconfigured(f"{variable} names more than {QUORUM_VALIDATORS_MAX} validators", variable=variable)
+        raise Misconfigured(f"{variable} lists more than {QUORUM_VALIDATORS_MAX} validators", variable=variable)
     validators = tuple(_validator(entry, variable) for entry in entries)
     keys = [validator.public_key for validator in validators if validator.public_key is not None]
     if len({validator.url.lower() for validator in validators}) < len(validators) or len(set(keys)) < len(keys):
-        raise Misconfigured(f"{variable} names a validator twice", variable=variable)
+        raise Misconfigured(f"{variable} lists a validator twice", variable=variable)
     return QuorumSettings(
         validators=validators,
         threshold_percent=count_of(env, "QUORUM_THRESHOLD", QUORUM_THRESHOLD, highest=100),
@@ -198,8 +198,8 @@ def _validator(entry: str, variable: str) -> ValidatorSettings:
     if not digits:
         if not is_loopback(urlsplit(url).hostname or ""):
             raise Misconfigured(
-                f"{variable} names {url} without its key, so any server at that address could sign for it; write "
-                f"{url}#PUBLIC_KEY with what `weft witness validator` prints when it starts",
+                f"{variable} lists {url} without its key, so any server at that address could sign for it; use "
+                f"{url}#PUBLIC_KEY with the key that `weft witness validator` prints when it starts",
                 variable=variable,
             )
         return ValidatorSettings(url=url, public_key=None)
@@ -251,5 +251,5 @@ def _price(env: Mapping[str, str], variable: str) -> float | None:
     except ValueError:
         price = -1.0
     if not math.isfinite(price) or price <= 0:
-        raise Misconfigured(f"{variable} is a price above zero, not {text!r}", variable=variable)
+        raise Misconfigured(f"{variable} must be a price above zero, not {text!r}", variable=variable)
     return price

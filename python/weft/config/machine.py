@@ -70,7 +70,7 @@ def _remedy(directory: Path) -> str:
     if (directory / "journal.sqlite").exists():
         return "the cluster's coordinator was on this machine: remove the file, and run `weft up` again"
     return (
-        "remove the file, and run `weft up --join` with the line that `weft join` prints on the coordinator's machine"
+        "remove the file, and run `weft up --join` with the value that `weft join` prints on the coordinator's machine"
     )
 
 

@@ -19,7 +19,7 @@ def advice_for_second_user(env: Mapping[str, str], processes: Path = Path("/proc
         return None
     return (
         f"Weft runs on this machine as user {owner}, and you do not have its secret. `weft join`, run by {owner}, "
-        "prints SECRET@HOST: set WEFT_SECRET=SECRET and WEFT_COORDINATOR=HOST:PORT (8080 if it names no port)"
+        "prints SECRET@HOST: set WEFT_SECRET=SECRET and WEFT_COORDINATOR=HOST:PORT (8080 by default)"
     )
 
 

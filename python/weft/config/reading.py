@@ -36,7 +36,7 @@ def text_of(env: Mapping[str, str], variable: str, *, with_quotes: bool = False)
     text = (trim if with_quotes else clean)(env.get(variable, ""))
     # Python keeps bytes that are not UTF-8 as half characters, which nothing can encode later.
     if any("\ud800" <= letter <= "\udfff" for letter in text):
-        raise Misconfigured(f"{variable} is not text in UTF-8; write it again in a UTF-8 editor", variable=variable)
+        raise Misconfigured(f"{variable} is not valid UTF-8; save it as UTF-8", variable=variable)
     return text
 
 
@@ -52,7 +52,7 @@ def parse_path(text: str, name: str) -> Path:
         return Path(text).expanduser()
     except RuntimeError as error:
         raise Misconfigured(
-            f"{name}: no home directory is known for {text!r}; write the whole path", variable=name
+            f"{name}: no home directory is known for {text!r}; use an absolute path", variable=name
         ) from error
 
 

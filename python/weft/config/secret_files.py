@@ -12,7 +12,9 @@ from weft.model.text_files import decode_text
 
 FILE_BYTES_MAX: Final = 4 << 20
 """Secrets and keys have a few kilobytes, and all authorities of a system some hundred. Larger files are wrong paths."""
-_NO_MODES: Final = " (if that changes nothing, its disk keeps no permissions: move it to one that does)"
+_NO_MODES: Final = (
+    " (if that has no effect, the file system does not support permissions: move the file to one that does)"
+)
 
 
 def read_file(path: Path, name: str, *, is_private: bool) -> bytes:
@@ -26,12 +28,12 @@ def read_file(path: Path, name: str, *, is_private: bool) -> bytes:
         with open(os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK), "rb") as file:  # noqa: PTH123 - a descriptor
             found = os.fstat(file.fileno())
             if not stat.S_ISREG(found.st_mode) or found.st_size > FILE_BYTES_MAX:
-                raise Misconfigured(f"{name}: {path} is not a file with a secret or a certificate", variable=name)
+                raise Misconfigured(f"{name}: {path} is not a secret or certificate file", variable=name)
             if is_private and _is_exposed(found, os.fstatvfs(file.fileno())):
                 raise Misconfigured(f"{name}: others can read {path}; run: chmod 600 {path}{_NO_MODES}", variable=name)
             return file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
-        advice = "; let this process's user read it" if error.errno == errno.EACCES else ""
+        advice = "; give this process's user read permission" if error.errno == errno.EACCES else ""
         raise Misconfigured(f"{name}: cannot read {path}: {error.strerror}{advice}", variable=name) from error
 
 

@@ -30,7 +30,7 @@ def read_authorities(env: Mapping[str, str]) -> ssl.SSLContext | None:
         found = _CERTIFICATE.findall("\n".join(lines))
         if not found:
             raise Misconfigured(
-                f"SSL_CERT_FILE: {file} has no certificate in PEM; convert it with openssl x509",
+                f"SSL_CERT_FILE: {file} has no PEM certificate; convert it with openssl x509",
                 variable="SSL_CERT_FILE",
             )
         try:

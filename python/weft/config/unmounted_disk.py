@@ -26,8 +26,8 @@ def check_disk(directory: Path, *, table: Path = _TABLE, mounted: Path = _MOUNTE
     expected = {point for point in _paths(table, 1) if point != Path("/") and here.is_relative_to(point)}
     if missing := sorted(expected - set(_paths(mounted, 4))):
         raise Misconfigured(
-            f"{directory} has no files yet, and the disk that /etc/fstab has for {missing[0]} is not mounted: mount it "
-            "first, or set WEFT_DATA_DIR to a directory on another disk",
+            f"{directory} is empty, and the /etc/fstab entry for {missing[0]} is not mounted: mount it first, or set "
+            "WEFT_DATA_DIR to a directory on another disk",
             variable="WEFT_DATA_DIR",
         )
 

@@ -13,7 +13,7 @@ def is_set(env: Mapping[str, str], variable: str) -> bool:
     """Read a switch: true, yes, on or 1, or false, no, off, 0 or unset. Raises `Misconfigured` for anything else."""
     text = text_of(env, variable).lower()
     if text not in _YES | _NO:
-        raise Misconfigured(f"{variable} is true or false, not {text!r}", variable=variable)
+        raise Misconfigured(f"{variable} must be true or false, not {text!r}", variable=variable)
     return text in _YES
 
 
@@ -24,9 +24,9 @@ def count_of(env: Mapping[str, str], variable: str, default: int, *, lowest: int
         return default
     if not text.isascii() or not text.isdigit() or not lowest <= int(text) <= COUNT_MAX:
         least = "above zero" if lowest else "from zero"
-        raise Misconfigured(f"{variable} is a whole number {least}, not {text!r}", variable=variable)
+        raise Misconfigured(f"{variable} must be an integer {least}, not {text!r}", variable=variable)
     if int(text) > highest:
-        raise Misconfigured(f"{variable} is at most {highest}, not {int(text)}", variable=variable)
+        raise Misconfigured(f"{variable} must be at most {highest}, not {int(text)}", variable=variable)
     return int(text)
 
 
@@ -34,5 +34,5 @@ def choice_of(env: Mapping[str, str], variable: str, choices: tuple[str, ...]) -
     """Read one of several words; the first is the default. Raises `Misconfigured`."""
     text = text_of(env, variable) or choices[0]
     if text not in choices:
-        raise Misconfigured(f"{variable} is one of {', '.join(choices)}, not {text!r}", variable=variable)
+        raise Misconfigured(f"{variable} must be one of {', '.join(choices)}, not {text!r}", variable=variable)
     return text

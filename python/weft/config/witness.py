@@ -39,5 +39,5 @@ def read_witness_settings(
     if not 0 <= port <= 65_535:
         raise Misconfigured(f"--port is not a port: {port}", variable="--port")
     if _NAME.fullmatch(name) is None:
-        raise Misconfigured("--name is 1 to 128 letters, digits, dots, dashes or underscores", variable="--name")
+        raise Misconfigured("--name must be 1 to 128 letters, digits, dots, dashes or underscores", variable="--name")
     return WitnessSettings(host=host, port=port, directory=parse_path(directory, "--data"), tokens=tokens, name=name)

@@ -125,7 +125,7 @@ async def _serve(
             "DA_NAMESPACE is not set; the namespace is derived from the secret", place=layers[Role.PRIMARY].identity
         )
     if isinstance(layers.get(Role.PRIMARY), MemoryLayer):
-        log.warning("the primary layer is in memory and loses everything when this process ends (USE_MOCK_DA)")
+        log.warning("the primary layer is in memory and loses everything when this process exits (USE_MOCK_DA)")
     coordinator = _assemble(settings, limits, opened, layers, listener.getsockname()[1], clock, log)
     try:
         await check_layers(layers)
@@ -286,7 +286,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
     if not settings.profile.cloud:
 
         def refuse(path: Path, why: str) -> None:
-            log.warning("a handoff file is not read", path=str(path), reason=why)
+            log.warning("a handoff file was skipped", path=str(path), reason=why)
 
         directory, interval_ms = settings.profile.runtime_dir, settings.profile.watch_interval_ms
         engines = HandoffDirectory(directory, refuse)
@@ -311,25 +311,29 @@ def _offline_work(flags: argparse.Namespace, ledger: OfflineLedger) -> Coroutine
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="weft.coordinator",
-        description="Keeps which nodes are in the cluster, how to reach them and what each one holds.",
+        description="Tracks the cluster's nodes, their addresses and what each one stores.",
     )
     parser.add_argument("--host", help="address to listen on (COORDINATOR_HOST, else 127.0.0.1)")
     parser.add_argument("--port", type=int, help="port to listen on, 0 for any (COORDINATOR_PORT, else 8080)")
     parser.add_argument("--data-dir", help="where the journal and the secret are kept (WEFT_DATA_DIR)")
     parser.add_argument("--journal", help="sqlite, memory, nats://… or postgres://… (WEFT_JOURNAL, else sqlite)")
-    parser.add_argument("--advertise", metavar="URL", help="where other machines reach this one (WEFT_ADVERTISE)")
-    parser.add_argument("--rebuild-from", metavar="SOURCE", help="rebuild the disk from layers or the journal, and end")
-    parser.add_argument("--cluster", metavar="ID", help="rebuild this cluster's log, where layers hold several")
     parser.add_argument(
-        "--force", action="store_true", help="rebuild even if batches that this disk knows of are missing"
+        "--advertise", metavar="URL", help="the address that other machines connect to (WEFT_ADVERTISE)"
     )
-    parser.add_argument("--list-logs", metavar="SOURCE", help="list the clusters whose logs layers hold, and end")
-    parser.add_argument("--list-branches", action="store_true", help="list the branches of a log that forked, and end")
-    parser.add_argument("--choose-branch", metavar="ID", help="make a branch the log, keep the others aside, and end")
     parser.add_argument(
-        "--begin-log", action="store_true", help="begin a new, empty log in place of any other, and end"
+        "--rebuild-from",
+        metavar="SOURCE",
+        help="rebuild the journal and snapshots from layers or the journal, and exit",
     )
-    parser.add_argument("--memory", action="store_true", help="keep the journal in memory: all is forgotten at the end")
+    parser.add_argument("--cluster", metavar="ID", help="the cluster whose log to rebuild, if the layers hold several")
+    parser.add_argument("--force", action="store_true", help="rebuild even if acknowledged batches are missing")
+    parser.add_argument(
+        "--list-logs", metavar="SOURCE", help="list the clusters whose logs are in the layers, and exit"
+    )
+    parser.add_argument("--list-branches", action="store_true", help="list the branches of a forked log, and exit")
+    parser.add_argument("--choose-branch", metavar="ID", help="make a branch the log, archive the others, and exit")
+    parser.add_argument("--begin-log", action="store_true", help="replace any log with a new, empty one, and exit")
+    parser.add_argument("--memory", action="store_true", help="keep the journal in memory; it is lost on exit")
     return parser
 
 

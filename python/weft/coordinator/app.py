@@ -433,7 +433,7 @@ class Coordinator:
         for task in done:
             task.result()
         raise Failed(
-            "this coordinator no longer writes, because another one has begun a newer term; a log line above names it"
+            "this coordinator is no longer the writer: another one has started a newer term (see the log above)"
         )
 
     def _sees_writer(self) -> bool | None:
@@ -487,7 +487,7 @@ class Coordinator:
             try:
                 await self.sweep.run(at_nodes=at_nodes)
             except Failed as error:
-                self._log.warning("a sweep failed; the next one tries again", code=error.code, reason=error.message)
+                self._log.warning("a sweep failed and will be retried", code=error.code, reason=error.message)
 
     def _handlers(self, key: bytes) -> Iterable[object]:
         """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""

@@ -41,8 +41,8 @@ def limits_of(settings: CoordinatorSettings) -> Limits:
     node_lost_ms = profile.node_timeout_ms or NODE_LOST_MS
     if profile.heartbeat_s is not None and node_lost_ms <= profile.heartbeat_s * 1_000:
         raise Misconfigured(
-            f"ORCHESTRATORD_NODE_TIMEOUT_MS={node_lost_ms} is no longer than "
-            f"HEARTBEAT_INTERVAL_SECS={profile.heartbeat_s}, so every node would be offline between two heartbeats",
+            f"ORCHESTRATORD_NODE_TIMEOUT_MS={node_lost_ms} must exceed HEARTBEAT_INTERVAL_SECS={profile.heartbeat_s}, "
+            "or every node would go offline between heartbeats",
             variable="ORCHESTRATORD_NODE_TIMEOUT_MS",
         )
     return Limits(

@@ -45,7 +45,7 @@ class TokenFile:
             self._check(tokens)
         except Misconfigured as error:
             if not self._failed or always:
-                self._log.warning("the token file was refused; the current tokens stay valid", reason=error.message)
+                self._log.warning("the token file was rejected; the current tokens stay valid", reason=error.message)
             self._failed = True
             return
         self._stamp, self._failed = stamp, False

@@ -93,8 +93,7 @@ def parse(call: ApiCall[T], response: Response) -> T:
         return msgspec.json.decode(response.body, type=call.reply)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Failed(
-            f"the answer to {call.route.method} {call.route.path} is not what this version of Weft expects; "
-            "is that a Weft coordinator, and of this version?"
+            f"unexpected response to {call.route.method} {call.route.path}; is that a Weft coordinator of this version?"
         ) from error
 
 
@@ -119,7 +118,7 @@ def refusal(response: Response) -> WeftError:
     if envelope.code is None or sentence is None:
         kind = Unavailable if response.status in (502, 503, 504) else Failed
         return kind(
-            f"the server that answered with status {response.status} is not a Weft coordinator", status=response.status
+            f"the server that returned status {response.status} is not a Weft coordinator", status=response.status
         )
     facts = dict(envelope.fields)
     if envelope.node_id is not None:
@@ -134,10 +133,10 @@ def refusal(response: Response) -> WeftError:
 
 def _differing_version(response: Response) -> str:
     """If the coordinator does not know what this program asks for, the error names both versions."""
-    there = response.headers.get(VERSION_HEADER, "an earlier version")
+    there = response.headers.get(VERSION_HEADER, "an older version")
     if there == VERSION:
         return ""
-    return f"; the coordinator runs {there} of Weft, and this program {VERSION}: update the older one"
+    return f"; the coordinator runs {there} of Weft, and this program {VERSION}: upgrade the older one"
 
 
 def path_names(operation: str) -> list[str]:

@@ -227,7 +227,7 @@ class CoordinatorApi:
         except RegionNotFound:
             if size_bytes is None:
                 raise RegionNotFound(
-                    f"there is no region {name!r}; give a size to create it, as in region({name!r}, size='64GiB')",
+                    f"there is no region {name!r}; pass a size to create it, as in region({name!r}, size='64GiB')",
                     region=name,
                 ) from None
             try:

@@ -48,7 +48,7 @@ class EventStream:
         """Yield the events that are complete with this part of the stream, and keep the rest for the next part."""
         *blocks, self._rest = (self._rest + part).split(b"\n\n")
         if len(self._rest) > STREAM_BYTES_MAX:
-            raise Failed("an event of the stream does not end; is that a Weft coordinator?")
+            raise Failed("an event in the stream is not terminated; is that a Weft coordinator?")
         for block in blocks:
             fields = dict(line.split(b": ", 1) for line in block.split(b"\n") if b": " in line and line[:1] != b":")
             if b"data" not in fields:
@@ -56,6 +56,6 @@ class EventStream:
             try:
                 event = decode_event(fields[b"data"])
             except (msgspec.MsgspecError, UnicodeDecodeError, InvalidField) as error:
-                raise Failed("an event of the stream is not one this version of Weft knows") from error
+                raise Failed("the stream contains an event unknown to this version of Weft") from error
             self.since = fields.get(b"id", b"").decode("latin-1") or self.since
             yield event

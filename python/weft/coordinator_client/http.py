@@ -267,15 +267,15 @@ def _failure(error: httpx.HTTPError | OSError, request: Request, url: str, timeo
         return Unreachable(refused, url=url)
     match error:
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout():
-            return Unreachable(f"no coordinator answers at {url}; {remedy_without_answer(url)}", url=url)
+            return Unreachable(f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url)
         case httpx.TimeoutException():
             return TimedOut(
-                f"the coordinator at {url} did not answer {request.method} {request.target} in {timeout_s:.0f} s"
-                + ("" if is_loopback(httpx.URL(url).host) else _LARGE_PACKETS)
+                f"the coordinator at {url} did not respond to {request.method} {request.target} within "
+                f"{timeout_s:.0f} s" + ("" if is_loopback(httpx.URL(url).host) else _LARGE_PACKETS)
             )
         case _:
             return Disconnected(
-                f"the connection to the coordinator at {url} ended during {request.method} {request.target}"
+                f"the connection to the coordinator at {url} closed during {request.method} {request.target}"
             )
 
 
@@ -283,11 +283,13 @@ def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
     """The exception if the peer is not a coordinator of this encrypted cluster. Nothing was sent to it."""
     for one in causes_of(error):
         if isinstance(one, ssl.SSLCertVerificationError):
-            return BadToken(f"the coordinator at {url} has another secret; `weft join` there prints the right one")
+            return BadToken(
+                f"the coordinator at {url} has a different secret; `weft join` there prints the correct one"
+            )
         if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return Unreachable(
-                f"the cluster is encrypted, and {url} does not accept TLS; upgrade the coordinator, or give a proxy in "
-                "front of it an https:// address; WEFT_ENCRYPTION=off sends requests in clear text",
+                f"the cluster is encrypted, and {url} does not accept TLS; upgrade the coordinator, or give a proxy "
+                "in front of it an https:// address; WEFT_ENCRYPTION=off sends requests unencrypted",
                 url=url,
             )
     return None

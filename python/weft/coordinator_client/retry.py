@@ -66,7 +66,7 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
         timeout_s = min(left_s, REQUEST_S + call.wait_ms / 1000) + longer_s
         try:
             if timeout_s <= 0:
-                raise TimedOut(f"there was no time left for {call.route.method} {call.route.path}")
+                raise TimedOut(f"timed out before {call.route.method} {call.route.path} could be sent")
             response: Response = yield Send(as_request(call, request_id, at), timeout_s)
             return parse(call, response)
         except WeftError as error:

@@ -33,7 +33,7 @@ def existing_attachment(view: View, name: RegionName, attachment_id: AttachmentI
     attachment = view.attachments.get(attachment_id)
     if attachment is None or attachment.region_id != region.region_id:
         raise AttachmentNotFound(
-            f"region {name!r} has no open attachment {attachment_id}; it was closed, taken over or lapsed",
+            f"region {name!r} has no open attachment {attachment_id}; it was closed, taken over or expired",
             region=name,
             attachment_id=attachment_id,
         )
@@ -56,7 +56,7 @@ def decide_open_attachment(view: View, command: OpenAttachment, context: Decisio
             )
         if len(region.attachment_ids) >= ATTACHMENTS_MAX:
             raise AttachmentConflict(
-                f"region {region.name!r} has {ATTACHMENTS_MAX} attachments, the most that it can have",
+                f"region {region.name!r} has {ATTACHMENTS_MAX} attachments, the maximum",
                 region=region.name,
                 holders=[],
             )
@@ -122,14 +122,14 @@ def _close_others(view: View, region: Region, command: OpenAttachment) -> list[E
     """The events that close the attachments that an exclusive one excludes. Raises if they may not be closed."""
     if region.sealed:
         raise RegionSealed(
-            f"region {region.name!r} is sealed; attach it to read, or private to write to a copy", region=region.name
+            f"region {region.name!r} is sealed; attach it as read, or as private for copy-on-write", region=region.name
         )
     others = mapping_attachments(view, region)
     if others and not command.takeover:
         names = [attachment.holder for attachment in others]
         raise AttachmentConflict(
-            f"region {region.name!r} is attached by {', '.join(names)}; `memory.detach()` there frees it and keeps its "
-            f"writes; only if that program has ended, free it with `weft region detach {region.name}`",
+            f"region {region.name!r} is attached by {', '.join(names)}; `memory.detach()` there releases it and keeps "
+            f"its writes; only if that program has exited, release it with `weft region detach {region.name}`",
             region=region.name,
             holders=names,
         )

@@ -31,7 +31,7 @@ def decide_define_cache(view: View, command: DefineCache, context: DecisionConte
             () if is_same else (CacheDefined(name=found.name, cache_id=found.cache_id, size_bytes=command.size_bytes),)
         )
     if len(view.caches) >= CACHES_MAX:
-        raise InvalidField(f"a cluster has at most {CACHES_MAX} caches; delete one first", field="name")
+        raise InvalidField(f"a cluster can have at most {CACHES_MAX} caches; delete one first", field="name")
     cache_id = _new_id(view, command.name, context)
     return (CacheDefined(name=command.name, cache_id=cache_id, size_bytes=command.size_bytes),)
 

@@ -22,7 +22,7 @@ _TERM_GAP_MS: Final = 10_000
 def existing_cluster(view: View) -> Cluster:
     """The cluster. Raises `ClusterNotFound`."""
     if view.cluster is None:
-        raise ClusterNotFound("no cluster has been founded; POST /cluster founds one")
+        raise ClusterNotFound("no cluster exists; create one with POST /cluster")
     return view.cluster
 
 
@@ -72,7 +72,7 @@ def decide_found(view: View, command: FoundCluster, context: DecisionContext) ->
     for joining in command.nodes:
         node_id = joining.node.node_id
         if node_id in seen:
-            raise NodeExists(f"node {node_id} is named twice", node_id=node_id)
+            raise NodeExists(f"node {node_id} is listed twice", node_id=node_id)
         seen.add(node_id)
         events.extend(describe_joining(joining, context))
     return tuple(events)

@@ -125,7 +125,7 @@ def add_vote(consensus: ReceiptConsensus, vote: Vote, now_ms: int) -> ReceiptCon
     if not 1 <= vote.member <= consensus.members:
         raise _refused(vote, "foreign", f"the committee has members 1 to {consensus.members}")
     if any(vote.member == earlier.member for earlier in consensus.votes):
-        raise _refused(vote, "duplicate", "it has voted already")
+        raise _refused(vote, "duplicate", "it has already voted")
     consensus = msgspec.structs.replace(consensus, votes=(*consensus.votes, vote))
     if len(consensus.rejections) > consensus.members - consensus.threshold:
         return _move(consensus, Trigger.REJECTED, now_ms)

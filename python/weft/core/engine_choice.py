@@ -78,7 +78,7 @@ def find_candidates(
     within: Iterable[NodeId] = pools if needs.pinned is None else (needs.pinned,)
     alive = [(node_id, pool) for node_id in within if node_id not in aside for pool in pools[node_id].values()]
     if needs.model is not None and not any(needs.model in pool.models_available for _, pool in alive):
-        raise ModelNotAvailable(f"no node that takes work has the model {needs.model!r}", model=needs.model)
+        raise ModelNotAvailable(f"no schedulable node has the model {needs.model!r}", model=needs.model)
     found: list[Candidate] = []
     refused: Counter[str] = Counter()
     for node_id, pool in alive:
@@ -91,7 +91,7 @@ def find_candidates(
         found.append(Candidate(node_id, pool, pool.vram_free_bytes - taken.vram_bytes, busy))
     if not found:
         reasons = ", ".join(f"{count} {why}" for why, count in sorted(refused.items())) or _why_no_pools(within, aside)
-        raise PoolUnavailable(f"no engine pool can take this now: {reasons}", refused=dict(refused))
+        raise PoolUnavailable(f"no engine pool can accept this now: {reasons}", refused=dict(refused))
     found.sort(key=_order)
     return found
 
@@ -159,7 +159,7 @@ def _why_no_pools(within: Iterable[NodeId], aside: Mapping[NodeId, str]) -> str:
         return "no node has reported a pool"
     reasons = ", ".join(f"{node_id}: {why}" for node_id, why in away[:_NAMED_MAX])
     more = f", and {len(away) - _NAMED_MAX} more" if len(away) > _NAMED_MAX else ""
-    return f"no node with a pool takes work now ({reasons}{more})"
+    return f"no node with a pool is accepting work ({reasons}{more})"
 
 
 def _order(candidate: Candidate) -> PoolKey:

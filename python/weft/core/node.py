@@ -49,8 +49,8 @@ def existing_node(view: View, node_id: NodeId) -> Node:
     if node is not None:
         return node
     if view.cluster is None:
-        raise ClusterNotFound("no cluster has been founded; POST /cluster founds one")
-    raise NodeNotFound(f"no node {node_id} is in the cluster", node_id=node_id)
+        raise ClusterNotFound("no cluster exists; create one with POST /cluster")
+    raise NodeNotFound(f"node {node_id} is not in the cluster", node_id=node_id)
 
 
 def describe_joining(command: RegisterNode, context: DecisionContext) -> list[Event]:
@@ -64,7 +64,7 @@ def describe_joining(command: RegisterNode, context: DecisionContext) -> list[Ev
 def decide_register_node(view: View, command: RegisterNode, context: DecisionContext) -> tuple[Event, ...]:
     """Add a node through the cluster API. A node that another API has registered only adds this API's fields."""
     if view.cluster is None:
-        raise ClusterNotFound("no cluster has been founded; POST /cluster founds one")
+        raise ClusterNotFound("no cluster exists; create one with POST /cluster")
     said = command.node
     node = view.nodes.get(said.node_id)
     if node is None:
@@ -130,8 +130,8 @@ def decide_admit_beat(view: View, command: AdmitBeat, context: DecisionContext) 
     node = existing_node(view, command.node_id)
     if command.incarnation is not None and command.incarnation in node.retired:
         raise IncarnationRetired(
-            f"node {node.node_id} has been started again since this process; "
-            "stop this process, or give it a name of its own with --name",
+            f"node {node.node_id} has been restarted as another process; stop this process, or give it a unique name "
+            "with --name",
             node_id=node.node_id,
         )
     events: list[Event] = []

@@ -31,7 +31,7 @@ def decide_name_object(view: View, command: NameObject, context: DecisionContext
     found = view.names.get(command.name)
     is_same_object = found is not None and found.object_hash == command.object_hash
     if command.only_attributes and not is_same_object:
-        raise ObjectNotFound(f"{command.name!r} does not lead to this object any more", hash=command.object_hash)
+        raise ObjectNotFound(f"{command.name!r} no longer refers to this object", hash=command.object_hash)
     if found is not None and is_same_object and command.attributes in (None, found.attributes):
         return ()
     named = ObjectNamed(

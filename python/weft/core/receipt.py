@@ -74,7 +74,9 @@ def decide_request_receipt(view: View, command: RequestReceipt, context: Decisio
     if known is not None and (known.blob_hash, known.nodes) == (command.blob_hash, command.nodes):
         return ()
     if marks.requested - marks.signed >= RECEIPTS_WAITING_MAX:
-        raise Busy(f"{RECEIPTS_WAITING_MAX} receipts wait for the committee already; try again when it has signed them")
+        raise Busy(
+            f"{RECEIPTS_WAITING_MAX} receipts are already waiting for the committee; try again when it has signed them"
+        )
     claim = Claim(
         number=marks.requested + 1,
         workload_id=command.workload_id,

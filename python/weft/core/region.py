@@ -108,12 +108,12 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
         region = view.regions.get(taken)
         assert region is not None, "a name leads to a region"
         raise RegionExists(
-            f"a region {command.name!r} exists already and is {region.state}",
+            f"region {command.name!r} already exists and is {region.state}",
             region=command.name,
             state=str(region.state),
         )
     if len(view.regions) >= REGION_NAMES_MAX:
-        raise CapacityExceeded(f"the cluster keeps at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
+        raise CapacityExceeded(f"the cluster can have at most {REGION_NAMES_MAX} regions; delete some", free_bytes=0)
     chosen = _choose_lenders(view, command, context.silent | command.cut_off)
     stripes = check_room(command, chosen)
     return (
@@ -225,7 +225,7 @@ def decide_unseal_region(view: View, command: UnsealRegion, context: DecisionCon
     readers = [attachment.holder for attachment in mapping_attachments(view, region)]
     if readers:
         raise RegionInUse(
-            f"region {command.name!r} is read by {', '.join(readers)}; detach it, then unseal",
+            f"region {command.name!r} is attached for reading by {', '.join(readers)}; detach it, then unseal",
             region=command.name,
             holders=readers,
         )
@@ -239,8 +239,8 @@ def decide_delete_region(view: View, command: DeleteRegion, context: DecisionCon
         return ()
     if (mapping := mapping_attachments(view, region)) and not command.force:
         raise RegionInUse(
-            f"region {command.name!r} has {len(mapping)} open attachments; call detach() on them, which "
-            "keeps their writes, or wait until their programs end",
+            f"region {command.name!r} has {len(mapping)} open attachments; call detach() on them, which keeps their "
+            "writes, or wait until their programs exit",
             region=command.name,
             attachments=[attachment.attachment_id for attachment in mapping],
         )

@@ -109,9 +109,9 @@ def check_room(command: PlanRegion, chosen: Sequence[Room]) -> int:
     free_bytes = room_for(chosen, command.replicas) * STRIPE_BYTES
     if 1 < command.replicas > len(chosen):
         raise CapacityExceeded(
-            f"region {command.name!r} wants {command.replicas} replicas, each on a lender of its own, and the lenders "
-            f"with room number {len(chosen)}; lend memory on more machines, or ask for fewer replicas"
-            f"{_left_out(command)}",
+            f"region {command.name!r} needs {command.replicas} replicas on separate lenders, but the number of "
+            f"lenders with free capacity is {len(chosen)}; lend memory on more machines, or use fewer "
+            f"replicas{_left_out(command)}",
             wanted_bytes=command.size_bytes,
             free_bytes=free_bytes,
         )
@@ -120,8 +120,8 @@ def check_room(command: PlanRegion, chosen: Sequence[Room]) -> int:
         lenders = "1 lender" if len(chosen) == 1 else f"{len(chosen)} lenders"
         wanted, free = format_sizes(command.size_bytes, free_bytes)
         raise CapacityExceeded(
-            f"region {command.name!r} wants {wanted}{times}, and {free} are free on "
-            f"{lenders}; lend more with `weft node --lend SIZE` on any machine{_left_out(command)}",
+            f"region {command.name!r} needs {wanted}{times}, but only {free} are free on {lenders}; lend more with "
+            f"`weft node --lend SIZE` on any machine{_left_out(command)}",
             wanted_bytes=command.size_bytes,
             free_bytes=free_bytes,
         )
@@ -134,4 +134,4 @@ def _left_out(command: PlanRegion) -> str:
         return ""
     named = ", ".join(sorted(command.cut_off)[:_NAMED_MAX])
     more = f" and {len(command.cut_off) - _NAMED_MAX} more" if len(command.cut_off) > _NAMED_MAX else ""
-    return f". Other machines cannot reach {named}{more}; `weft status` says why"
+    return f". Other machines cannot reach {named}{more}; `weft status` shows why"

@@ -55,7 +55,7 @@ def _check_place(state: State, batch: Batch) -> None:
     expected = (state.publishers.get(batch.publisher) or 0) + 1
     for entry in batch.entries:
         if entry.sequence != expected:
-            raise _damaged(batch, f"holds event {entry.sequence} of {batch.publisher!r} where {expected} is due")
+            raise _damaged(batch, f"holds event {entry.sequence} of {batch.publisher!r} where {expected} was expected")
         expected += 1
 
 

@@ -157,7 +157,7 @@ def restore(snapshot: Snapshot) -> State:
     state.receipt_marks = marks_of(state)
     if state_digest(state) != snapshot.state_digest:
         raise SnapshotDamaged(
-            f"the snapshot at position {snapshot.position} does not have the digest it was made with",
+            f"the snapshot at position {snapshot.position} does not match its digest",
             position=snapshot.position,
         )
     return state
@@ -174,13 +174,13 @@ def parse_snapshot(body: bytes, position: Position) -> Snapshot:
         snapshot = _decoder.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise SnapshotDamaged(
-            f"the snapshot at position {position} cannot be read; it was probably written by a later version of Weft",
+            f"the snapshot at position {position} cannot be read; it was probably written by a newer version of Weft",
             position=position,
         ) from error
     if snapshot.format != FORMAT or snapshot.position != position:
         raise SnapshotDamaged(
-            f"the snapshot at position {position} says it is of format {snapshot.format} at {snapshot.position}; "
-            f"this version reads format {FORMAT}",
+            f"the snapshot at position {position} declares format {snapshot.format} at {snapshot.position}; this "
+            f"version reads format {FORMAT}",
             position=position,
         )
     return snapshot

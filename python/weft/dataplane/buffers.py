@@ -30,10 +30,10 @@ def memory_of(thing: Any) -> Buffer:
     try:
         is_on_gpu = hasattr(thing, "__cuda_array_interface__")
     except RuntimeError as error:  # torch refuses it for parameters, which need a gradient.
-        raise BadArgument(f"this tensor does not share its memory: {error}") from error
+        raise BadArgument(f"cannot access this tensor's memory: {error}") from error
     if is_on_gpu:
         raise NotSupported(
-            "this is GPU memory, which only transfers of an endpoint take; copy it to the host first, for example with "
+            "this is GPU memory, which only endpoint transfers accept; copy it to the host first, for example with "
             "tensor.cpu()"
         )
     if hasattr(thing, "__array_interface__") and (plain_bytes := _bytes_of(thing)) is not None:
@@ -48,8 +48,8 @@ def memory_of(thing: Any) -> Buffer:
             return lent
         if not hasattr(thing, "__dlpack__"):
             raise BadArgument(
-                f"{type(thing).__name__} has no memory for a transfer; pass a buffer (bytearray, numpy, mmap) or a "
-                "tensor in CPU memory"
+                f"{type(thing).__name__} does not expose a buffer; pass a buffer (bytearray, numpy, mmap) or a tensor "
+                "in CPU memory"
             ) from None
     return dlpack_memory(thing)
 

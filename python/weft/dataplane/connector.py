@@ -57,7 +57,9 @@ def connect_by_tcp(endpoint: Endpoint, theirs: RegisteredEndpoint, *, timeout_ms
     peer = endpoint.connect((theirs.host, theirs.port), timeout_ms=timeout_ms, plainly=True)
     if peer.name != theirs.name:
         peer.close()
-        raise Unreachable(f"{peer.name} answers where {theirs.name} is registered, at {theirs.host}:{theirs.port}")
+        raise Unreachable(
+            f"{peer.name} responded at the address registered for {theirs.name}, {theirs.host}:{theirs.port}"
+        )
     return peer
 
 

@@ -94,8 +94,8 @@ def dlpack_memory(tensor: Any) -> Buffer:
     device, _ = tensor.__dlpack_device__()
     if device not in _HOST:
         raise NotSupported(
-            f"this tensor lives on a device of DLPack type {int(device)}, which Weft cannot access; copy it to the "
-            "host first, for example with tensor.cpu()"
+            f"this tensor is on a device of DLPack type {int(device)}, which Weft cannot access; copy it to the host "
+            "first, for example with tensor.cpu()"
         )
     found = dlpack_tensor(tensor)
     if found.size_bytes == 0:
@@ -118,12 +118,14 @@ def dlpack_tensor(tensor: Any, stream: int | None = None) -> SharedTensor:
                 "pass its buffer instead, for example tensor.numpy()"
             )
         if versioned.flags & _COPIED:
-            raise BadArgument(f"{type(tensor).__name__} shares only a copy of its memory; pass its buffer instead")
+            raise BadArgument(f"{type(tensor).__name__} exports only a copy of its memory; pass its buffer instead")
         found, flags = versioned.tensor, versioned.flags
     elif _is_valid(capsule, _PLAIN):
         found, flags = _Tensor.from_address(_pointer(capsule, _PLAIN)), 0
     else:
-        raise BadArgument(f"{type(tensor).__name__}.__dlpack__ gave {type(capsule).__name__}, which is not a tensor")
+        raise BadArgument(
+            f"{type(tensor).__name__}.__dlpack__ returned {type(capsule).__name__}, which is not a tensor"
+        )
     address = (found.data or 0) + found.offset
     size_bytes = _size_bytes(found, is_padded=bool(flags & _PADDED))
     return SharedTensor(capsule=capsule, address=address, size_bytes=size_bytes, read_only=bool(flags & _READ_ONLY))
@@ -138,7 +140,7 @@ def _capsule_of(tensor: Any, stream: int | None) -> object:
             # Objects for older versions accept no such arguments, and never copy.
             return tensor.__dlpack__(**ordered)
     except (TypeError, BufferError, RuntimeError, ValueError) as error:
-        raise BadArgument(f"this tensor does not share its memory: {error}") from error
+        raise BadArgument(f"cannot access this tensor's memory: {error}") from error
 
 
 def _size_bytes(tensor: _Tensor, *, is_padded: bool) -> int:
@@ -149,10 +151,10 @@ def _size_bytes(tensor: _Tensor, *, is_padded: bool) -> int:
     # any stride.
     for index in reversed(range(tensor.dimensions)):
         if tensor.strides and shape[index] > 1 and tensor.strides[index] != elements and 0 not in shape:
-            raise BadArgument("this tensor is not contiguous; pass tensor.contiguous(), or the parts that are")
+            raise BadArgument("this tensor is not contiguous; pass tensor.contiguous(), or its contiguous parts")
         elements *= shape[index]
     element_bits = tensor.bits * tensor.lanes
     bits = int(elements * (-(-element_bits // 8) * 8 if is_padded else element_bits))
     if bits % 8:
-        raise BadArgument(f"this tensor ends within a byte: {elements} elements of {tensor.bits} bits")
+        raise BadArgument(f"this tensor is not a whole number of bytes: {elements} elements of {tensor.bits} bits")
     return bits // 8

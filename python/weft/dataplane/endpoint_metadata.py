@@ -46,10 +46,10 @@ class Metadata(Struct, frozen=True, kw_only=True):
         if data[:3] != _MAGIC:
             return cls._decode_old(data)
         if len(data) < _FIXED_BYTES or data[3] != _VERSION:
-            raise BadArgument(f"metadata of version {data[3] if len(data) > 3 else 'none'} cannot be read here")
+            raise BadArgument(f"unsupported metadata version {(data[3] if len(data) > 3 else 'none')}")
         size = {4: 4, 6: 16}.get(data[4])
         if size is None or not _FIXED_BYTES + size <= len(data) <= _FIXED_BYTES + size + DEVICE_BYTES_MAX:
-            raise BadArgument("metadata is cut short, too long, or of an address family that does not exist")
+            raise BadArgument("metadata is truncated, too long, or has an unknown address family")
         address = ipaddress.ip_address(data[_FIXED_BYTES : _FIXED_BYTES + size])
         port = int.from_bytes(data[5:7], "big")
         return cls._checked(str(address), port, data[_FIXED_BYTES + size :])

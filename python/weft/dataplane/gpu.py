@@ -80,7 +80,7 @@ class Gathering:
                 raise TimedOut(f"the GPU did not gather a block within {timeout_ms} ms; is it hung?")
             time.sleep(0)
         if self.refused:
-            raise BadArgument(f"the GPU refused {self.refused} fragments: they lie outside its memory")
+            raise BadArgument(f"the GPU rejected {self.refused} fragments: they are out of bounds")
 
 
 class GpuUnpack:
@@ -112,9 +112,9 @@ class GpuUnpack:
         if stream is None:
             return
         driver = _driver()
-        event = _check(driver.cuEventCreate(driver.CUevent_flags.CU_EVENT_DISABLE_TIMING), "making an event")
+        event = _check(driver.cuEventCreate(driver.CUevent_flags.CU_EVENT_DISABLE_TIMING), "creating an event")
         try:
-            _check(driver.cuEventRecord(event, stream), "marking the tensor's stream")
+            _check(driver.cuEventRecord(event, stream), "recording an event on the tensor's stream")
             _check(driver.cuStreamWaitEvent(self._stream.handle, event, 0), "waiting for the tensor's stream")
         finally:
             # The driver frees it after both streams have passed it.
@@ -249,7 +249,7 @@ def device_memory(target: object) -> tuple[int, int]:
         raise BadArgument("the target is not device memory; pass an object with __cuda_array_interface__")
     address, readonly = face["data"]
     if readonly:
-        raise BadArgument("the target is read-only; pass memory that can be written")
+        raise BadArgument("the target is read-only; pass writable memory")
     return int(address), contiguous_bytes(face)
 
 
@@ -259,7 +259,7 @@ def contiguous_bytes(face: dict[str, Any]) -> int:
     strides = face.get("strides") or (None,) * len(face["shape"])
     for extent, stride in zip(reversed(face["shape"]), reversed(strides), strict=True):
         if extent > 1 and stride not in (None, expected):
-            raise BadArgument("this tensor is not contiguous; pass a contiguous copy, or the parts that are")
+            raise BadArgument("this tensor is not contiguous; pass a contiguous copy, or its contiguous parts")
         expected *= extent
     return expected
 

@@ -44,7 +44,7 @@ def gpu_memory_of(thing: Any) -> GpuBuffer | None:
         try:
             face = getattr(thing, "__cuda_array_interface__", None)
         except (RuntimeError, TypeError) as error:
-            raise BadArgument(f"this tensor does not share its memory: {error}") from error
+            raise BadArgument(f"cannot access this tensor's memory: {error}") from error
         if not isinstance(face, dict):
             return None
         address, read_only = face["data"]
@@ -104,7 +104,7 @@ def _prepare(device: int) -> None:
             parts = "a kernel moves small parts"
         except NotSupported as error:
             parts = f"small parts are copied one by one: {error}"
-        direct = "GPUDirect is not used yet" if found["gpudirect"] else "its driver offers no GPUDirect"
+        direct = "GPUDirect is not used yet" if found["gpudirect"] else "its driver does not support GPUDirect"
         name = f"GPU {device} ({found['name']})"
         _prepared[device] = f"{name} exchanges data with other machines through pinned memory: {direct}; {parts}"
         _log.info("%s", _prepared[device])

@@ -121,7 +121,7 @@ def decode_request(payload: bytes) -> Request:
     try:
         request: Request = _requests.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BadFrame(f"this is not a request about an object: {error}") from error
+        raise BadFrame(f"invalid object request: {error}") from error
     return request
 
 
@@ -130,7 +130,7 @@ def decode_answer(payload: bytes) -> Held | Granted | Staged | Succeeded:
     try:
         answer: Answer = _answers.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise BadFrame(f"this is not an answer about an object: {error}") from error
+        raise BadFrame(f"invalid object response: {error}") from error
     if isinstance(answer, Refused):
         raise from_code(answer.code, answer.message)
     return answer

@@ -140,7 +140,7 @@ class Holder(Closeable):
                     whole.update(chunk)
                     sink.append(chunk)
             if whole.hexdigest() != object_hash:
-                raise self._wrong_bytes(object_hash, "sent bytes that are not the object")
+                raise self._wrong_bytes(object_hash, "sent data that does not match the object's hash")
 
     def get_chunk(self, object_hash: ObjectHash, size_bytes: int, index: int, errand: int) -> bytearray:
         """Fetch one chunk of an object. It is checked against the digest that the node stored with the object.
@@ -241,5 +241,5 @@ def retry_transfer(work: Callable[[], Kind]) -> Kind:
 
 def _expect(answer: object, kind: type[Kind]) -> Kind:
     if not isinstance(answer, kind):
-        raise BadFrame(f"the answer was {type(answer).__name__} instead of {kind.__name__}")
+        raise BadFrame(f"the response was {type(answer).__name__} instead of {kind.__name__}")
     return answer

@@ -293,7 +293,7 @@ class PeerTransports:
             return
         except WeftError as error:
             # The peer does not answer at the moment; the next `maintain` tries again.
-            _log.debug("%s could not be asked: %s", peer.name, error)
+            _log.debug("%s could not be queried: %s", peer.name, error)
             return
         connection.chosen_for, connection.trouble = (ours, theirs), None
         if before is not None and before[1] != theirs:
@@ -317,7 +317,7 @@ class PeerTransports:
             peer.switch_transport("tcp")
         except WeftError:
             now, before = f"{theirs.host}:{theirs.port}", f"{peer.address[0]}:{peer.address[1]}"
-            self._log(f"{peer.name} is registered at {now} now; the connection to {before} is given up")
+            self._log(f"{peer.name} is now registered at {now}; closing the connection to {before}")
             peer.close()
 
     def _is_current(
@@ -333,8 +333,11 @@ class PeerTransports:
         """The transport broke, or failed for the last lane. TCP is used meanwhile, which is logged once."""
         peer = connection.peer
         if connection.trouble is None:
-            connection.trouble = peer.trouble or "its last lane did not come up"
-            self._log(f"{peer.wanted} not used with {peer.name} for now, {peer.transport} is: {connection.trouble}")
+            connection.trouble = peer.trouble or "its last lane failed to connect"
+            self._log(
+                f"{peer.wanted} not used with {peer.name} for now, falling back to {peer.transport}: "
+                f"{connection.trouble}"
+            )
         if peer.retry_transport():
             connection.trouble = None
             self._log(f"{peer.name} is reached by {peer.transport} again")
@@ -344,7 +347,7 @@ def _reasons(connection: _Connection) -> tuple[str, ...]:
     wanted, used = connection.peer.wanted, connection.peer.transport
     if wanted in ("tcp", used):
         return connection.choice.reasons
-    trouble = connection.peer.trouble or connection.trouble or "its last lane did not come up"
+    trouble = connection.peer.trouble or connection.trouble or "its last lane failed to connect"
     return (*connection.choice.reasons, f"{wanted} not used with {connection.peer.name} for now: {trouble}")
 
 

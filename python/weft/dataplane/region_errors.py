@@ -9,8 +9,10 @@ from weft.model.errors import WeftError
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 _REMEDIES: Final = {
-    "extent_lost": "Save what is left with attach(salvage=True), or create the region again; replicas=2 prevents this",
-    "stale_generation": "Another program has taken the region over; detach(flush=False), then attach it again",
+    "extent_lost": (
+        "Recover the remaining data with attach(salvage=True), or create the region again; replicas=2 prevents this"
+    ),
+    "stale_generation": "Another program has taken over the region; detach(flush=False), then attach it again",
     "unreachable": "`weft status` shows which machines are down; try again when the lender is back",
     "timed_out": "`weft status` shows which machines are down; try again when the lender is back",
 }

@@ -218,8 +218,8 @@ class RegionMemory(Closeable):
         wanted_bytes = count * element.itemsize
         if wanted_bytes > self._size_bytes - offset:
             raise BadArgument(
-                f"an array of {wanted} {element} takes {wanted_bytes} bytes, and region {self._region!r} has "
-                f"{self._size_bytes - offset} from offset {offset} on"
+                f"an array of {wanted} {element} needs {wanted_bytes} bytes, and region {self._region!r} has "
+                f"{self._size_bytes - offset} after offset {offset}"
             )
         array = numpy.frombuffer(buffer, dtype=element, count=count, offset=offset).reshape(wanted)
         if self.user_mode_only:
@@ -357,7 +357,7 @@ class RegionMemory(Closeable):
             self._process_id = os.getpid()
         else:
             self._window.inherit(
-                self._region, f"the {self._mode} attachment of process {self._process_id} does not pass through fork"
+                self._region, f"the {self._mode} attachment of process {self._process_id} is not inherited across fork"
             )
 
     @property
@@ -490,8 +490,8 @@ class RegionMemory(Closeable):
     def _open_window(self) -> Window:
         if os.getpid() != self._process_id:
             raise Closed(
-                f"the mapping of region {self._region!r} belongs to process {self._process_id} and does not pass "
-                "through fork; attach the region again in this process"
+                f"the mapping of region {self._region!r} belongs to process {self._process_id} and is not inherited "
+                "across fork; attach the region again in this process"
             )
         if self._window is None:
             raise Closed(f"the mapping of region {self._region!r} is closed")

@@ -14,7 +14,7 @@ from weft.model.sizes import format_size
 
 
 class FaultStats(Struct, frozen=True, kw_only=True):
-    """Faults of one window since it was created. Times are whole microseconds from the fault's arrival to its end.
+    """Page fault statistics of one mapping. Times are whole microseconds from the fault's arrival to its end.
 
     `budget_bytes` is how much of the window may be in local memory, `resident_bytes` how much is, and `shared_bytes`
     how much is the memory of lenders on this machine. `bytes_by_lender` is what was fetched.
@@ -45,12 +45,12 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     @property
     def evicted_pages(self) -> int:
-        """Pages that were compressed or sent away to make room."""
+        """Pages that were evicted, to the compressed tier or a lender."""
         return self.counters.get("pages_evicted", 0)
 
     @property
     def plain_bytes(self) -> int:
-        """How much of the window is here without compression."""
+        """Bytes that are local and uncompressed."""
         return max(0, self.resident_bytes - self.compressed_memory_bytes)
 
     @property
@@ -60,7 +60,7 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     @property
     def compressed_faults(self) -> int:
-        """The local faults that found their page compressed, and so did not wait for a lender."""
+        """Local faults served from the compressed tier."""
         return self.counters.get("faults_compressed", 0)
 
     @property
@@ -79,8 +79,8 @@ class FaultStats(Struct, frozen=True, kw_only=True):
         compressed = f"{format_size(self.compressed_bytes)} compressed to {format_size(self.compressed_memory_bytes)}, "
         return (
             f"<FaultStats: {self.remote_faults:,} remote faults{took}, {self.local_faults:,} local; "
-            f"{format_size(self.resident_bytes)} of {format_size(self.budget_bytes)} here, "
-            f"{compressed if self.compressed_bytes else ''}{self.evicted_pages:,} pages evicted>"
+            f"{format_size(self.resident_bytes)} of {format_size(self.budget_bytes)} resident, "
+            f"{(compressed if self.compressed_bytes else '')}{self.evicted_pages:,} pages evicted>"
         )
 
     @classmethod

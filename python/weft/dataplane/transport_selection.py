@@ -119,11 +119,11 @@ def _excluded(transport: str, only: str | None) -> str | None:
 def _ipc(pair: _Pair) -> str | None:
     proximity = pair.proximity
     if not proximity.answers_here:
-        return f"{pair.ours.name} answers no neighbours"
+        return f"{pair.ours.name} does not accept same-host IPC"
     if not proximity.answers_there:
-        return f"{pair.theirs.name} answers no neighbours"
+        return f"{pair.theirs.name} does not accept same-host IPC"
     if not proximity.same_machine:
-        return f"{pair.theirs.name} runs on another machine, or in a container of its own"
+        return f"{pair.theirs.name} runs on another machine, or in a separate container"
     return None if proximity.same_user else f"{pair.theirs.name} runs as another user"
 
 

@@ -41,7 +41,7 @@ class AcknowledgedTail:
             if await journal.oldest() in range(1, noted.position + 1):
                 (held,) = await journal.read(Position(noted.position - 1), 1)
                 if held.digest != noted.digest:
-                    raise self._lost(f"has another batch at position {noted.position}", noted, tail)
+                    raise self._lost(f"has a different batch at position {noted.position}", noted, tail)
             return
         raise self._lost(f"ends at position {tail}", noted, tail)
 
@@ -75,9 +75,9 @@ class AcknowledgedTail:
     def _lost(self, what: str, noted: Tail, tail: Position) -> JournalDamaged:
         return JournalDamaged(
             f"{self._shown} {what}, but batches up to position {noted.position} were acknowledged, according to "
-            f"{self._path}. A standby that was behind may have been promoted, or an older copy restored. Bring back "
-            "the server that has them, or start when the availability layers answer, which complete the journal. To "
-            "give up what is missing: weft ledger rebuild --from journal --force",
+            f"{self._path}. A lagging standby may have been promoted, or an older copy restored. Bring back the "
+            "server that has them, or start when the availability layers are reachable, to catch up from them. To "
+            "discard the missing batches: weft ledger rebuild --from journal --force",
             path=self._shown,
             position=min(noted.position, tail + 1),
         )

@@ -52,7 +52,7 @@ def verify_run(rows: Iterable[StoredBatch], after: Position, parent: Digest | No
 def trimmed(path: str, position: int, oldest: int) -> JournalTrimmed:
     """The error for a position that was trimmed."""
     return JournalTrimmed(
-        f"{path} begins at position {oldest}; {position} was deleted after a snapshot",
+        f"{path} starts at position {oldest}; {position} was deleted after a snapshot",
         path=path,
         position=position,
         oldest=oldest,
@@ -67,7 +67,7 @@ def not_empty(path: str, position: int) -> PositionTaken:
 def damaged(path: str, position: int, what: str) -> JournalDamaged:
     """The error for a damaged batch, with its position and the remedy."""
     return JournalDamaged(
-        f"the batch at position {position} of {path} {what}; run weft ledger rebuild, or restore it from a copy",
+        f"the batch at position {position} of {path} {what}; run weft ledger rebuild, or restore it from a backup",
         path=path,
         position=position,
     )

@@ -100,7 +100,7 @@ class NatsJournal:
             connection = await connect(place.servers, JOURNAL_CONNECT_MS_MAX)
         except LoginRefusedError as error:
             raise Misconfigured(
-                f"the NATS server at {place.shown} refuses the login ({error}); check the user and the password, or "
+                f"the NATS server at {place.shown} rejected the login ({error}); check the user and the password, or "
                 "the token, in WEFT_JOURNAL",
                 variable="WEFT_JOURNAL",
             ) from error
@@ -255,7 +255,7 @@ class NatsJournal:
 
     async def _create_pulse_stream(self) -> None:
         _, pulses, _ = wanted_streams(self._names, self._place.replicas)
-        with self._failing("write a pulse to"):
+        with self._failing("write the lease to"):
             await self._context()
             await self._create_stream(pulses)
 
@@ -414,7 +414,7 @@ class NatsJournal:
             return damaged(self.path, position, "is missing")
         except _ENGINE_ERRORS as error:
             return self._failed("read", error)
-        return self._failed("read", TimeoutError(f"no replica gave position {position} in {REQUEST_MS_MAX} ms"))
+        return self._failed("read", TimeoutError(f"no replica returned position {position} within {REQUEST_MS_MAX} ms"))
 
     async def _is_there(self, position: int, name: str) -> bool:
         """Whether the message at a position has this id."""
@@ -455,8 +455,8 @@ async def _check_sync(place: JournalPlace) -> None:
         ) from error
     if always is not True:
         raise Misconfigured(
-            f"the NATS server at {place.shown} answers before it has synced, so a power cut loses "
-            "acknowledged writes; set `sync_interval: always` in its jetstream block",
+            f"the NATS server at {place.shown} acknowledges writes before fsync, so a power cut loses acknowledged "
+            "writes; set `sync_interval: always` in its jetstream block",
             variable="WEFT_JOURNAL",
         )
 
@@ -465,7 +465,7 @@ def _digest_of(headers: dict[str, str], position: int, path: str) -> bytes:
     try:
         return bytes.fromhex(headers[_DIGEST])
     except (KeyError, ValueError) as error:
-        raise damaged(path, position, "is not a batch of Weft") from error
+        raise damaged(path, position, "is not a Weft batch") from error
 
 
 def _parent_of(row: StoredBatch) -> bytes:

@@ -106,7 +106,7 @@ def largest_first(wanted: StreamConfig, limits: AccountLimits) -> Iterator[int]:
 def why_unfit(found: StreamConfig, wanted: StreamConfig) -> str | None:
     """Why an existing stream cannot be used, as the end of a sentence; None if it can."""
     if found.subjects != wanted.subjects or found.mirror is not None or found.sources:
-        return f"accepts other messages than those sent to {(wanted.subjects or [''])[0]}"
+        return f"accepts subjects other than {(wanted.subjects or [''])[0]}"
     if found.sealed or found.no_ack:
         return "accepts no more messages" if found.sealed else "does not acknowledge messages"
     if wanted.storage is not StorageType.FILE:
@@ -119,16 +119,17 @@ def why_unfit(found: StreamConfig, wanted: StreamConfig) -> str | None:
     if (found.max_msgs_per_subject or 0) > 0 and wanted.max_msgs_per_subject < 1:
         limits.append("max_msgs_per_subject")
     if limits:
-        return f"has the limit {limits[0]}, with which it would lose the log"
+        return f"has the limit {limits[0]}, which would lose the log"
     if found.storage != StorageType.FILE or found.persist_mode == PersistMode.ASYNC:
-        return "keeps its messages in memory, where it would lose the log"
+        return "uses memory storage, which would lose the log"
     if found.retention not in (None, RetentionPolicy.LIMITS):
-        return f"has the retention policy {found.retention}, with which it would lose the log"
+        return f"has the retention policy {found.retention}, which would lose the log"
     if (found.num_replicas or 1) < (wanted.num_replicas or 1):
         count = wanted.num_replicas
         return (
-            f"keeps {found.num_replicas or 1} of {count} copies; run: nats stream edit {wanted.name} --replicas {count}"
+            f"keeps {found.num_replicas or 1} of {count} replicas; run: nats stream edit {wanted.name} --replicas "
+            f"{count}"
         )
     if wanted.allow_direct and not found.allow_direct:
-        return "was made without allow_direct and cannot be read"
+        return "was created without allow_direct and cannot be read"
     return None

@@ -383,7 +383,7 @@ class PostgresJournal:
     def _tail_missing(self, position: int) -> JournalDamaged:
         return JournalDamaged(
             f"{self.path} has lost its record of where the log ends, in {self._schema}.tail; restore it from a "
-            "copy, or run weft ledger rebuild into another schema",
+            "backup, or run weft ledger rebuild into another schema",
             path=self.path,
             position=position,
         )

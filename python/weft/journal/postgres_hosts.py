@@ -83,7 +83,7 @@ async def _set_session(connection: Any, session: Mapping[str, str]) -> Any:
         raise
     if tuple(found) != tuple(session.values()):
         connection.terminate()
-        raise pooled(f"{dict(session)} was set, and the server says {list(found)}")
+        raise pooled(f"{dict(session)} was set, but the server reports {list(found)}")
     return connection
 
 
@@ -91,6 +91,6 @@ def pooled(what: str) -> Misconfigured:
     """The error for a pooler that changes the server between two requests."""
     return Misconfigured(
         f"the PostgreSQL server does not keep this session's settings and statements ({what}). A pooler such as "
-        "PgBouncer must run in session mode (pool_mode = session) for Weft's database, or be left out",
+        "PgBouncer must run in session mode (pool_mode = session) for Weft's database, or be bypassed",
         variable="WEFT_JOURNAL",
     )

@@ -132,9 +132,9 @@ class Relation(Enum):
     """How a snapshot relates to another lineage."""
 
     SAME = "they are the same log as far as both are known"
-    COUNTS = "they differ, and the snapshot's branch counts"
-    LOST = "they differ, and the other branch counts"
-    RIVAL = "they differ, and nothing shows which branch counts"
+    COUNTS = "they differ, and the snapshot's branch is authoritative"
+    LOST = "they differ, and the other branch is authoritative"
+    RIVAL = "they differ, and it is unknown which branch is authoritative"
     UNKNOWN = "they have no known position in common"
 
 

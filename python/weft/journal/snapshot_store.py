@@ -100,7 +100,7 @@ def join_pieces(opened: Sequence[Envelope]) -> Snapshot:
         if (piece := read_piece(envelope)) is None:
             raise _damaged(position, "has a piece that cannot be read")
         if envelope.kind is not Kind.SNAPSHOT or envelope.sequence != position:
-            raise _damaged(position, "is mixed with something else")
+            raise _damaged(position, "is mixed with other data")
         pieces[piece.index] = piece
     first = next(iter(pieces.values()))
     if sorted(pieces) != list(range(first.count)):
@@ -112,7 +112,7 @@ def join_pieces(opened: Sequence[Envelope]) -> Snapshot:
         raise _damaged(position, "does not match the digest in its pieces")
     snapshot = parse_snapshot(body, position)
     if any(envelope.cluster_id != snapshot.ledger.cluster_id for envelope in opened):
-        raise _damaged(position, "belongs to another cluster than its envelopes")
+        raise _damaged(position, "belongs to a different cluster than its envelopes")
     return snapshot
 
 
@@ -195,7 +195,7 @@ class SnapshotFolder:
         while start < len(content):
             end = start + _LENGTH.size
             if end > len(content) or (end := end + _LENGTH.unpack_from(content, start)[0]) > len(content):
-                raise _damaged(position, "was cut off")
+                raise _damaged(position, "is truncated")
             envelopes.append(content[start + _LENGTH.size : end])
             start = end
         return envelopes

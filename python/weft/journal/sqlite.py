@@ -182,20 +182,20 @@ class SqliteJournal:
             return
         if held.position < noted.position and was_cut_by_copying(self.path, path):
             _log.warning(
-                "%s was copied while it was written: it ends at position %d, and the original went on to %d",
+                "%s was copied while being written: it ends at position %d, and the original continued to %d",
                 *(self.path, held.position, noted.position),
             )
             return
         what = (
             f"ends at position {held.position}"
             if held.position < noted.position
-            else f"has another batch at position {noted.position}"
+            else f"has a different batch at position {noted.position}"
         )
         raise JournalDamaged(
             f"{self.path} {what}, but batches up to position {noted.position} were acknowledged, according to "
-            f"{path.name}: the journal is damaged at its end, an older copy, or lost. If layers are configured, they "
-            "have the rest: weft ledger rebuild --from layers. Without layers, repair what this disk still has: weft "
-            "ledger rebuild --from journal",
+            f"{path.name}: the journal is truncated, an older copy, or lost. If layers are configured, they have the "
+            "rest: weft ledger rebuild --from layers. Without layers, repair what this disk still has: weft ledger "
+            "rebuild --from journal",
             path=str(self.path),
             position=min(held.position + 1, noted.position),
         )
@@ -248,7 +248,7 @@ class SqliteJournal:
             tail, tail_digest = self._tail()
         except sqlite3.Error as error:
             raise JournalDamaged(
-                f"{path} cannot be read after position {after}: {error}; restore it from a copy",
+                f"{path} cannot be read after position {after}: {error}; restore it from a backup",
                 path=path,
                 position=after + 1,
             ) from error
@@ -271,7 +271,7 @@ class SqliteJournal:
             (is_busy, _, _) = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
         if is_busy:
             raise JournalFailed(
-                f"cannot complete {self.path}, because another program is reading it; end that program and try again",
+                f"cannot complete {self.path}, because another program is reading it; stop that program and try again",
                 path=str(self.path),
             )
 

@@ -93,7 +93,7 @@ def unseal(body: bytes, position: Position, digest: Digest | None = None) -> Sea
             position=position,
         )
     if batch.position != position:
-        raise JournalDamaged(f"the batch at position {position} says it is at {batch.position}", position=position)
+        raise JournalDamaged(f"the batch at position {position} declares position {batch.position}", position=position)
     return SealedBatch(batch=batch, body=body, digest=log_digest(body) if digest is None else digest)
 
 
@@ -120,7 +120,7 @@ def _later_version(body: bytes, position: Position) -> LaterVersion | None:
 
 def _written_later(position: Position, what: str) -> LaterVersion:
     return LaterVersion(
-        f"the batch at position {position} was written by a later version of Weft, and this one does not know {what}. "
-        "The log is undamaged: install that version again",
+        f"the batch at position {position} was written by a newer version of Weft, and this one does not know {what}. "
+        "The log is undamaged: reinstall that version",
         position=position,
     )

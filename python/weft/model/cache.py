@@ -43,8 +43,8 @@ class CacheRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 class CacheCounts(msgspec.Struct, frozen=True):
     """What lenders hold of a cache, and what has happened to it since each of them started.
 
-    `hits` and `misses` count the keys that were looked up or read. `oldest_ms` is how long the next block to leave has
-    been unused; if blocks are wanted again later than that, the cache is too small.
+    `hits` and `misses` count the keys that were looked up or read. `oldest_ms` is how long the next block to be evicted
+    has been idle; if blocks are wanted again later than that, the cache is too small.
     """
 
     blocks: int = 0

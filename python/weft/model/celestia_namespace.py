@@ -24,16 +24,16 @@ def parse_namespace(text: str, field: str = "namespace") -> Namespace:
     except ValueError:
         raw = b""
     if len(raw) != NAMESPACE_BYTES or len(text) != 2 * NAMESPACE_BYTES:
-        raise InvalidField(f"{field} is {2 * NAMESPACE_BYTES} hex digits", field=field)
+        raise InvalidField(f"{field} must be {2 * NAMESPACE_BYTES} hex digits", field=field)
     prefix_bytes = NAMESPACE_BYTES - CHOSEN_BYTES
     if raw[:prefix_bytes] != bytes(prefix_bytes):
         raise InvalidField(
-            f"{field} is {2 * prefix_bytes} zeros (the version and the padding) and {2 * CHOSEN_BYTES} digits of your "
-            "own: Celestia knows no other version",
+            f"{field} must be {2 * prefix_bytes} zeros (version and padding) followed by {2 * CHOSEN_BYTES} digits of "
+            "your choice: Celestia supports no other version",
             field=field,
         )
     if raw <= _RESERVED_MAX:
-        raise InvalidField(f"{field} is one of those Celestia keeps for itself, up to 00…ff", field=field)
+        raise InvalidField(f"{field} is in Celestia's reserved range, up to 00…ff", field=field)
     return Namespace(raw)
 
 

@@ -67,9 +67,9 @@ def parse_gid(text: str) -> bytes:
     try:
         address = ipaddress.IPv6Address(text)
     except ValueError as error:
-        raise InvalidField("rdma_gid: a gid is an IPv6 address or 32 hex digits", field="rdma_gid") from error
+        raise InvalidField("rdma_gid: must be an IPv6 address or 32 hex digits", field="rdma_gid") from error
     if address.scope_id is not None:
-        raise InvalidField("rdma_gid: a gid has no zone; leave out what follows the percent sign", field="rdma_gid")
+        raise InvalidField("rdma_gid: must not have a zone; remove the % suffix", field="rdma_gid")
     return address.packed
 
 

@@ -49,7 +49,7 @@ class TermOpened(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
 
 
 class ClusterFounded(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
-    """The cluster was founded. Its first nodes follow as separate events."""
+    """The cluster was created. Its first nodes follow as separate events."""
 
     name: str
     at_ms: int
@@ -109,13 +109,13 @@ class NodeIncarnated(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fal
 
 
 class NodeLost(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
-    """A node has been silent for too long and is offline. It may still hold its extents."""
+    """A node has been unresponsive for too long and is offline. It may still hold its extents."""
 
     node_id: NodeId
 
 
 class NodeReturned(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
-    """An offline node was heard again, with the same incarnation."""
+    """An offline node sent a heartbeat again, with the same incarnation."""
 
     node_id: NodeId
 
@@ -307,7 +307,7 @@ class ReceiptsSigned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class ObjectNamed(msgspec.Struct, frozen=True, kw_only=True, tag=True, omit_defaults=True):
-    """A name leads to this object from now on, in place of the one that had it."""
+    """A name refers to this object from now on, in place of the one that had it."""
 
     name: ObjectName
     object_hash: ObjectHash

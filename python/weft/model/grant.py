@@ -83,14 +83,14 @@ def verify(sealed: bytes, key: bytes, now_ms: int) -> Grant:
         raise GrantForged("the grant is too short")
     body, seal = sealed[:-SEAL_BYTES], sealed[-SEAL_BYTES:]
     if not hmac.compare_digest(hmac.digest(key, body, hashlib.sha256), seal):
-        raise GrantForged("the grant does not carry this cluster's seal")
+        raise GrantForged("the grant is not signed by this cluster")
     magic, mode, rights, zero, cluster_id, generation, expires_at_ms, region_length, holder_length = _HEAD.unpack_from(
         body
     )
     region_end = _HEAD.size + region_length
     shape_holds = magic == MAGIC and zero == 0 and mode in _MODE_OF and len(body) == region_end + holder_length
     if not shape_holds or len(cluster_id) != CLUSTER_ID_BYTES:
-        raise GrantForged("the grant's seal is right, but this version does not know its format")
+        raise GrantForged("the grant's signature is valid, but this version does not support its format")
     if now_ms >= expires_at_ms:
         raise GrantExpired("the grant has expired; renew the attachment", expires_at_ms=expires_at_ms)
     return Grant(

@@ -45,10 +45,10 @@ def parse_node_id(value: str | int, field: str = "node_id") -> NodeId:
     """Parse a node id. The integer n is the id "n", so that 0 in a body and "0" in a path are the same node."""
     if isinstance(value, int):
         if not 0 <= value <= INTEGER_ID_MAX:
-            raise InvalidField("a node id written as a number lies in 0 to 2^63 - 1", field=field)
+            raise InvalidField("a numeric node id must be 0 to 2^63 - 1", field=field)
         return NodeId(str(value))
     if _NODE_ID.fullmatch(value) is None:
-        raise InvalidField("a node id is 1 to 256 letters, digits, dots, dashes or underscores", field=field)
+        raise InvalidField("a node id must be 1 to 256 letters, digits, dots, dashes or underscores", field=field)
     refuse_dot_segment(value, field)
     return NodeId(value)
 
@@ -69,14 +69,14 @@ def spell_node_id(node_id: NodeId) -> str | int:
 def parse_attachment_id(value: str) -> AttachmentId:
     """Parse an attachment id."""
     if _ATTACHMENT_ID.fullmatch(value) is None:
-        raise InvalidField("an attachment id is 'a' and 16 lower-case hex digits", field="attachment_id")
+        raise InvalidField("an attachment id must be 'a' and 16 lower-case hex digits", field="attachment_id")
     return AttachmentId(value)
 
 
 def parse_placement_id(value: str) -> PlacementId:
     """Parse a placement id."""
     if _PLACEMENT_ID.fullmatch(value) is None:
-        raise InvalidField("a placement id is 'p' and 16 lower-case hex digits", field="placement_id")
+        raise InvalidField("a placement id must be 'p' and 16 lower-case hex digits", field="placement_id")
     return PlacementId(value)
 
 
@@ -84,7 +84,8 @@ def parse_request_id(value: str) -> RequestId:
     """Parse the id that a caller gave to a request, by which a repeat is recognised."""
     if _REQUEST_ID.fullmatch(value) is None:
         raise InvalidField(
-            "a request id is 1 to 128 letters, digits, dots, dashes, colons or underscores", field="Weft-Request-Id"
+            "a request id must be 1 to 128 letters, digits, dots, dashes, colons or underscores",
+            field="Weft-Request-Id",
         )
     return RequestId(value)
 
@@ -92,7 +93,7 @@ def parse_request_id(value: str) -> RequestId:
 def parse_incarnation(value: str) -> Incarnation:
     """Parse the id of one run of a node's process. Zero is refused, because it means "none yet" on the wire."""
     if _INCARNATION.fullmatch(value) is None or (number := int(value, 16)) == 0:
-        raise InvalidField("an incarnation is 16 lower-case hex digits, not all zero", field="incarnation")
+        raise InvalidField("an incarnation must be 16 lower-case hex digits, not all zero", field="incarnation")
     return Incarnation(number)
 
 
@@ -120,7 +121,7 @@ def parse_region_name(value: str, field: str = "name", noun: str = "region") -> 
     """Parse the name of a region, or of what has names of the same form."""
     if _REGION_NAME.fullmatch(value) is None:
         raise InvalidField(
-            f"a {noun} name is 1 to 128 letters, digits, dots, dashes or underscores, with slashes between parts",
+            f"a {noun} name must be 1 to 128 letters, digits, dots, dashes or underscores, with slashes between parts",
             field=field,
         )
     return RegionName(value)

@@ -71,7 +71,8 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
         return _parse_postgres(parts, variable)
     kind = parts.scheme or parts.path
     raise Misconfigured(
-        f"{variable} is memory, sqlite, nats://host:4222 or postgres://host/database, not {kind!r}", variable=variable
+        f"{variable} must be memory, sqlite, nats://host:4222 or postgres://host/database, not {kind!r}",
+        variable=variable,
     )
 
 
@@ -83,7 +84,7 @@ def _parse_nats(parts: SplitResult, variable: str) -> JournalPlace:
     query = _read_query(parts, ("replicas", "monitor"), variable)
     replicas = query.get("replicas", "1")
     if replicas not in ("1", "3", "5"):
-        raise Misconfigured(f"{variable}: replicas is 1, 3 or 5, not {replicas!r}", variable=variable)
+        raise Misconfigured(f"{variable}: replicas must be 1, 3 or 5, not {replicas!r}", variable=variable)
     monitor = query.get("monitor", "")
     return JournalPlace(
         kind=JournalKind.NATS,
@@ -99,7 +100,7 @@ def _parse_postgres(parts: SplitResult, variable: str) -> JournalPlace:
     login, at, host = parts.netloc.rpartition("@")
     hosts = [one.strip() for one in host.split(",")]
     if not all(hosts) or not parts.path.strip("/"):
-        raise Misconfigured(f"{variable} is postgres://host/database, with both named", variable=variable)
+        raise Misconfigured(f"{variable} must be postgres://host/database, with both parts", variable=variable)
     fields = dict(parse_qsl(parts.query))
     name = _read_name(fields.pop("schema", "weft"), variable)
     servers = tuple(urlunsplit(("postgresql", f"{login}{at}{one}", parts.path, urlencode(fields), "")) for one in hosts)
@@ -110,7 +111,7 @@ def _read_query(parts: SplitResult, known: tuple[str, ...], variable: str) -> di
     fields = dict(parse_qsl(parts.query))
     if unknown := sorted(set(fields) - set(known)):
         raise Misconfigured(
-            f"{variable} has an unknown parameter {unknown[0]}; it may have {', '.join(known)}", variable=variable
+            f"{variable} has an unknown parameter {unknown[0]}; allowed: {', '.join(known)}", variable=variable
         )
     return fields
 
@@ -118,7 +119,7 @@ def _read_query(parts: SplitResult, known: tuple[str, ...], variable: str) -> di
 def _read_name(name: str, variable: str) -> str:
     if not _NAME.fullmatch(name):
         raise Misconfigured(
-            f"{variable}: a journal's name is a letter and then letters, digits and underscores, not {name!r}",
+            f"{variable}: a journal's name must be a letter followed by letters, digits and underscores, not {name!r}",
             variable=variable,
         )
     return name

@@ -53,7 +53,7 @@ def parse_object_hash(value: str) -> ObjectHash:
     """Parse the name of an object. 64 hexadecimal digits are converted to lower case."""
     if _OBJECT_HASH.fullmatch(value) is None:
         raise InvalidField(
-            "an object's hash is 1 to 128 letters, digits, dots, dashes, colons or underscores", field="hash"
+            "an object's hash must be 1 to 128 letters, digits, dots, dashes, colons or underscores", field="hash"
         )
     return ObjectHash(value.lower()) if _CONTENT_HASH.fullmatch(value) else ObjectHash(value)
 

@@ -53,10 +53,10 @@ def parse_object_name(value: str) -> ObjectName:
         or any(step in ("", ".", "..") for step in steps)
     ):
         raise InvalidField(
-            f"a name is a path of at most {NAME_BYTES_MAX} bytes, such as data/train.parquet, without a slash at "
-            "either end, empty steps or unprintable letters",
+            f"a name must be a path of at most {NAME_BYTES_MAX} bytes, such as data/train.parquet, with no leading or "
+            "trailing slash, empty components or unprintable characters",
             field="name",
         )
     if is_content_hash(ObjectHash(value)):
-        raise InvalidField("a name may not be 64 hex digits, because these are an object's hash", field="name")
+        raise InvalidField("a name cannot be 64 hex digits, which would be read as an object hash", field="name")
     return ObjectName(value)

@@ -55,7 +55,7 @@ class SignedReceipt(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class OptimisticReceipt(msgspec.Struct, frozen=True, kw_only=True):
-    """One coordinator's word that a receipt will come. It can be challenged until `ends_at_ms`."""
+    """One coordinator's promise of a receipt. It can be challenged until `ends_at_ms`."""
 
     format: Literal["weft optimistic receipt/1"] = "weft optimistic receipt/1"
     log_id: str

@@ -168,7 +168,7 @@ def locate(layout: Layout, offset: int) -> tuple[Extent, int]:
     stripe, rest = divmod(offset, STRIPE_BYTES)
     which = bisect_right(layout.bands, stripe, key=_first_stripe) - 1
     if which < 0 or stripe >= layout.bands[which].first_stripe + layout.bands[which].stripes:
-        raise IndexError(f"offset {offset} lies outside the region")
+        raise IndexError(f"offset {offset} is outside the region")
     band = layout.bands[which]
     turn, lane = divmod(stripe - band.first_stripe, len(band.extents))
     return band.extents[lane], turn * STRIPE_BYTES + rest

@@ -5,14 +5,18 @@ from collections.abc import Mapping
 from typing import Final
 
 _REMEDIES: Final[Mapping[int | None, str]] = {
-    errno.ENOSPC: "free some room on that disk",
-    errno.EDQUOT: "raise this user's quota on that disk or free some room",
-    errno.EROFS: "that disk is read-only, and the system log says why; make it writable, then start this process again",
-    errno.EACCES: "let this process's user write there (pods: fsGroup), or choose another place with WEFT_DATA_DIR",
-    errno.EPERM: "let this process's user write there (pods: fsGroup), or choose another place with WEFT_DATA_DIR",
+    errno.ENOSPC: "free some space on that disk",
+    errno.EDQUOT: "raise this user's quota on that disk or free some space",
+    errno.EROFS: "that disk is read-only (see the system log); make it writable, then restart this process",
+    errno.EACCES: (
+        "give this process's user write permission (pods: fsGroup), or set WEFT_DATA_DIR to another directory"
+    ),
+    errno.EPERM: "give this process's user write permission (pods: fsGroup), or set WEFT_DATA_DIR to another directory",
     errno.EMFILE: "this process has reached its limit on open files; raise it (`ulimit -n`), or close some",
-    errno.ENFILE: "this machine has reached its limit on open files; raise fs.file-max, or end a process that has many",
-    errno.EIO: "that disk fails, and the system log says how; move the directory to another disk before it is lost",
+    errno.ENFILE: (
+        "this machine has reached its limit on open files; raise fs.file-max, or stop a process that has many"
+    ),
+    errno.EIO: "that disk is failing (see the system log); move the directory to another disk before it is lost",
 }
 
 _PASSING: Final = (errno.ENOSPC, errno.EDQUOT)
@@ -28,7 +32,7 @@ def with_remedy(sentence: str, number: int | None, *, ends: bool = False) -> str
     """Append the advice for a system error to a sentence. `ends` says that the process does not go on after it."""
     advice = remedy(number)
     if number in _PASSING:
-        advice += ", then try again" if ends else ", and Weft goes on by itself"
+        advice += ", then try again" if ends else ", and Weft resumes automatically"
     return f"{sentence}; {advice}" if advice else sentence
 
 

@@ -33,7 +33,7 @@ def parse_size(size: "SupportsIndex | float | str") -> int:
         if isinstance(size, bool) or count != size:
             raise _no_size(size)
         if count < 0:
-            raise BadArgument(f"a size of {count} bytes is negative; give bytes or a text such as 64GiB")
+            raise BadArgument(f"a size of {count} bytes is negative; pass bytes or a string such as 64GiB")
         if count > _SIZE_BYTES_MAX:
             raise _too_large(size)
         return count
@@ -52,11 +52,11 @@ def parse_size(size: "SupportsIndex | float | str") -> int:
 
 
 def _too_large(size: object) -> BadArgument:
-    return BadArgument(f"{size!r} is more memory than there is; write a number and a unit, such as 64GiB or 1.5TiB")
+    return BadArgument(f"{size!r} is too large; use a number and a unit, such as 64GiB or 1.5TiB")
 
 
 def _no_size(size: object) -> BadArgument:
-    return BadArgument(f"{size!r} is not a size; write a number and a unit, such as 64GiB, 1.5TiB or 500MB")
+    return BadArgument(f"{size!r} is not a size; use a number and a unit, such as 64GiB, 1.5TiB or 500MB")
 
 
 def format_size(size_bytes: int) -> str:

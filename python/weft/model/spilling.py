@@ -4,7 +4,7 @@ from typing import Final
 
 OBSTACLES: Final = {
     "full": "its disk has less than 1 GiB free; free some space, or set WEFT_DATA_DIR to another disk",
-    "failed": "its disk fails to write; check `dmesg` there, or set WEFT_DATA_DIR to another disk",
+    "failed": "its disk has write errors; check `dmesg` there, or set WEFT_DATA_DIR to another disk",
     "unsuitable": "its data directory is read-only, in memory, on NFS or on ZFS; set WEFT_DATA_DIR to another disk",
     "pinned": "an RDMA device pins the memory; lend less, or set WEFT_RDMA=off",
 }

@@ -24,4 +24,4 @@ def decode_text(data: bytes) -> str:
     try:
         return data.decode(encoding).removeprefix("\ufeff")
     except UnicodeDecodeError as error:
-        raise ValueError(f"it is not text in {encoding}; save it as UTF-8") from error
+        raise ValueError(f"it is not valid {encoding}; save it as UTF-8") from error

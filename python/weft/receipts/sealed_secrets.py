@@ -26,7 +26,7 @@ def open_secret(cluster_secret: bytes, name: str, sealed: bytes) -> bytes:
         return crypto_secretbox_open(sealed[NONCE_BYTES:], sealed[:NONCE_BYTES], _key(cluster_secret, name))
     except (CryptoError, ValueError) as error:
         raise Misconfigured(
-            f"the stored secret {name!r} does not open: WEFT_SECRET has changed, or the file is damaged; restore the "
+            f"cannot decrypt the stored secret {name!r}: WEFT_SECRET has changed, or the file is damaged; restore the "
             "secret, or remove the folder `committee` and form a new committee",
             variable="WEFT_SECRET",
         ) from error

@@ -81,7 +81,8 @@ def verify(public: PublicKey, domain: Domain, message: bytes, signature: bytes) 
         else:
             return
     raise BadSignature(
-        f"the signature is not one of {public.hex()} as {domain} over this message", public_key=public.hex()
+        f"the signature of this message is not valid for key {public.hex()} and domain {domain}",
+        public_key=public.hex(),
     )
 
 

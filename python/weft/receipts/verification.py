@@ -72,7 +72,7 @@ def _verify(receipt: SignedReceipt, group_key: str | None) -> None:
         raise BadReceipt(f"the receipt does not contain the committee of epoch {receipt.epoch}", check="epoch")
     root = root_of_path(claim.encode(receipt.epoch), receipt.number - receipt.first, receipt.count, path)
     if root is None:
-        raise BadReceipt("the path does not lead from this receipt's number to the signed root", check="path")
+        raise BadReceipt("the Merkle path does not lead from this receipt's number to the signed root", check="path")
     committee = committees[0]
     check_signers(committee, receipt.signers)
     statement = Statement(
@@ -111,7 +111,7 @@ def check_signature(committee: Committee, statement: Statement, signers: Sequenc
             pass
         else:
             return
-    raise BadReceipt("the signature is not the committee's over this receipt", check="signature")
+    raise BadReceipt("the committee's signature of this receipt is invalid", check="signature")
 
 
 def handover_statement(old: Committee, new: Committee) -> Statement:
@@ -150,8 +150,8 @@ def _check_succession(committees: Sequence[Committee], group_key: str) -> None:
         check_handover(old, new)
     if committees[-1].group_key.hex() != group_key:
         raise BadReceipt(
-            f"the receipt is signed under {committees[0].group_key.hex()}, and no hand-over leads there from "
-            f"{group_key}",
+            f"the receipt is signed with {committees[0].group_key.hex()}, and no chain of handovers leads to that key "
+            f"from {group_key}",
             check="group_key",
         )
 

@@ -68,13 +68,13 @@ class HttpxHttp:
                         size_bytes += len(part)
                         if size_bytes > answer_bytes_max:
                             raise Disconnected(
-                                f"{url} answered {method} with more than {answer_bytes_max} bytes", url=url
+                                f"{url} responded to {method} with more than {answer_bytes_max} bytes", url=url
                             )
                         parts.append(part)
                     lower = {name.lower(): value for name, value in got.headers.items()}
                     return Answer(got.status_code, MappingProxyType(lower), b"".join(parts))
         except TimeoutError as error:
-            raise TimedOut(f"{url} did not answer {method} in {timeout_s:g} s", url=url) from error
+            raise TimedOut(f"{url} did not respond to {method} within {timeout_s:g} s", url=url) from error
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise _failure(error, method, url, timeout_s) from error
 
@@ -113,8 +113,8 @@ def _failure(error: "httpx.HTTPError | httpx.InvalidURL", method: str, url: str,
         return Unreachable(refused, url=url)
     match error:
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout() | httpx.InvalidURL():
-            return Unreachable(f"no server answers at {url}", url=url)
+            return Unreachable(f"cannot reach a server at {url}", url=url)
         case httpx.TimeoutException():
-            return TimedOut(f"{url} did not answer {method} in {timeout_s:g} s", url=url)
+            return TimedOut(f"{url} did not respond to {method} within {timeout_s:g} s", url=url)
         case _:
-            return Disconnected(f"the connection to {url} ended during {method}", url=url)
+            return Disconnected(f"the connection to {url} closed during {method}", url=url)

@@ -18,8 +18,8 @@ def refused_certificate(error: BaseException, url: str) -> str | None:
     for one in causes_of(error):
         if isinstance(one, ssl.SSLCertVerificationError):
             return (
-                f"the certificate of {url} is refused: {one.verify_message}; if a private authority signed it, set "
-                "SSL_CERT_FILE to that authority's certificate"
+                f"the certificate of {url} was rejected: {one.verify_message}; if a private CA signed it, set "
+                "SSL_CERT_FILE to the CA's certificate"
             )
     return None
 

@@ -115,7 +115,7 @@ class _Application:
         self._encode = msgspec.json.Encoder().encode
         self._under_way_count = 0
         self._requests = service.metrics.counter(
-            "weft_http_requests_total", "Requests answered, by operation and status.", ("operation", "status")
+            "weft_http_requests_total", "Requests served, by operation and status.", ("operation", "status")
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -214,14 +214,14 @@ class _Application:
     def _log_bug(self, error: Exception, request_id: RequestId, correlation_id: str, operation: str) -> Internal:
         """Log an unexpected error. Returns what the caller learns of it."""
         self._log.error(
-            "a bug stopped a request",
+            "internal error in a request",
             error,
             request_id=request_id,
             correlation_id=correlation_id,
             operation=operation,
         )
         return Internal(
-            "a bug in the coordinator stopped this request; its log has the details under the request id",
+            "internal error in the coordinator; its log has the details under the request id",
             request_id=request_id,
         )
 
@@ -230,7 +230,7 @@ class _Application:
         if bound.route.always_has_room:
             return await bound.handler(call)
         if self._under_way_count >= REQUESTS_MAX:
-            raise Unavailable(f"{self._under_way_count} requests are running already; try again", reason="busy")
+            raise Unavailable(f"{self._under_way_count} requests are already in progress; try again", reason="busy")
         self._under_way_count += 1
         try:
             return await bound.handler(call)
@@ -266,7 +266,7 @@ class _Application:
             outcomes = await asyncio.gather(pouring, leaving, return_exceptions=True)
         error = outcomes[0]
         if isinstance(error, Exception) and not isinstance(error, WeftError | TimeoutError):
-            self._log.error("a bug stopped a stream", error, request_id=request_id)
+            self._log.error("internal error in a stream", error, request_id=request_id)
 
 
 async def _send_parts(stream: Stream, send: Send) -> None:
@@ -306,7 +306,7 @@ def _check_media(media: bytes) -> None:
     kind = media.partition(b";")[0].strip().lower()
     if kind != JSON and not kind.endswith(b"+json"):
         named = kind.decode("latin-1")
-        raise UnsupportedMedia(f"a body is application/json here, not {named}", media_type=named)
+        raise UnsupportedMedia(f"the body must be application/json, not {named}", media_type=named)
 
 
 def _error_headers(error: WeftError) -> tuple[tuple[bytes, bytes], ...]:

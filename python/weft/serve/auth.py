@@ -76,8 +76,8 @@ class Gate:
         matches = sum(hmac.compare_digest(digest, known) for known in self._digests)
         if not matches:
             raise BadToken(
-                "the token is not one this coordinator accepts; if it comes from WEFT_SECRET, both machines must have "
-                "the same one, quotes included",
+                "invalid token; if it is derived from WEFT_SECRET, both machines must have the same secret, quotes "
+                "included",
                 number=BAD_TOKEN_NUMBER,
             )
         return _fingerprint(digest)

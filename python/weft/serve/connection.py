@@ -280,4 +280,4 @@ class Connection(HttpToolsProtocol):
 
 
 def _too_large() -> HeadTooLarge:
-    return HeadTooLarge(f"a request's head has at most {HEAD_BYTES_MAX} bytes", limit_bytes=HEAD_BYTES_MAX)
+    return HeadTooLarge(f"the request headers exceed {HEAD_BYTES_MAX} bytes", limit_bytes=HEAD_BYTES_MAX)

@@ -56,15 +56,15 @@ class CrossOriginGuard:
             if is_foreign:
                 page = "another site" if origin is None else origin.decode("latin-1")
                 raise CrossOrigin(
-                    f"a web page of {page} may not send requests here without a token; set WEFT_TOKENS for this "
-                    "server, and have the page send one",
+                    f"cross-origin requests from {page} require a token; set WEFT_TOKENS for this server, and have "
+                    "the page send one",
                     origin=page,
                 )
         if media is not None and method not in _READING:
             kind = media.partition(b";")[0].strip().lower()
             if kind in _SIMPLE_MEDIA or (kind == _FORM and (origin is not None or site is not None)):
                 named = kind.decode("latin-1")
-                raise UnsupportedMedia(f"a body is application/json here, not {named}", media_type=named)
+                raise UnsupportedMedia(f"the body must be application/json, not {named}", media_type=named)
 
     def _check_host(self, host: bytes) -> None:
         name = _name_of(host.decode("latin-1"))

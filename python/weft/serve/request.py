@@ -133,10 +133,10 @@ async def _read_all(receive: Receive, limit_bytes: int) -> bytes:
     while True:
         message = await receive()
         if message["type"] == "http.disconnect":
-            raise Disconnected("the caller left before the request was complete")
+            raise Disconnected("the client disconnected before the request was complete")
         part: bytes = message.get("body", b"")
         if len(body) + len(part) > limit_bytes:
-            raise BodyTooLarge(f"a request body has at most {limit_bytes} bytes", limit_bytes=limit_bytes)
+            raise BodyTooLarge(f"the request body exceeds {limit_bytes} bytes", limit_bytes=limit_bytes)
         body = body + part if body else part
         if not message.get("more_body"):
             return body
@@ -183,7 +183,7 @@ def take_at_least(fields: dict[str, str]) -> int | None:
     if text is None:
         return None
     if not text.isascii() or not text.isdigit() or int(text) > COUNT_MAX:
-        raise InvalidField(f"{AT_LEAST} is a position in the log", field=AT_LEAST)
+        raise InvalidField(f"{AT_LEAST} must be a log position", field=AT_LEAST)
     return int(text)
 
 

@@ -101,7 +101,7 @@ impl Coordinator {
             None => variables::coordinator_url()?,
         };
         if !url.starts_with("http://") && !url.starts_with("https://") {
-            return Err(format!("a coordinator's URL begins with http:// or https://, not {url:?}"));
+            return Err(format!("the coordinator URL must start with http:// or https://, not {url:?}"));
         }
         let tokens = variables::text_of("WEFT_TOKENS")?;
         let token = match tokens.split(',').map(str::trim).find(|token| !token.is_empty()) {
@@ -191,7 +191,7 @@ impl Coordinator {
     fn get<T: for<'a> Deserialize<'a>>(&self, path: &str) -> Result<T, String> {
         let url = format!("{}{path}", self.url);
         let mut answer = self.accepted(self.send(Request::get(&url), Vec::new(), REQUEST))?;
-        answer.body_mut().read_json().map_err(|error| format!("{url} is not a Weft coordinator's answer: {error}"))
+        answer.body_mut().read_json().map_err(|error| format!("{url} did not respond like a Weft coordinator: {error}"))
     }
 
     fn post(&self, path: &str, body: &impl Serialize, deadline: Duration) -> Result<Response<Body>, ureq::Error> {
@@ -234,20 +234,18 @@ impl Coordinator {
             let is_refused = self.encryption.is_required() && error.to_string().contains("invalid peer certificate");
             if is_refused && self.url.starts_with("http://") {
                 return format!(
-                    "the coordinator at {} has another secret; `weft join` there prints the right one",
+                    "the coordinator at {} has a different secret; `weft join` there prints the correct one",
                     self.url
                 );
             }
-            format!("no coordinator answers at {}: {error}", self.url)
+            format!("cannot reach the coordinator at {}: {error}", self.url)
         })?;
         if answer.status().is_success() {
             return Ok(answer);
         }
         match answer.body_mut().read_json::<Refusal>() {
             Ok(refusal) => Err(refusal.error),
-            Err(_) => {
-                Err(format!("{} answered with status {}; is that a Weft coordinator?", self.url, answer.status()))
-            }
+            Err(_) => Err(format!("{} returned status {}; is that a Weft coordinator?", self.url, answer.status())),
         }
     }
 }

@@ -49,7 +49,7 @@ pub fn last_error() -> *const c_char {
 }
 
 pub fn random() -> Result<u64, String> {
-    weft_sys::random::number().map(|number| number | 1).map_err(|error| format!("no randomness: {error}"))
+    weft_sys::random::number().map(|number| number | 1).map_err(|error| format!("cannot get random bytes: {error}"))
 }
 
 impl Settings {
@@ -123,11 +123,11 @@ impl Engine {
     pub fn advertise(&self, mr: u64, address: u64, size: u64) -> Result<Item, Failure> {
         let base = self.endpoint.memory().span(mr)?.base() as u64;
         let offset =
-            address.checked_sub(base).ok_or_else(|| Failure::argument("the range begins before its memory"))?;
+            address.checked_sub(base).ok_or_else(|| Failure::argument("the range starts before its memory"))?;
         let advert = self.endpoint.advertise(mr, offset, size, true, ADVERT_LASTS)?;
         // The engine reports when the right expires only in the grant.
         let ends = Grant::claimed_end(&advert.grant).unwrap_or(0);
-        Item::of(&advert, address, ends).ok_or_else(|| Failure::argument("an item names less than four gigabytes"))
+        Item::of(&advert, address, ends).ok_or_else(|| Failure::argument("an item must be smaller than 4 GiB"))
     }
 
     pub fn next_notice(&self) -> Option<Notice> {
@@ -142,7 +142,7 @@ impl Engine {
         }
         match notices.front() {
             Some(oldest) if !fits(oldest) => Err(format!(
-                "the oldest notification has a name of {} and {} bytes; take it with uccl_engine_get_notif_v",
+                "the oldest notification has a name of {} and {} bytes; read it with uccl_engine_get_notif_v",
                 oldest.name.len(),
                 oldest.bytes.len()
             )),
@@ -172,7 +172,7 @@ impl Conn {
     pub fn part(&self, mr: u64, address: u64, size: usize, item: &Item) -> Result<Part, Failure> {
         let span = self.span(mr, address, size)?;
         if size > item.size as usize {
-            return Err(Failure::argument(format!("{size} bytes are more than the {} its item names", item.size)));
+            return Err(Failure::argument(format!("{size} bytes exceed the item's {}", item.size)));
         }
         let peer = &self.link.peer;
         let (advert, offset) = item.advert(self.endpoint.identity().cluster_id, &peer.name, peer.incarnation);

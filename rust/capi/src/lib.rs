@@ -122,7 +122,7 @@ pub unsafe extern "C" fn uccl_engine_accept(
             }
             Box::into_raw(Box::new(conn))
         }
-        Ok(None) => fail_with("no peer connected in time", std::ptr::null_mut()),
+        Ok(None) => fail_with("timed out waiting for a peer to connect", std::ptr::null_mut()),
         Err(failure) => fail_with(failure, std::ptr::null_mut()),
     }
 }
@@ -188,7 +188,7 @@ pub extern "C" fn uccl_engine_update_ipc_info(
     _base: usize,
     _size: usize,
 ) -> c_int {
-    fail_with("Weft gives out no IPC info to narrow; narrow the item with uccl_engine_update_fifo", -1)
+    fail_with("Weft provides no IPC info to narrow; narrow the item with uccl_engine_update_fifo", -1)
 }
 
 #[unsafe(no_mangle)]
@@ -245,7 +245,7 @@ pub unsafe extern "C" fn weft_request_items(
 ) -> c_int {
     let conn = with!(conn, -1);
     if ranges.is_null() || items.is_null() {
-        return fail_with("the ranges or the room for their items is null", -1);
+        return fail_with("the ranges or the output array for their items is null", -1);
     }
     // SAFETY: neither is null, and each has `count` entries, as the header requires.
     let (ranges, items) = unsafe {
@@ -437,7 +437,7 @@ unsafe fn vector<'a>(
     count: c_int,
 ) -> Option<(&'a [u64], &'a [*const c_void], &'a [usize])> {
     let Some(count) = usize::try_from(count).ok().filter(|count| *count > 0) else {
-        return fail_with("a vector has at least one part", None);
+        return fail_with("a vector needs at least one part", None);
     };
     if mrs.is_null() || data.is_null() || sizes.is_null() {
         return fail_with("an array of the vector is null", None);

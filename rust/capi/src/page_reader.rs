@@ -51,9 +51,9 @@ impl PageReader {
     /// Connects to a peer as its record at the coordinator says: by RDMA, if both have it.
     pub fn connect_as_registered(&self, node_id: u32) -> Result<(), String> {
         let coordinator =
-            self.coordinator.as_ref().ok_or("RDMA begins over TCP; set WEFT_COORDINATOR, which knows the address")?;
+            self.coordinator.as_ref().ok_or("RDMA setup uses TCP; set WEFT_COORDINATOR, which knows the address")?;
         let found = coordinator.pagers()?.into_iter().find(|(peer, _)| *peer == node_id);
-        self.add(node_id, found.ok_or("RDMA begins over TCP; register an endpoint of type tcp for it too")?.1)
+        self.add(node_id, found.ok_or("RDMA setup uses TCP; register an endpoint of type tcp for it too")?.1)
     }
 
     fn add(&self, node_id: u32, route: Route) -> Result<(), String> {
@@ -69,7 +69,8 @@ impl PageReader {
 
     /// The content of a page, by its number in the peer's memory.
     pub fn read(&self, node_id: u32, page: u64) -> Result<Vec<u8>, String> {
-        let idle = self.idle.lock_unpoisoned().get_mut(&node_id).ok_or("it is no peer yet; connect to it first")?.pop();
+        let idle =
+            self.idle.lock_unpoisoned().get_mut(&node_id).ok_or("it is not a peer yet; connect to it first")?.pop();
         let opened = idle.map_or_else(|| BlockingReader::new(self.peers.source.channel_to(node_id)), Ok);
         let mut channel = opened.map_err(|error| error.to_string())?;
         let mut content = vec![0; PAGE_BYTES];

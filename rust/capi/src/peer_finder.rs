@@ -83,10 +83,8 @@ impl PeerFinder {
                 member.beat();
             }
         };
-        let thread = thread::Builder::new()
-            .name(name)
-            .spawn(look)
-            .map_err(|error| format!("no thread can be started: {error}"))?;
+        let thread =
+            thread::Builder::new().name(name).spawn(look).map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Self { stop: Some(stop), thread: Some(thread) })
     }
 }

@@ -82,7 +82,7 @@ impl Peers {
     pub fn own_route(&self) -> Route {
         let mut state = self.state.lock_unpoisoned();
         if let Some((rail, _)) = state.device.take_if(|(rail, _)| rail.check().is_err()) {
-            eprintln!("weft: RDMA device {} has failed; node {} goes on over TCP", rail.device().name(), self.node);
+            eprintln!("weft: RDMA device {} has failed; node {} falls back to TCP", rail.device().name(), self.node);
             self.endpoint.drop_rdma();
             state.earlier_read_bytes += rail.counters.read_bytes.load(Ordering::Relaxed);
             state.routes.clear();
@@ -120,7 +120,7 @@ impl Peers {
 
 /// Reads the 32 hex digits of `cluster_id` in the coordinator's GET /cluster.
 fn parse_cluster_id(text: &str) -> Result<[u8; 16], String> {
-    let wrong = || format!("a cluster's id has 32 hex digits, not {text:?}");
+    let wrong = || format!("a cluster id must have 32 hex digits, not {text:?}");
     let number = u128::from_str_radix(text, 16).map_err(|_| wrong())?;
     if text.len() == 32 { Ok(number.to_be_bytes()) } else { Err(wrong()) }
 }

@@ -42,7 +42,7 @@ impl SharedMemory {
 fn answer(items: &Items, request: &[u8]) -> Result<Vec<u8>, Refusal> {
     let (numbers, rest) = request.as_chunks::<8>();
     if !rest.is_empty() || numbers.len() % 2 != 0 || numbers.len() > 2 * RANGES_MAX {
-        return Err(Refusal::new(Code::BadFrame, format!("a request for items has up to {RANGES_MAX} ranges")));
+        return Err(Refusal::new(Code::BadFrame, format!("a request for items allows at most {RANGES_MAX} ranges")));
     }
     let (items, mut answer) = (items.lock_unpoisoned(), Vec::new());
     for range in numbers.chunks_exact(2) {
@@ -65,7 +65,7 @@ pub fn request_items(link: &Arc<Link>, ranges: &[[u64; 2]], items: &mut [u8]) ->
         let request: Vec<u8> = ranges.as_flattened().iter().flat_map(|number| number.to_le_bytes()).collect();
         let answer = link.request(TOPIC, &request, default_deadline(0))?;
         if answer.len() != items.len() {
-            return Err(Failure::argument("the peer's answer does not have an item for each range"));
+            return Err(Failure::argument("the peer's response does not have an item for each range"));
         }
         items.copy_from_slice(&answer);
     }

@@ -34,7 +34,7 @@ fn raw(variable: &str) -> Result<String, String> {
     match std::env::var(variable) {
         Ok(text) => Ok(text),
         Err(std::env::VarError::NotPresent) => Ok(String::new()),
-        Err(std::env::VarError::NotUnicode(_)) => Err(format!("{variable} is not text in UTF-8")),
+        Err(std::env::VarError::NotUnicode(_)) => Err(format!("{variable} is not valid UTF-8")),
     }
 }
 
@@ -47,13 +47,13 @@ pub fn secret() -> Result<Vec<u8>, String> {
     let secret = if let Some(path) = path.filter(|_| text.is_empty()) {
         let content = read_secret("WEFT_SECRET_FILE", &path)?;
         let text = String::from_utf8(content)
-            .map_err(|_| format!("WEFT_SECRET_FILE: {} is not text in UTF-8", path.display()))?;
+            .map_err(|_| format!("WEFT_SECRET_FILE: {} is not valid UTF-8", path.display()))?;
         trim(&text).to_owned()
     } else {
         text.to_owned()
     };
     if secret.is_empty() {
-        return Err("neither WEFT_SECRET nor WEFT_SECRET_FILE gives a secret; give both processes the same".to_owned());
+        return Err("neither WEFT_SECRET nor WEFT_SECRET_FILE is set; give both processes the same secret".to_owned());
     }
     Ok(secret.into_bytes())
 }
@@ -88,7 +88,7 @@ pub fn switch(variable: &str) -> Result<Option<bool>, String> {
         "" => Ok(None),
         "1" | "true" | "yes" | "on" => Ok(Some(true)),
         "0" | "false" | "no" | "off" => Ok(Some(false)),
-        other => Err(format!("{variable} is true or false, not {other:?}")),
+        other => Err(format!("{variable} must be true or false, not {other:?}")),
     }
 }
 
@@ -160,7 +160,7 @@ impl Settings {
             "ipc" => (true, false),
             "rdma" => (false, true),
             "tcp" => (false, false),
-            other => return Err(format!("WEFT_TRANSPORT is one of ipc, rdma, tcp, not {other:?}")),
+            other => return Err(format!("WEFT_TRANSPORT must be one of ipc, rdma, tcp, not {other:?}")),
         };
         let (tls, is_encrypted) = (tls(text_of)?, encryption(&secret)?.is_required());
         let rdma = match text_of("WEFT_RDMA")?.as_str() {

@@ -279,7 +279,7 @@ impl Copying {
         staged.list().copy_to(&mut refused);
         match u32::from_le_bytes(refused) {
             0 => Ok(()),
-            count => Err(CudaError(format!("the unpack kernel refused {count} parts outside its memory"))),
+            count => Err(CudaError(format!("the unpack kernel rejected {count} out-of-bounds parts"))),
         }
     }
 }

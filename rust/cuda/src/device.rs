@@ -133,7 +133,7 @@ impl Device {
     /// Calls the driver with this device's context, and leaves the thread with the context it had.
     pub(crate) fn within<T>(&self, work: impl FnOnce(&Driver) -> Result<T, CudaError>) -> Result<T, CudaError> {
         if self.is_late.load(Ordering::Acquire) && self.has_late_copies() {
-            return Err(CudaError(format!("GPU {} has not ended an earlier copy; does it hang?", self.ordinal)));
+            return Err(CudaError(format!("GPU {} has not finished an earlier copy; is it hung?", self.ordinal)));
         }
         // SAFETY: the context is retained as long as the process lives.
         self.driver.check(unsafe { (self.driver.push_context)(self.context) }, "using the GPU's context")?;
@@ -160,7 +160,7 @@ impl Device {
             driver.check(unsafe { (driver.create_event)(&raw mut handle, NO_TIMING) }, "creating an event")?;
             let event = Event { device: self, handle };
             // SAFETY: the event was just created. A stream of another context is refused by the driver.
-            driver.check(unsafe { (driver.record_event)(handle, stream) }, "marking a stream")?;
+            driver.check(unsafe { (driver.record_event)(handle, stream) }, "recording an event on a stream")?;
             Ok(event)
         })
     }
@@ -211,7 +211,7 @@ impl Event {
                 device.is_late.store(true, Ordering::Release);
                 std::mem::forget(self);
                 let seconds = limit.as_secs();
-                return Err(CudaError(format!("GPU {} did not end a copy in {seconds} s", device.ordinal)));
+                return Err(CudaError(format!("GPU {} did not finish a copy within {seconds} s", device.ordinal)));
             }
             std::thread::yield_now();
         }

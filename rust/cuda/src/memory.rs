@@ -176,7 +176,7 @@ pub fn is_ready(spans: &[Span]) -> bool {
 pub fn wait_until_ready(span: Span, until: Instant, interrupted: fn() -> bool) -> Result<(), CudaError> {
     while !is_ready(&[span]) {
         if clock::now() >= until || interrupted() {
-            return Err(CudaError("the GPU still works on this memory; synchronize its stream first".to_owned()));
+            return Err(CudaError("the GPU is still using this memory; synchronize its stream first".to_owned()));
         }
         std::thread::sleep(LOOK_EVERY);
     }

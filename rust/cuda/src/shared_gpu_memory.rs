@@ -31,7 +31,7 @@ impl SharedMemory {
     /// # Errors
     /// Its driver or its allocation does not allow that.
     pub fn of(span: Span) -> Result<Self, CudaError> {
-        let unshared = || CudaError("this GPU's driver does not share this memory".to_owned());
+        let unshared = || CudaError("this GPU's driver cannot share this memory".to_owned());
         let device = device_of(span).ok_or_else(unshared)?;
         let (mut base, mut size, mut handle) = (0u64, 0usize, IpcHandle([0; 64]));
         let shared = device.within(|driver| {

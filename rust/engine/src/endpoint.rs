@@ -270,7 +270,7 @@ impl Endpoint {
         let Some(incoming) = self.router.incoming.next(until) else { return Ok(None) };
         let name = &incoming.peer.0;
         let host: IpAddr = incoming.greeting.host.parse().map_err(|_| {
-            let detail = format!("{name} says it listens at {:?}, which is not an address", incoming.greeting.host);
+            let detail = format!("{name} advertises {:?}, which is not an address", incoming.greeting.host);
             Failure::new("bad_frame", name, detail)
         })?;
         let address = SocketAddr::new(host, incoming.greeting.port);
@@ -280,7 +280,7 @@ impl Endpoint {
         let number = self.link_next.fetch_add(1, Ordering::Relaxed);
         let link = self.link_to(number, address, &greeting, clock::now() + self.connect.timeout)?;
         if link.peer.incarnation != incoming.peer.1 {
-            let detail = format!("{name} is gone; another process answers at {address}");
+            let detail = format!("{name} is gone; another process is listening at {address}");
             return Err(Failure::new("disconnected", name, detail));
         }
         self.keep(link).map(Some)
@@ -311,7 +311,7 @@ impl Endpoint {
         let mut ipc_lender = self.ipc_lender.lock_unpoisoned();
         if ipc_lender.is_none() {
             let started = IpcServer::lend(&self.server, &self.identity).map_err(|error| {
-                let detail = format!("no UNIX socket is available to hand memory over: {error}");
+                let detail = format!("no UNIX socket is available for sharing memory: {error}");
                 Failure::new("not_supported", &self.identity.name, detail)
             })?;
             *ipc_lender = Some(started);
@@ -339,8 +339,7 @@ impl Endpoint {
     pub fn allocate(&self, size_bytes: usize) -> Result<Arc<Mapping>, Failure> {
         self.check_open()?;
         let whole = size_bytes.checked_next_multiple_of(PAGE_BYTES).filter(|whole| *whole > 0);
-        let whole =
-            whole.ok_or_else(|| Failure::argument("memory of zero bytes cannot be allocated; ask for at least one"))?;
+        let whole = whole.ok_or_else(|| Failure::argument("cannot allocate zero bytes; request at least one"))?;
         let mapping = Mapping::lendable("weft-memory", whole).map_err(|error| {
             Failure::new("no_memory", &self.identity.name, format!("{size_bytes} bytes cannot be allocated: {error}"))
         })?;

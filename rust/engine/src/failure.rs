@@ -36,24 +36,24 @@ impl Failure {
 
     /// The deadline passed.
     pub fn timed_out(peer: &str, doing: &str) -> Self {
-        let detail = format!("{peer} did not answer in time while {doing}; is the process stopped or the network cut?");
+        let detail = format!("{peer} timed out while {doing}; is the process stopped or the network down?");
         Self { temporary: true, ..Self::new("timed_out", peer, detail) }
     }
 
     /// The peer kept refusing it temporarily until the deadline passed.
     pub fn not_taken(peer: &str, refusal: &Refusal) -> Self {
-        let detail = format!("{peer} did not take it in time: {}", refusal.detail);
+        let detail = format!("{peer} did not accept it in time: {}", refusal.detail);
         Self { temporary: true, ..Self::new("timed_out", peer, detail) }
     }
 
     /// This side closed the link to the peer.
     pub fn closed(peer: &str) -> Self {
-        Self::new("closed", peer, format!("the link to {peer} was closed on this side"))
+        Self::new("closed", peer, format!("the link to {peer} was closed locally"))
     }
 
     /// This endpoint itself is closed.
     pub fn endpoint_closed(name: &str) -> Self {
-        Self::new("closed", name, "the endpoint was closed on this side")
+        Self::new("closed", name, "the endpoint was closed locally")
     }
 
     /// Converts a connection's error.

@@ -116,7 +116,7 @@ impl Router {
             ControlMessage::Landed { receive, length } => {
                 // Remove it here, so that the receive is either completed or withdrawn, and the sender knows which.
                 let Some(receive) = self.matching.take_receive(receive, Some(peer)) else {
-                    return Err(Refusal::new(Code::ExtentLost, "this receive was taken back"));
+                    return Err(Refusal::new(Code::ExtentLost, "this receive was cancelled"));
                 };
                 self.mailbox.put(Command::Landed { receive, length });
                 Ok(())

@@ -106,7 +106,7 @@ impl Notices {
         });
         let Some(begun) = begun else {
             state.give_up(writer);
-            return Err(Refusal::new(Code::BadFrame, "a part of a notification does not follow the last"));
+            return Err(Refusal::new(Code::BadFrame, "a notification part is out of order"));
         };
         begun.next += 1;
         begun.heard_at = clock::now();

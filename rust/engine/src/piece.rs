@@ -118,7 +118,8 @@ pub fn inquire(direction: Direction, pieces: &[Piece]) -> Result<Option<Inquiry>
     let mut pieces = Pieces::with_capacity(ends.len());
     for ((advert, first, last), bytes) in ends.into_iter().zip(room.chunks_exact_mut(2)) {
         if Grant::claimed_rights(&advert.grant).is_some_and(|rights| !rights.can_write()) {
-            let detail = "its grant does not permit writing, whatever the advert says; ask its owner for one that does";
+            let detail =
+                "its grant has no write permission, regardless of the advert; ask its owner for a writable one";
             return Err(Failure::new("read_only", &advert.owner, detail).at(&Advert::region_id(advert.buffer), first));
         }
         let ranges: Arc<[Range]> =

@@ -14,7 +14,7 @@ use crate::piece::{Direction, Part};
 /// `bad_argument`, `out_of_range` or `read_only`, naming the part.
 pub fn check(direction: Direction, parts: &[Part]) -> Result<u64, Failure> {
     let Some(first) = parts.first() else {
-        return Err(Failure::argument("the vector is empty; name at least one range"));
+        return Err(Failure::argument("the vector is empty; pass at least one range"));
     };
     let mut total = 0u64;
     // Most transfers use one advert, and need no map.
@@ -25,7 +25,9 @@ pub fn check(direction: Direction, parts: &[Part]) -> Result<u64, Failure> {
             let known = seen.get_or_insert_default().entry(part.advert.buffer).or_insert(&part.advert);
             let first_too = first.advert.buffer == part.advert.buffer;
             if !known.opens_the_same(&part.advert) || (first_too && !first.advert.opens_the_same(&part.advert)) {
-                let detail = format!("part {index} names a buffer by another advert than a part before it; use one");
+                let detail = format!(
+                    "part {index} uses a different advert for the same buffer than an earlier part; use one advert"
+                );
                 return Err(Failure::argument(detail).at(&part.advert.region(), part.offset));
             }
         }
@@ -42,7 +44,7 @@ pub fn check(direction: Direction, parts: &[Part]) -> Result<u64, Failure> {
             return Err(Failure::new("out_of_range", &part.advert.owner, detail).at(&region(), part.offset));
         }
         if direction == Direction::Write && !part.advert.writable {
-            let detail = format!("the advert is read-only (part {index}); ask its owner for one that may be written");
+            let detail = format!("the advert is read-only (part {index}); ask its owner for a writable one");
             return Err(Failure::new("read_only", &part.advert.owner, detail).at(&region(), part.offset));
         }
         total = total.saturating_add(length);

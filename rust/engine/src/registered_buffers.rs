@@ -172,7 +172,7 @@ impl Memory {
             return Err(Failure::new(
                 "too_large",
                 "",
-                format!("{REGISTRATIONS_MAX} buffers are registered already; release some"),
+                format!("{REGISTRATIONS_MAX} buffers are already registered; release some"),
             ));
         }
         let backing = state.back(span);
@@ -252,14 +252,14 @@ impl Memory {
     /// `too_large` if the table is full.
     pub fn serve(&self, store: &Store, span: Span, writable: bool, expires_at_ms: u64) -> Result<Advert, Failure> {
         let buffer = weft_sys::random::number()
-            .map_err(|error| Failure::new("internal", "", format!("no randomness: {error}")))?;
+            .map_err(|error| Failure::new("internal", "", format!("cannot get random bytes: {error}")))?;
         {
             let mut state = self.state.lock_unpoisoned();
             if state.adverts.len() == ADVERTS_MAX || state.adverts.contains_key(&buffer) {
                 return Err(Failure::new(
                     "too_large",
                     "",
-                    format!("{ADVERTS_MAX} adverts are out already; withdraw some, or advertise larger ranges"),
+                    format!("{ADVERTS_MAX} adverts are already active; withdraw some, or advertise larger ranges"),
                 ));
             }
             let exposed = writable.then(Exposed::new);
@@ -321,7 +321,7 @@ impl Memory {
                 ..Failure::new(
                     "busy",
                     &self.identity.name,
-                    "a peer is still inside this buffer; its memory must stay: release it again later",
+                    "a peer is still accessing this buffer; keep its memory valid, and release it again later",
                 )
             });
         }
@@ -411,5 +411,5 @@ fn contains(base: usize, len: usize, span: Span) -> bool {
 }
 
 fn unknown(registration: u64) -> Failure {
-    Failure::new("unknown_handle", "", format!("registration {registration} was released, or never was"))
+    Failure::new("unknown_handle", "", format!("registration {registration} was released, or never existed"))
 }

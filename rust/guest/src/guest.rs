@@ -113,7 +113,7 @@ impl Guest {
     /// The home did not take pages, or pages of this guest cannot leave.
     pub fn send_written(&self) -> Result<u64, PagerError> {
         if !self.served.memory.can_leave() {
-            let detail = "the VMM shares no memfd of its guest's memory, so it can only be brought in".to_owned();
+            let detail = "the VMM shares no memfd of the guest memory, so pages cannot be evicted".to_owned();
             return Err(PagerError::NotSupported { detail });
         }
         Ok(self.served.send_written()? * PAGE_BYTES as u64)

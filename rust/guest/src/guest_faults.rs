@@ -183,7 +183,7 @@ impl Memory for GuestFaults {
 
     /// A guest must not continue with other content in the page's place.
     fn give_up(&mut self, page: u64, error: Option<&FetchError>) {
-        let reason = error.map_or_else(|| "no reply by the deadline".to_owned(), FetchError::to_string);
+        let reason = error.map_or_else(|| "the request timed out".to_owned(), FetchError::to_string);
         self.served.fail(format!("a part of its memory is lost: {reason}"));
         if let Some((address, _)) = self.served.memory.address_of(page, 1) {
             // Fails if the VMM has exited.

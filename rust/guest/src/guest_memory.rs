@@ -74,18 +74,18 @@ impl GuestMemory {
                 }
                 _ => {
                     return Err(invalid(format!(
-                        "{part:?} is no part of a guest of {home_bytes} bytes in whole pages"
+                        "{part:?} is not a page-aligned range in a guest of {home_bytes} bytes"
                     )));
                 }
             }
         }
         if parts.is_empty() {
-            return Err(invalid("it names no memory".to_owned()));
+            return Err(invalid("it lists no memory".to_owned()));
         }
         let file = memfd.map(|memfd| check_file(memfd, end)).transpose()?;
         let is_common = content == Content::Common;
         if is_common && file.is_none() {
-            return Err(invalid("copies need a file that they have in common".to_owned()));
+            return Err(invalid("clones need a shared file".to_owned()));
         }
         for part in &parts {
             // A VMM that only restores has asked for missing pages alone. Pages that leave must also be protected.

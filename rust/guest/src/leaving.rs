@@ -131,7 +131,7 @@ impl Served {
 
     fn drop_pages(&self, pages: Range<u64>) -> bool {
         let result = self.memory.drop_pages(pages.start, pages.end - pages.start);
-        result.map_err(|error| self.fail(format!("its pages cannot leave: {error}"))).is_ok()
+        result.map_err(|error| self.fail(format!("its pages cannot be evicted: {error}"))).is_ok()
     }
 
     /// Writes those of these protected pages home that have another content there.
@@ -160,7 +160,7 @@ impl Served {
     }
 
     fn unreadable(&self, error: io::Error) -> PagerError {
-        self.fail(format!("the VMM has shortened its guest's memory: {error}"));
+        self.fail(format!("the VMM has truncated the guest memory: {error}"));
         PagerError::System { what: "read the guest's memory", error }
     }
 

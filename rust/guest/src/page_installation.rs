@@ -73,7 +73,7 @@ impl Served {
         let mut each = |message| match message {
             Message::Fault { address, write, thread } => match self.memory.page_at(address) {
                 Some(page) => table.faults.push(Fault { page, write, thread, since }),
-                None => self.fail(format!("the VMM registered {address:#x}, which is not in the memory it named")),
+                None => self.fail(format!("the VMM registered {address:#x}, which is not in the memory it declared")),
             },
             Message::Remove { start, end } | Message::Unmap { start, end } => {
                 for pages in self.memory.pages_in(start, end) {
@@ -105,7 +105,7 @@ impl Served {
     pub fn install_in_common(&self, table: &mut Table, first: u64, content: &[u8]) {
         let end = first + (content.len() / PAGE_BYTES) as u64;
         if let Err(error) = self.memory.write_common(first, content) {
-            return self.fail(format!("the memory that copies have in common has no room: {error}"));
+            return self.fail(format!("no space left in the memory that clones share: {error}"));
         }
         for page in first..end {
             // This copy may have given some back meanwhile.
@@ -185,7 +185,7 @@ impl Served {
 
     fn fail_on(&self, why: &Why) {
         self.fail(match why {
-            Why::Gone => "the VMM has ended, or unmapped its guest's memory".to_owned(),
+            Why::Gone => "the VMM has exited, or unmapped its guest's memory".to_owned(),
             other => format!("the guest's memory cannot be served: {other:?}"),
         });
     }

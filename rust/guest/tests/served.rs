@@ -291,7 +291,9 @@ fn descriptors_of_something_else_are_refused() {
     };
     assert!(refused(file(), None, part).contains("not a userfaultfd"));
     assert!(refused(uffd(), Some(file()), part).contains("not a memfd"));
-    assert!(refused(uffd(), None, Part { bytes: 2 * BYTES as u64, ..part }).contains("no part of a guest"));
+    assert!(
+        refused(uffd(), None, Part { bytes: 2 * BYTES as u64, ..part }).contains("not a page-aligned range in a guest")
+    );
     assert!(refused(uffd(), None, Part { address: 1 << 40, ..part }).contains("does not serve"));
 }
 

@@ -252,7 +252,7 @@ impl RegionPages {
     pub fn failed(&self, done: &str, error: &FetchError) -> io::Error {
         if !self.has_failed.swap(true, Ordering::Relaxed) {
             eprintln!(
-                "weft: region {} cannot be {done}: {error}. Its pages are lost with one machine unless it has --replicas 2",
+                "weft: region {} cannot be {done}: {error}. Without --replicas 2, one machine failure loses pages",
                 self.region
             );
         }

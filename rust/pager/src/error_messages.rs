@@ -126,8 +126,8 @@ impl PagerError {
     /// The kernel's pages have `bytes`, which are too many.
     pub(crate) fn page_size(bytes: usize) -> Self {
         let detail = format!(
-            "this kernel's pages have {} KiB, and Weft needs pages of 4 KiB: boot a kernel that has them (on a Raspberry \
-             Pi 5, put kernel=kernel8.img into config.txt)",
+            "this kernel has {} KiB pages, and Weft needs 4 KiB: boot a kernel with 4 KiB pages (on a Raspberry Pi 5, \
+             put kernel=kernel8.img in config.txt)",
             bytes >> 10
         );
         Self::NotSupported { detail }
@@ -138,15 +138,15 @@ impl PagerError {
         if error.kind() != io::ErrorKind::PermissionDenied {
             return Self::System { what: "open the page map", error };
         }
-        let detail = "this process may not read its own page map, because it has changed its user: start it as that \
-                      user, or call prctl(PR_SET_DUMPABLE, 1) after the change";
+        let detail = "this process cannot read /proc/self/pagemap because it changed its user: start it as that \
+             user, or call prctl(PR_SET_DUMPABLE, 1) after the change";
         Self::NoPrivilege { detail: detail.to_owned() }
     }
 
     /// This process may not open a userfaultfd.
     pub(crate) fn no_userfaultfd() -> Self {
-        let detail = "this process may not use userfaultfd: run it as root or with CAP_SYS_PTRACE, make \
-                      /dev/userfaultfd readable and writable to it, or set vm.unprivileged_userfaultfd to 1";
+        let detail = "this process has no permission to use userfaultfd: run it as root or with CAP_SYS_PTRACE, make \
+             /dev/userfaultfd readable and writable by it, or set vm.unprivileged_userfaultfd to 1";
         Self::NoPrivilege { detail: detail.to_owned() }
     }
 
@@ -162,7 +162,7 @@ impl fmt::Display for PagerError {
                 formatter.write_str(detail)
             }
             Self::OutOfRange { offset, len, window } => {
-                write!(formatter, "{len} bytes at offset {offset} leave a window of {window} bytes")
+                write!(formatter, "{len} bytes at offset {offset} are outside a window of {window} bytes")
             }
             Self::ReadOnly => formatter.write_str("the window is attached for reading only"),
             Self::Closed => formatter.write_str("the window is closed"),
@@ -174,7 +174,7 @@ impl fmt::Display for PagerError {
                     .zip([": ", "; "].into_iter().chain(std::iter::repeat("; ")))
                     .try_for_each(|(error, before)| write!(formatter, "{before}{error}"))
             }
-            Self::TimedOut { what } => write!(formatter, "{what} did not end by its deadline"),
+            Self::TimedOut { what } => write!(formatter, "{what} timed out"),
             Self::System { what, error } => write!(formatter, "{what}: {error}"),
         }
     }
@@ -193,12 +193,7 @@ impl std::error::Error for PagerError {
 impl FetchError {
     /// A read has not ended by its deadline, although its channel should have ended it.
     pub(crate) fn overdue(node: &str) -> Self {
-        Self {
-            node: node.to_owned(),
-            code: "timed_out",
-            detail: "no reply by the deadline".to_owned(),
-            temporary: true,
-        }
+        Self { node: node.to_owned(), code: "timed_out", detail: "the request timed out".to_owned(), temporary: true }
     }
 
     /// The kernel did not take a page that has arrived.
@@ -218,5 +213,5 @@ impl FetchError {
 
 /// Why a touch of memory fails that `mremap` has added to a window.
 pub(crate) fn outside_region(address: u64) -> String {
-    format!("the address {address:#x} was added to the window by mremap and shows no part of the region")
+    format!("the address {address:#x} was added to the window by mremap and maps no part of the region")
 }

@@ -146,10 +146,10 @@ pub fn warn(region: &str, what: &str) {
 pub fn announce(region: &str, offset: u64, node: &str, code: &str, reason: &str) {
     let remedy = match code {
         "extent_lost" => "Its content is gone: delete the region, create it again and refill it.",
-        "stale_generation" => "Another attachment has taken over the region: attach it again when that one is done.",
+        "stale_generation" => "Another attachment has taken over the region: attach it again when that one is closed.",
         "not_inherited" => "Attach the region in this process, or start workers by `spawn` instead of `fork`.",
         "grant_expired" => "The attachment was not renewed: attach the region again.",
-        _ => "See `weft status` for what still runs, then attach the region again.",
+        _ => "Check `weft status`, then attach the region again.",
     };
     let reason = reason.trim_end_matches('.');
     let end = if reason.ends_with('?') { "" } else { "." };

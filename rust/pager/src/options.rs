@@ -127,7 +127,7 @@ impl Options {
             "a pager needs at least one fault thread and a fault deadline".to_owned()
         } else if !BUFFER_BYTES_RANGE.contains(&self.buffer_bytes) {
             let (least, most) = (BUFFER_BYTES_RANGE.start() >> 20, BUFFER_BYTES_RANGE.end() >> 20);
-            format!("{BUFFERS_VARIABLE} must be a whole number from {least} to {most}; correct it or unset it")
+            format!("{BUFFERS_VARIABLE} must be an integer from {least} to {most}; correct it or unset it")
         } else {
             return Ok(());
         };

@@ -44,8 +44,8 @@ impl std::fmt::Display for LayoutError {
         formatter.write_str(match self {
             Self::StripeSize => "a stripe is a power of two and at least a page",
             Self::EmptyBand => "a band has no stripes or no extents",
-            Self::Gap => "a band does not begin where the one before it ends",
-            Self::RepeatedExtent => "an extent stands in the layout twice",
+            Self::Gap => "a band does not start where the previous one ends",
+            Self::RepeatedExtent => "an extent appears twice in the layout",
         })
     }
 }

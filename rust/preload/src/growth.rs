@@ -92,7 +92,7 @@ fn used(until: u64) {
         && ASKS_AT.compare_exchange(asks_at, u64::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
         && let Err(error) = threads::as_ours(|| threads::start(follow))
     {
-        give_up(&io::Error::other(format!("no thread can be started: {error}")));
+        give_up(&io::Error::other(format!("cannot start a thread: {error}")));
     }
     if !throttle::allows(until) {
         let stalls = heap().and_then(|heap| heap.served.get()).map(|served| served.pager.stalls());
@@ -378,7 +378,8 @@ impl Heap {
         let watch = Some(Arc::new(Watch(self)) as Arc<dyn ChildWatch>);
         let (pager, pages) = Pager::over("the program's memory", span, watch, &options).map_err(io::Error::other)?;
         if !pager.serves_system_calls() {
-            let what = "this process may not serve the pages that a system call needs: run it as root, or make /dev/userfaultfd readable and writable to it";
+            let what = "this process has no permission to handle page faults in system calls: run it as root, or make \
+                 /dev/userfaultfd readable and writable by it";
             return Err(io::Error::other(what));
         }
         spawn("weft-places", move || self.ask_for_places()).map_err(io::Error::other)?;
@@ -396,7 +397,7 @@ impl Heap {
         while let Some(count) = pages.await_request() {
             let size_bytes = count * weft_paging::PAGE_BYTES;
             if self.supervisor.say(&Said::Place { size_bytes }).is_err() {
-                pages.refuse_place("`weft run` has ended");
+                pages.refuse_place("`weft run` has exited");
             }
             // The answer ends the request. Until then, `await_request` would return at once.
             pages.await_answer();
@@ -423,11 +424,11 @@ impl Heap {
             match self.supervisor.hear() {
                 Ok((heard, _)) => {
                     if let Err(error) = self.heed(heard) {
-                        warn(&format!("`weft run` was not understood: {error}"));
+                        warn(&format!("invalid response from `weft run`: {error}"));
                     }
                 }
                 Err(_) => {
-                    warn("`weft run` has ended, and with it the program's memory on other machines");
+                    warn("`weft run` has exited, and the program's remote memory is lost");
                     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
                 }
             }

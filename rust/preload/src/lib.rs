@@ -84,7 +84,7 @@ extern "C" fn begin() {
     exec_calls::begin();
     own_stacks::measure_thread_local_data();
     if !other_allocator::redirect_c_library() {
-        return obstacles::report("it has its own allocator, which this C library cannot be kept from calling");
+        return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
     }
     // Where the address space is limited, the program has ordinary memory.
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {

@@ -14,7 +14,7 @@ pub fn warn(what: &str) {
 /// Prints that this process's memory stays local.
 pub fn report(cause: &str) {
     let name = std::env::args_os().next().unwrap_or_default();
-    warn(&format!("the memory of {} stays on this machine: {cause}", name.display()));
+    warn(&format!("the memory of {} stays local: {cause}", name.display()));
 }
 
 /// Refuses a limit under which the pager could evict pages, and then fail to connect to their lender.
@@ -46,7 +46,7 @@ pub fn explain(error: &io::Error) -> String {
     };
     match value {
         Some(value) => format!("{text}; its {name} is {value}, so raise `ulimit -{flag}`"),
-        None if is(libc::EAGAIN) => format!("{text}; raise the limit on tasks of its cgroup (pids.max)"),
+        None if is(libc::EAGAIN) => format!("{text}; raise its cgroup's task limit (pids.max)"),
         None => text,
     }
 }

@@ -87,7 +87,7 @@ impl TransportManager {
         let connected = match endpoint {
             TransportEndpoint::Tcp { addr, port } => match (&*addr, port).to_socket_addrs().map(|mut all| all.next()) {
                 Ok(Some(address)) => self.0.connect(node_id, address),
-                _ => Err(format!("{addr:?} is neither an IP address nor the name of a host")),
+                _ => Err(format!("{addr:?} is neither an IP address nor a hostname")),
             },
             #[cfg(feature = "rdma-transport")]
             TransportEndpoint::Rdma { .. } => self.0.connect_as_registered(node_id),

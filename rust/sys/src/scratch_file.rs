@@ -41,7 +41,7 @@ impl ScratchFile {
     pub fn on_disk(folder: &Path) -> io::Result<Self> {
         let file = open(folder, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR)?;
         if is_in_memory(&file)? {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "this folder is in memory"));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "this directory is on an in-memory file system"));
         }
         let errors = Arc::new(WriteErrors::of(file.as_fd())?);
         Ok(Self(file.into(), errors))

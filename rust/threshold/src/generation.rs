@@ -26,11 +26,11 @@ impl KeyGeneration {
     pub fn begin(member: u16, members: u16, threshold: u16) -> Result<(Self, Vec<u8>), ThresholdError> {
         if members > MEMBERS_MAX || member > members {
             return Err(ThresholdError::of(format!(
-                "member {member} of {members}: a committee has up to {MEMBERS_MAX}"
+                "member {member} of {members}: a committee has at most {MEMBERS_MAX}"
             )));
         }
         let (secret, package) = dkg::part1(identifier(member)?, members, threshold, OsRng)
-            .map_err(|error| ThresholdError::from_frost("beginning a key generation", &error))?;
+            .map_err(|error| ThresholdError::from_frost("starting a key generation", &error))?;
         let bytes = package.serialize().map_err(|error| ThresholdError::from_frost("encoding a package", &error))?;
         Ok((Self { member, step: Step::Begun(secret) }, bytes))
     }
@@ -38,7 +38,7 @@ impl KeyGeneration {
     /// Takes the first packages of all other members. Returns a secret package for each of them, to be sent encrypted.
     pub fn exchange(&mut self, packages: Packages) -> Result<Packages, ThresholdError> {
         let Step::Begun(secret) = mem::replace(&mut self.step, Step::Ended) else {
-            return Err(ThresholdError::of("this key generation has exchanged packages already".to_owned()));
+            return Err(ThresholdError::of("this key generation has already exchanged packages".to_owned()));
         };
         let parsed = parse(&packages, "first package", dkg::round1::Package::deserialize)?;
         let (secret, replies) = dkg::part2(secret, &parsed)
@@ -59,12 +59,14 @@ impl KeyGeneration {
     /// Takes the secret packages that the others made for this member. Returns its share of the new key.
     pub fn finish(&mut self, packages: &Packages) -> Result<KeyShare, ThresholdError> {
         let Step::Exchanged(secret, first) = mem::replace(&mut self.step, Step::Ended) else {
-            return Err(ThresholdError::of("this key generation has not exchanged packages, or has ended".to_owned()));
+            return Err(ThresholdError::of(
+                "this key generation has not exchanged packages, or has finished".to_owned(),
+            ));
         };
         let first = parse(&first, "first package", dkg::round1::Package::deserialize)?;
         let second = parse(packages, "secret package", dkg::round2::Package::deserialize)?;
         let (key, group) = dkg::part3(&secret, &first, &second)
-            .map_err(|error| ThresholdError::from_frost("making a key share", &error))?;
+            .map_err(|error| ThresholdError::from_frost("generating a key share", &error))?;
         Ok(KeyShare::new(self.member, key, group))
     }
 }

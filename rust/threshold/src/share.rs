@@ -43,7 +43,7 @@ impl KeyShare {
 
     /// Reads what [`KeyShare::encode`] wrote.
     pub fn decode(bytes: &[u8]) -> Result<Self, ThresholdError> {
-        let short = || ThresholdError::of("a key share is cut short".to_owned());
+        let short = || ThresholdError::of("a key share is truncated".to_owned());
         let (member, rest) = bytes.split_first_chunk::<2>().ok_or_else(short)?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or_else(short)?;
         let (key, group) = rest.split_at_checked(u32::from_le_bytes(*length) as usize).ok_or_else(short)?;

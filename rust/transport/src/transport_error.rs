@@ -100,7 +100,7 @@ impl TransportError {
 
     /// The error for an answer with fewer bytes than a read asked for.
     pub(crate) fn too_short(peer: String) -> Self {
-        Self::Garbage { peer, cause: WireError::Payload("the answer is shorter than what was asked for") }
+        Self::Garbage { peer, cause: WireError::Payload("the response is shorter than requested") }
     }
 
     /// The stable code, the same as the `code` of the Python class.
@@ -158,7 +158,7 @@ impl fmt::Display for TransportError {
         match self {
             Self::Refused { peer, code, detail } => write!(f, "{peer} refused ({}): {detail}", code.name()),
             Self::TimedOut { peer, doing } => {
-                write!(f, "{peer} did not answer in time while {doing}; is the machine stopped or the network cut?")
+                write!(f, "{peer} timed out while {doing}; is the machine stopped or the network down?")
             }
             Self::Disconnected { peer, doing, cause: Some(cause) } => {
                 write!(f, "the connection to {peer} broke while {doing}: {cause}")
@@ -169,14 +169,14 @@ impl fmt::Display for TransportError {
             Self::Unreachable { peer, cause } => {
                 write!(f, "{peer} cannot be reached: {cause}; is the node running and its port open?")
             }
-            Self::Garbage { peer, cause } => write!(f, "{peer} does not speak Weft's wire: {cause}"),
-            Self::Corrupted { peer } => write!(f, "a reply of {peer} was refused: {ChecksumMismatch}"),
+            Self::Garbage { peer, cause } => write!(f, "{peer} does not speak Weft's wire protocol: {cause}"),
+            Self::Corrupted { peer } => write!(f, "a reply from {peer} was rejected: {ChecksumMismatch}"),
             Self::WrongSecret { peer } => write!(
                 f,
-                "{peer} could not prove the cluster's secret; give both machines the same WEFT_SECRET (see `weft join`)"
+                "{peer} did not prove the cluster's secret; give both machines the same WEFT_SECRET (see `weft join`)"
             ),
             Self::Tls { peer, fault } => write!(f, "{peer} {fault}"),
-            Self::Closed { peer } => write!(f, "the connection to {peer} was closed on this side"),
+            Self::Closed { peer } => write!(f, "the connection to {peer} was closed locally"),
             Self::BadArgument(what) => f.write_str(what),
         }
     }

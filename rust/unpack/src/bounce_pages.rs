@@ -225,11 +225,12 @@ impl fmt::Display for SlotError {
             Self::OutOfOrder { given, oldest } => {
                 write!(
                     f,
-                    "bounce slot {given} was given back before slot {oldest}; return slots in the order they came"
+                    "bounce slot {given} was released before slot {oldest}; release slots in the order they were \
+                     acquired"
                 )
             }
-            Self::Twice(slot) => write!(f, "bounce slot {slot} was given back twice"),
-            Self::Never(slot) => write!(f, "bounce slot {slot} was never taken"),
+            Self::Twice(slot) => write!(f, "bounce slot {slot} was released twice"),
+            Self::Never(slot) => write!(f, "bounce slot {slot} was never acquired"),
         }
     }
 }

@@ -161,7 +161,7 @@ impl fmt::Display for BlockError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Truncated { bytes, wanted } => write!(f, "the block should have {wanted} bytes and has {bytes}"),
-            Self::Foreign => f.write_str("the bytes are no block of version 1"),
+            Self::Foreign => f.write_str("the data is not a version 1 block"),
             Self::Reserved => f.write_str("a reserved field of the block is not zero"),
             Self::Count(count) => write!(f, "a block has at most {FRAGMENTS_MAX} fragments, this one {count}"),
             Self::TooLong(bytes) => write!(f, "a block moves at most {SLICE_BYTES_MAX} bytes, this one {bytes}"),
@@ -177,7 +177,7 @@ impl fmt::Display for BlockError {
                 write!(f, "fragment {index} would be written up to {end}, the target ends at {bytes}")
             }
             Self::Overlap { offset } => write!(f, "two fragments write byte {offset} of the target"),
-            Self::Sum { said, is } => write!(f, "the block says {said}, its fragments come to {is}"),
+            Self::Sum { said, is } => write!(f, "the block declares {said}, but its fragments total {is}"),
             Self::OtherMemory { given, checked } => write!(
                 f,
                 "the block was checked for a bounce buffer of {} and a target of {} bytes; it was handed {} and {}",

@@ -142,7 +142,7 @@ impl Session {
             && (expected.gid, expected.lid) != (connected.side.gid, connected.side.lid)
         {
             return Err(PathError::Path(VerbsError::Unavailable(format!(
-                "its endpoint record says GID {} and LID {}, it answers with {} and {}",
+                "its endpoint record has GID {} and LID {}, but it reports {} and {}",
                 gid_text(&expected.gid),
                 expected.lid,
                 gid_text(&connected.side.gid),
@@ -156,7 +156,9 @@ impl Session {
         path.bytes(&piece).copy_to(&mut beacon);
         path.take();
         if beacon != BEACON {
-            return Err(VerbsError::InvalidMessage(WireError::Payload("another beacon was read than there is")).into());
+            return Err(
+                VerbsError::InvalidMessage(WireError::Payload("the beacon that was read does not match")).into()
+            );
         }
         let lease = Duration::from_millis(connected.lease_ms);
         Ok(Self { path, id: connected.session, lease, renewed_at: clock::now(), is_renewing: false })

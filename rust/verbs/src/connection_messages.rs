@@ -99,7 +99,7 @@ fn put_side(side: &Remote, into: &mut Vec<u8>) {
 
 fn take_side(reader: &mut Reader<'_>) -> Result<Remote, WireError> {
     if reader.take(4)? != MAGIC {
-        return Err(WireError::Payload("the address of a queue pair begins with WRD1"));
+        return Err(WireError::Payload("a queue pair address must start with WRD1"));
     }
     let (queue_pair, sequence) = (reader.u32()?, reader.u32()?);
     let lid = reader.u16()?;
@@ -207,7 +207,7 @@ impl Key {
         let (valid_ms, version) = (reader.u64()?, reader.u64()?);
         let first = if reader.rest.is_empty() { 0 } else { reader.u64()? };
         if writable > 1 || address.checked_add(length).is_none() {
-            return Err(WireError::Payload("a key's range wraps around, or its right is unknown"));
+            return Err(WireError::Payload("a key's range wraps around, or its permission is unknown"));
         }
         reader.end(Self { address, first, length, key, writable: writable == 1, valid_ms, version })
     }

@@ -149,5 +149,5 @@ fn sysfs_entry(device: &str) -> Option<PathBuf> {
 
 /// A random number.
 pub fn random() -> Result<u64, VerbsError> {
-    weft_sys::random::number().map_err(|cause| VerbsError::Call { doing: "drawing random bytes", cause })
+    weft_sys::random::number().map_err(|cause| VerbsError::Call { doing: "getting random bytes", cause })
 }

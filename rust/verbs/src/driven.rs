@@ -86,7 +86,7 @@ impl RdmaDialer {
         let options = self.options.until(deadline, &self.peer.name)?;
         let tcp = TcpLane::connect(self.address, &self.peer.name, &self.identity, &options)?;
         if weft_transport::Lane::peer(&tcp).incarnation != self.peer.incarnation {
-            return Err(unreachable(&self.peer.name, "another process answers at its address now"));
+            return Err(unreachable(&self.peer.name, "a different process is now listening at its address"));
         }
         Ok(tcp)
     }
@@ -245,7 +245,7 @@ impl RdmaDriven {
         let now = clock::now();
         if session.is_over(now) {
             // The lane was idle for too long. This is not a failure: the next lane connects at once.
-            let (peer, doing) = (self.peer.name.clone(), "using an RDMA session that ran out");
+            let (peer, doing) = (self.peer.name.clone(), "using an expired RDMA session");
             return Err(TransportError::Disconnected { peer, doing, cause: None }.into());
         }
         if session.starts_renewal(now) {
@@ -329,7 +329,7 @@ impl Driven for RdmaDriven {
                 self.connector.rail.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
                 self.connector.failed(&peer, &error);
                 let cause = Some(io::Error::other(error));
-                TransportError::Disconnected { peer, doing: "moving bytes over RDMA", cause }
+                TransportError::Disconnected { peer, doing: "transferring data over RDMA", cause }
             }
         };
         self.end(session);

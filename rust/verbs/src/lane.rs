@@ -201,7 +201,7 @@ impl FastPath for RdmaPath {
         let Posted { header, transfer, .. } = requests.front().expect("an answer follows a request");
         let (is_read, length) = (header.kind == Kind::Read, transfer.length);
         if is_read && into.iter().map(|span| span.len()).sum::<usize>() < length {
-            let cause = WireError::Payload("the answer does not fit the request");
+            let cause = WireError::Payload("the response does not match the request");
             return Err(PathError::Lane(TransportError::Garbage { peer: self.peer.clone(), cause }));
         }
         match self.advance(requests, into, if is_read { at_least } else { length }, deadline) {
@@ -228,7 +228,7 @@ impl FastPath for RdmaPath {
             Err(refusal) if refusal.code == Code::NotSupported => Ok(()),
             // The peer did not confirm that nothing more can land. The next connection's epoch ensures it.
             Err(_) => {
-                let doing = "ending an RDMA session";
+                let doing = "closing an RDMA session";
                 Err(TransportError::Disconnected { peer: self.peer.clone(), doing, cause: None })
             }
         }

@@ -184,7 +184,7 @@ impl Responder {
                 self.table.cut(connection_messages::decode_session(&message.payload)?, sender);
                 Ok(Vec::new())
             }
-            other => Err(Refusal::new(Code::NotSupported, format!("topic {other:#x} has no meaning here"))),
+            other => Err(Refusal::new(Code::NotSupported, format!("unknown topic {other:#x}"))),
         }
     }
 

@@ -119,7 +119,7 @@ impl Table {
         let refused = |error: &VerbsError| Refusal::new(Code::NotSupported, error.to_string());
         self.rail.check().map_err(|error| refused(&error))?;
         if self.state().sessions.len() >= SESSIONS_MAX {
-            return Err(Refusal::new(Code::TooLarge, format!("{SESSIONS_MAX} queue pairs are connected already")));
+            return Err(Refusal::new(Code::TooLarge, format!("{SESSIONS_MAX} queue pairs are already connected")));
         }
         let make = || {
             let session = random()?;
@@ -231,7 +231,7 @@ impl Table {
         still_allowed(granted)?;
         key_name(granted, part)?;
         if state.keys.len() >= KEYS_MAX {
-            return Err(Refusal::new(Code::TooLarge, format!("{KEYS_MAX} keys are given out already")));
+            return Err(Refusal::new(Code::TooLarge, format!("{KEYS_MAX} keys are already issued")));
         }
         state.keys.entry(name).or_insert(Registered { memory, first, unheld_since: Some(clock::now()) });
         Ok(())
@@ -341,7 +341,7 @@ fn key_name(granted: &Granted, part: Option<u64>) -> Result<KeyName, Refusal> {
 }
 
 fn not_pinnable() -> Refusal {
-    Refusal::new(Code::NotSupported, "not all pages of this memory are always present, so it is reached over TCP only")
+    Refusal::new(Code::NotSupported, "this memory is not always fully resident, so it is reached over TCP only")
 }
 
 /// Call it while holding the table's lock: the thread that ends a right takes that lock afterwards.
@@ -357,7 +357,7 @@ fn session_of<'a>(state: &'a mut Entries, session: u64, sender: &str) -> Result<
         .sessions
         .get_mut(&session)
         .filter(|known| known.sender == sender)
-        .ok_or_else(|| Refusal::new(Code::UnknownHandle, "this session is over; connect again"))
+        .ok_or_else(|| Refusal::new(Code::UnknownHandle, "this session is closed; reconnect"))
 }
 
 fn end(state: &mut Entries, session: u64, now: Instant) {

@@ -50,17 +50,17 @@ impl Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Done => f.write_str("it was carried out"),
+            Self::Done => f.write_str("it succeeded"),
             Self::ReceiverNotReady => f.write_str("the peer had no receive posted"),
             Self::RetriesExceeded => {
-                f.write_str("the peer acknowledged nothing; it is gone, stopped, or the path is cut")
+                f.write_str("the peer sent no acknowledgement; it has exited or is stopped, or the network is down")
             }
-            Self::RemoteAccess => f.write_str("the peer's device refused the key; it was withdrawn or never given"),
-            Self::RemoteRefused => f.write_str("the peer's device refused the request"),
-            Self::LocalMemory => f.write_str("the device refused this side's own memory"),
-            Self::Flushed => f.write_str("the queue pair failed before its turn came"),
+            Self::RemoteAccess => f.write_str("the peer's device rejected the key; it was revoked or never issued"),
+            Self::RemoteRefused => f.write_str("the peer's device rejected the request"),
+            Self::LocalMemory => f.write_str("the device rejected the local memory"),
+            Self::Flushed => f.write_str("the queue pair failed before this request was processed"),
             Self::Fatal => f.write_str("the device failed"),
-            Self::Other(number) => write!(f, "the device ended it with status {number}"),
+            Self::Other(number) => write!(f, "the device completed it with status {number}"),
         }
     }
 }
@@ -112,13 +112,13 @@ impl VerbsError {
 impl fmt::Display for VerbsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unavailable(why) => write!(f, "there is no RDMA here: {why}"),
+            Self::Unavailable(why) => write!(f, "RDMA is not available: {why}"),
             Self::Call { doing, cause } => write!(f, "{doing}: {cause}"),
             Self::Work { doing, status } => write!(f, "{doing}: {status}"),
-            Self::DeviceLost(what) => write!(f, "the RDMA device went away: {what}"),
+            Self::DeviceLost(what) => write!(f, "the RDMA device was lost: {what}"),
             Self::Memory(what) | Self::State(what) => f.write_str(what),
             Self::InvalidMessage(what) => write!(f, "the peer sent an invalid RDMA message: {what}"),
-            Self::TimedOut(doing) => write!(f, "the deadline passed while {doing}"),
+            Self::TimedOut(doing) => write!(f, "timed out while {doing}"),
         }
     }
 }

@@ -212,7 +212,7 @@ impl Path {
         let result = polled.and_then(|()| {
             for completion in &finished {
                 if completion.status != Status::Done {
-                    return Err(VerbsError::Work { doing: "moving bytes over RDMA", status: completion.status });
+                    return Err(VerbsError::Work { doing: "transferring data over RDMA", status: completion.status });
                 }
                 let index = completion.id.checked_sub(self.oldest).and_then(|index| usize::try_from(index).ok());
                 let Some(piece) = index.and_then(|index| self.pieces.get_mut(index)).filter(|piece| !piece.done) else {

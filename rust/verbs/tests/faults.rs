@@ -173,9 +173,9 @@ fn held_requests_are_not_overtaken() {
 fn failed_request_falls_back_to_tcp() {
     let ends = [
         (IBV_WC_RNR_RETRY_EXC_ERR, "no receive posted"),
-        (IBV_WC_RETRY_EXC_ERR, "acknowledged nothing"),
-        (IBV_WC_REM_ACCESS_ERR, "refused the key"),
-        (IBV_WC_WR_FLUSH_ERR, "failed before its turn"),
+        (IBV_WC_RETRY_EXC_ERR, "sent no acknowledgement"),
+        (IBV_WC_REM_ACCESS_ERR, "rejected the key"),
+        (IBV_WC_WR_FLUSH_ERR, "failed before this request"),
         (IBV_WC_FATAL_ERR, "the device failed"),
         (23, "status 23"),
     ];
@@ -209,7 +209,7 @@ fn half_failed_write_is_repeated_over_tcp() {
         pair.near.inject(at, Fault::Ends(IBV_WC_RETRY_EXC_ERR));
         let bytes = pattern(2 << 20, 3);
         write(&mut pair.lane, handle, 100, &bytes).unwrap();
-        assert!(pair.why().contains("acknowledged nothing"));
+        assert!(pair.why().contains("sent no acknowledgement"));
         assert_eq!(read(&mut pair.lane, handle, 100, 2 << 20).unwrap(), bytes);
         pair.end();
     }
@@ -234,7 +234,7 @@ fn missing_completion_falls_back_to_tcp_in_time() {
     write(&mut pair.lane, handle, 0, b"in time").unwrap();
     pair.near.inject(0, Fault::Silent);
     assert_eq!(read_until(&mut pair.lane, handle, 0, 7, Instant::now() + Duration::from_secs(4)).unwrap(), b"in time");
-    assert!(pair.why().contains("deadline"));
+    assert!(pair.why().contains("timed out"));
     pair.end();
 }
 
@@ -267,7 +267,7 @@ fn removed_device_falls_back_to_tcp() {
             // Its keys and sessions are gone, and new connections are told why.
             until(|| pair.lender.counts() == (0, 0));
             let other = connect(&pair.server, &pair.rail, None);
-            assert!(matches!(other.path().active_transport(), ActiveTransport::Tcp(why) if why.contains("went away")));
+            assert!(matches!(other.path().active_transport(), ActiveTransport::Tcp(why) if why.contains("was lost")));
         }
         pair.end();
     }

@@ -141,7 +141,7 @@ impl CacheHead {
     /// # Errors
     /// It ends too early, or a key is too long.
     pub fn decode(payload: &[u8], has_epoch: bool) -> Result<(Self, Vec<BlockName<'_>>), WireError> {
-        let mut reader = Reader::new(payload, "a request for blocks ends too early");
+        let mut reader = Reader::new(payload, "a block request is truncated");
         let (cache, share_bytes, lasts_ms) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let (epoch, flags) = if has_epoch { (reader.u64()?, reader.u64()?) } else { (0, 0) };
         let mut blocks = Vec::new();

@@ -48,7 +48,7 @@ impl ChecksummedHead {
     /// # Errors
     /// The length is damaged, zero, or too large.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Result<Self, WireError> {
-        let mut reader = crate::Reader::new(bytes, "a record's head has 16 bytes");
+        let mut reader = crate::Reader::new(bytes, "a record header must have 16 bytes");
         let (length, inverted) = (u32::from_le_bytes(reader.array()?), u32::from_le_bytes(reader.array()?));
         if length != !inverted || !(1..=Self::CONTENT_BYTES_MAX).contains(&(length as usize)) {
             return Err(WireError::Payload("the length of a record is invalid"));

@@ -68,10 +68,10 @@ impl RecordHead {
             return Ok(Self::END);
         }
         if length == 0 || length > RECORD_BYTES_MAX {
-            return Err(WireError::Payload("a record stands for 1 to 65536 bytes"));
+            return Err(WireError::Payload("a record must decompress to 1 to 65536 bytes"));
         }
         if stored == 0 || stored > length {
-            return Err(WireError::Payload("a record has no bytes, or more than it stands for"));
+            return Err(WireError::Payload("a record is empty, or larger than its uncompressed size"));
         }
         Ok(Self { stored, length, codec })
     }

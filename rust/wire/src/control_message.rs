@@ -139,7 +139,7 @@ impl ControlMessage {
     /// # Errors
     /// Another magic or topic, a length that exceeds the message, bytes left over, or invalid text.
     pub fn decode(topic: u64, bytes: &[u8]) -> Result<(Self, u64, u64), WireError> {
-        let mut reader = Reader::new(bytes, "a control message ends before its fields do");
+        let mut reader = Reader::new(bytes, "a control message is truncated");
         if reader.take(4)? != MAGIC {
             return Err(WireError::Payload("a control message starts with WEP1"));
         }

@@ -21,7 +21,7 @@ pub fn encode_opening(writer: u64, epoch: u64) -> [u8; OPENING_BYTES] {
 /// # Errors
 /// The payload is too short.
 pub fn decode_opening(bytes: &[u8]) -> Result<(u64, u64, &[u8]), WireError> {
-    let mut reader = Reader::new(bytes, "an open begins with writer and epoch");
+    let mut reader = Reader::new(bytes, "an open request must start with writer and epoch");
     Ok((reader.u64()?, reader.u64()?, reader.rest))
 }
 

@@ -42,6 +42,6 @@ impl<'a> Reader<'a> {
 
     /// Returns the message that was read, if no bytes are left over.
     pub fn end<T>(&self, message: T) -> Result<T, WireError> {
-        if self.rest.is_empty() { Ok(message) } else { Err(WireError::Payload("bytes are left over after a message")) }
+        if self.rest.is_empty() { Ok(message) } else { Err(WireError::Payload("trailing bytes after a message")) }
     }
 }

@@ -76,7 +76,7 @@ impl<'a> UnflushedExtents<'a> {
     /// # Errors
     /// It is too short or too long for what it says it holds.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, WireError> {
-        let mut reader = Reader::new(bytes, "a message about unflushed writes ends early");
+        let mut reader = Reader::new(bytes, "a message about unflushed writes is truncated");
         let (incarnation, grant_bytes, count) = (reader.u64()?, reader.u32()?, reader.u32()?);
         let grant = reader.take(grant_bytes as usize)?;
         let mut extents = Vec::new();

@@ -36,10 +36,10 @@ impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Magic(found) => write!(f, "the frame starts with {found:02x?} and not with \"WEFT\""),
-            Self::Version(found) => write!(f, "the peer speaks wire version {found}, this side speaks {VERSION}"),
+            Self::Version(found) => write!(f, "the peer speaks wire version {found}, this process speaks {VERSION}"),
             Self::Checksum => f.write_str("the header's checksum does not match its bytes"),
             Self::Kind(found) => write!(f, "there is no frame kind {found}"),
-            Self::Flags(found) => write!(f, "flags {found:#06x} hold a bit that has no meaning"),
+            Self::Flags(found) => write!(f, "flags {found:#06x} contain an unknown bit"),
             Self::Reserved => f.write_str("a reserved field of the header is not zero"),
             Self::Count(found) => write!(f, "{found} ranges in one frame, at most {RANGES_MAX} are allowed"),
             Self::Length { length, max } => write!(f, "{length} bytes in one frame, at most {max} are allowed"),

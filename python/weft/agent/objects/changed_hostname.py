@@ -21,7 +21,7 @@ def adopt(folder: Path, remark: Callable[[str], None]) -> None:
     unused = [path for path in others if _is_unused(path)]
     if len(unused) == 1:
         unused[0].rename(folder)
-        remark(f"using the objects of {unused[0].name}, this machine's earlier name, under the name {folder.name}")
+        remark(f"using the objects of {unused[0].name}, this machine's previous name, under the name {folder.name}")
     elif unused:
         names = ", ".join(path.name for path in unused)
         remark(f"{folder.parent} has objects of other nodes: {names}; to use them, start a node with --name for each")

@@ -79,7 +79,7 @@ class ObjectServer:
                 return
             except Exception:
                 # The node stays online without this thread, and none of its objects could be read.
-                _log.exception("the object service met an unexpected error, and continues")
+                _log.exception("unexpected error in the object service; continuing")
                 self._stopping.wait(_LOOK_MS / 1_000)
 
     def _dispatch_next(self) -> None:
@@ -90,7 +90,7 @@ class ObjectServer:
             if message is None or message.ticket is None:
                 return
             if message.topic != TOPIC:
-                detail = f"this node does not know the topic {message.topic:#x}"
+                detail = f"unknown topic {message.topic:#x}"
                 self._inbox.refuse(message.ticket, "not_supported", detail)
                 return
             self._workers.submit(self._work, message, message.ticket)
@@ -114,8 +114,8 @@ class ObjectServer:
         except WeftError as error:
             answer = refusal(error)
         except Exception as error:
-            _log.exception("a bug stopped the request of a peer about an object")
-            answer = refusal(PeerInternal(f"a bug in the node stopped this request: {type(error).__name__}"))
+            _log.exception("internal error in a peer's object request")
+            answer = refusal(PeerInternal(f"internal error in the node: {type(error).__name__}"))
         if answer is not None:
             self._inbox.answer(ticket, encode(answer))
 
@@ -125,7 +125,7 @@ class ObjectServer:
 
     def _expire(self) -> None:
         for late in self._transfers.expire():
-            self._inbox.answer(late.reply_to, encode(refusal(Busy("no staging slot became free in time; try again"))))
+            self._inbox.answer(late.reply_to, encode(refusal(Busy("timed out waiting for a staging slot; try again"))))
         self._serve_waiting()
 
 
@@ -216,7 +216,7 @@ class NativeStock:
     async def check(self, object_hash: ObjectHash, pace: Pace = no_pace) -> None:
         size_bytes = self._store.size_of(object_hash)
         if size_bytes is None:
-            raise ObjectNotFound(f"no copy of {object_hash} is kept here", hash=object_hash)
+            raise ObjectNotFound(f"this node has no copy of {object_hash}", hash=object_hash)
         whole = hashlib.sha256()
         try:
             for index in range(chunk_count(size_bytes)):

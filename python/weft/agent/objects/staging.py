@@ -82,7 +82,7 @@ class Staging:
             # The slot that was free for longest, since the grant of a recently used one may not be revocable yet.
             return self._free.pop(0)
         if self._left == 0:
-            raise Busy("every staging slot of this node is taken; try again")
+            raise Busy("all staging slots of this node are in use; try again")
         self._left -= 1
         return Slot(self._memory, f"slot-{self._mint():016x}")
 

@@ -112,7 +112,7 @@ class Store(Closeable):
             self._find_objects()
         except OSError as error:
             os.close(self._descriptor)
-            raise self._failed("read what is there", error) from error
+            raise self._failed("list its contents", error) from error
 
     @property
     def free_bytes(self) -> int:
@@ -140,7 +140,7 @@ class Store(Closeable):
         """
         if not is_content_hash(object_hash):
             raise ObjectNotFound(
-                f"{object_hash!r} is not a SHA-256, so bytes could not be checked against it",
+                f"{object_hash!r} is not a SHA-256 hash, so the data cannot be verified",
                 hash=object_hash,
             )
         with self._lock:
@@ -148,8 +148,8 @@ class Store(Closeable):
             free_bytes = self._room_bytes(self._promised_bytes, self._written_bytes)
             if size_bytes > free_bytes:
                 raise StoreFull(
-                    f"{self.directory} has room for {free_bytes} bytes and the object has {size_bytes}; free some, or "
-                    "give the store more with --store-capacity",
+                    f"{self.directory} has {free_bytes} bytes free and the object needs {size_bytes}; free some "
+                    "space, or raise --store-capacity",
                     path=str(self.directory),
                     wanted_bytes=size_bytes,
                     free_bytes=free_bytes,
@@ -161,7 +161,7 @@ class Store(Closeable):
             descriptor = self._disk.create(path)
         except OSError as error:
             self._release_promise(size_bytes, 0)
-            raise self._write_failed("begin a file", error) from error
+            raise self._write_failed("create a file", error) from error
         return IncomingObject(self, object_hash, size_bytes, path, descriptor)
 
     def read_chunk(self, object_hash: ObjectHash, index: int, into: memoryview) -> bytes:
@@ -186,7 +186,7 @@ class Store(Closeable):
         except OSError as error:
             raise self._unreadable(object_hash, error) from error
         if count < len(into) or hashlib.sha256(into).digest() != digest:
-            raise ObjectCorrupt(f"chunk {index} of {object_hash} is not what was stored in {path}", hash=object_hash)
+            raise ObjectCorrupt(f"chunk {index} of {object_hash} is corrupt in {path}", hash=object_hash)
         return digest
 
     def check_chunk(self, object_hash: ObjectHash, index: int, whole: "hashlib._Hash") -> int:
@@ -215,7 +215,7 @@ class Store(Closeable):
             whole.hexdigest() == object_hash or self._hash_from_medium(object_hash) == object_hash
         )
         if not is_good:
-            raise ObjectCorrupt(f"the file of {object_hash} does not hold that object", hash=object_hash)
+            raise ObjectCorrupt(f"the file of {object_hash} does not match its hash", hash=object_hash)
 
     def _hash_from_medium(self, object_hash: ObjectHash) -> str:
         """Read all of an object again, and hash it."""
@@ -287,13 +287,13 @@ class Store(Closeable):
             is_ours = try_lock(descriptor) and holder_elsewhere(self.directory / "lock") is None
         except OSError as error:
             raise Misconfigured(
-                f"objects cannot be kept in {self.directory}: {error.strerror}; give another place with --objects",
+                f"cannot store objects in {self.directory}: {error.strerror}; choose another directory with --objects",
                 variable="--objects",
             ) from error
         if not is_ours:
             os.close(descriptor)
             raise Misconfigured(
-                f"another process keeps objects in {self.directory}; give this one a place of its own with --objects",
+                f"another process stores objects in {self.directory}; choose another directory with --objects",
                 variable="--objects",
             )
         return descriptor
@@ -336,7 +336,7 @@ class Store(Closeable):
         except OSError as error:
             raise self._unreadable(object_hash, error) from error
         if count < _DIGEST_BYTES:
-            raise ObjectCorrupt(f"the chunk hashes of {object_hash} are cut short", hash=object_hash)
+            raise ObjectCorrupt(f"the chunk hashes of {object_hash} are truncated", hash=object_hash)
         return bytes(digest)
 
     def _keep(self, draft: "IncomingObject", digests: bytes) -> None:
@@ -389,14 +389,14 @@ class Store(Closeable):
             self._written_bytes -= written_bytes
 
     def _unknown(self, object_hash: ObjectHash) -> ObjectNotFound:
-        return ObjectNotFound(f"no copy of {object_hash} is kept here", hash=object_hash)
+        return ObjectNotFound(f"this node has no copy of {object_hash}", hash=object_hash)
 
     def _unreadable(self, object_hash: ObjectHash, error: OSError) -> WeftError:
         """The error for a failed read: the disk has lost the bytes, or they cannot be read now."""
         if error.errno in _LOST:
-            return ObjectCorrupt(f"the file of {object_hash} cannot be read: {error.strerror}", hash=object_hash)
+            return ObjectCorrupt(f"cannot read the file of {object_hash}: {error.strerror}", hash=object_hash)
         return StoreUnreadable(
-            f"the file of {object_hash} cannot be read now: {error.strerror}; its copy is kept, and read again later",
+            f"cannot read the file of {object_hash} now: {error.strerror}; the copy is kept and will be retried",
             path=str(self.directory),
             reason=errno.errorcode.get(error.errno or 0, ""),
         )
@@ -414,10 +414,10 @@ class Store(Closeable):
     def _failed(self, doing: str, error: OSError) -> WeftError:
         if error.errno in _OUT_OF_ROOM:
             return StoreFull(
-                f"the disk under {self.directory} is full: could not {doing}", path=str(self.directory), free_bytes=0
+                f"the disk of {self.directory} is full: could not {doing}", path=str(self.directory), free_bytes=0
             )
         return StoreFailed(
-            f"the disk under {self.directory} did not let this node {doing}: {error.strerror}",
+            f"disk error in {self.directory}: could not {doing}: {error.strerror}",
             path=str(self.directory),
             reason=errno.errorcode.get(error.errno or 0, ""),
         )
@@ -473,7 +473,7 @@ class IncomingObject:
         try:
             if self._received_bytes != self.size_bytes or self._whole.hexdigest() != self.object_hash:
                 raise ObjectCorrupt(
-                    f"the {self._received_bytes} received bytes are not {self.object_hash}", hash=self.object_hash
+                    f"the {self._received_bytes} received bytes do not match {self.object_hash}", hash=self.object_hash
                 )
             try:
                 self._store._disk.sync(self._descriptor)  # noqa: SLF001 — as above.

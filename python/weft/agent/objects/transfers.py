@@ -42,7 +42,7 @@ STAGING_WAITING_MAX: Final = 256
 
 ReplyTo = TypeVar("ReplyTo")
 
-_FULL: Final = "every staging slot of this node is taken, and too many requests wait for one; try again"
+_FULL: Final = "all staging slots of this node are in use, and the queue is full; try again"
 
 
 class _Transfer:
@@ -151,7 +151,7 @@ class Transfers(Generic[ReplyTo]):
                 self._stored(request.object_hash)
                 return Held()
         elif held_bytes is None:
-            raise ObjectNotFound(f"no copy of {request.object_hash} is kept here", hash=request.object_hash)
+            raise ObjectNotFound(f"this node has no copy of {request.object_hash}", hash=request.object_hash)
         else:
             size_bytes = held_bytes
         self._end_earlier(sender, request.errand)
@@ -192,10 +192,10 @@ class Transfers(Generic[ReplyTo]):
             if isinstance(request, Finish):
                 # It does not matter if the transfer is over already.
                 return Succeeded()
-            raise UnknownHandle("this transfer has ended, or was silent for too long; begin it again")
+            raise UnknownHandle("this transfer is closed or has timed out; restart it")
         with transfer.lock:
             if request.transfer_id not in self._transfers:
-                raise UnknownHandle("this transfer has ended; begin it again")
+                raise UnknownHandle("this transfer is closed; restart it")
             transfer.heard_at_ms = self._now_ms()
             try:
                 answer = self._step(transfer, request)
@@ -211,12 +211,12 @@ class Transfers(Generic[ReplyTo]):
         draft = transfer.draft
         if isinstance(request, Stage):
             if draft is not None:
-                raise BadFrame("an object that is being put is not read")
+                raise BadFrame("cannot read from an upload")
             return self._stage(transfer, request.index)
         if isinstance(request, Keep | Finish):
             return Succeeded()
         if draft is None:
-            raise BadFrame("an object that is being read is not written")
+            raise BadFrame("cannot write to a download")
         if isinstance(request, Chunk):
             self._receive_chunk(transfer, draft, request)
         else:
@@ -238,12 +238,12 @@ class Transfers(Generic[ReplyTo]):
 
     def _receive_chunk(self, transfer: _Transfer, draft: IncomingObject, request: Chunk) -> None:
         if request.index != transfer.next_index or request.index >= chunk_count(transfer.size_bytes):
-            raise BadFrame(f"chunk {transfer.next_index} is due, not {request.index}")
+            raise BadFrame(f"expected chunk {transfer.next_index}, not {request.index}")
         chunk = memoryview(bytearray(min(CHUNK_BYTES, chunk_size(transfer.size_bytes, request.index))))
         transfer.slot.unload(chunk)
         if hashlib.sha256(chunk).digest() != request.digest:
             raise ObjectCorrupt(
-                f"chunk {request.index} of {transfer.object_hash} did not arrive as it was sent",
+                f"chunk {request.index} of {transfer.object_hash} was corrupted in transit",
                 hash=transfer.object_hash,
             )
         draft.append(chunk)

@@ -227,7 +227,7 @@ class ObjectWorker:
         error_text = "; ".join(reasons)[:ERROR_LENGTH_MAX] or "the plan names no source"
         failed = ReplicaFinding(object_hash=copy.object_hash, state="failed", error=error_text, doubted=tuple(doubted))
         self.tasks.fail(failed, self._clock.now_s() + COPY_AGAIN_MS / 1_000)
-        self._status_log.remark(f"object {copy.object_hash} could not be copied here yet: {error_text}")
+        self._status_log.remark(f"object {copy.object_hash} could not be copied to this node yet: {error_text}")
         self._changed()
 
     async def _verify(self, object_hash: ObjectHash, pace: Pace = no_pace) -> ReplicaFinding | None:

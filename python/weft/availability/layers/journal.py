@@ -37,7 +37,7 @@ class JournalLayer:
 
     async def put(self, blob: bytes) -> Receipt:
         """Refuse: this is the past."""
-        raise LayerRefused(f"{self.name} takes no blobs, and {len(blob)} bytes were put", layer=self.name)
+        raise LayerRefused(f"{self.name} is read-only; cannot put {len(blob)} bytes", layer=self.name)
 
     async def get(self, commitment: Commitment) -> bytes:
         """Return the envelope of a batch that a scan returned before."""

@@ -215,7 +215,7 @@ class QuorumLayer:
                     shown = sign.hex() if isinstance(sign, bytes) else sign
                     raise Misconfigured(
                         f"QUORUM_VALIDATORS names {other.url} and {validator.url}, and both have {what} {shown}; each "
-                        "validator counts once. Name each once, and start each with its own --name and --data",
+                        "validator counts once. List each once, and start each with its own --name and --data",
                         variable="QUORUM_VALIDATORS",
                     )
 
@@ -281,7 +281,7 @@ class _Ballot:
     def failure(self, layer: str, commitment: Commitment, was_under_way: bool) -> LayerFailed:
         """The error when too few signed, with the reasons of the others."""
         reasons = "; ".join(error.message for error in self._failures)
-        what = f"only {len(self.votes)} validators signed, and {self._threshold} must: {reasons}"
+        what = f"only {len(self.votes)} validators signed, and {self._threshold} are required: {reasons}"
         facts = {
             "layer": layer,
             "signed": sorted(vote.name for vote in self.votes.values()),

@@ -49,7 +49,7 @@ class Validator:
         put = await self._server.put(commitment, blob, headers, timeout_ms)
         try:
             if put.validator_id is None or put.signature_hex is None:
-                raise BadSignature("the answer has no name or no signature")
+                raise BadSignature("the response has no name or no signature")
             statement = validator_statement(self._cluster, commitment, put.validator_id)
             verify(key, Domain.VALIDATOR, statement, bytes.fromhex(put.signature_hex))
         except BadSignature as error:
@@ -77,7 +77,8 @@ class Validator:
         if shown is None or (self._public_key is not None and shown != self._public_key):
             known_by = self._public_key.hex() if self._public_key is not None else "any key"
             raise LayerFailed(
-                f"{self.url} shows {health.public_key or 'no key'}, and {known_by} is expected; see QUORUM_VALIDATORS",
+                f"{self.url} presents {health.public_key or 'no key'}, but {known_by} is expected; see "
+                "QUORUM_VALIDATORS",
                 layer=self._layer,
                 url=self.url,
             )

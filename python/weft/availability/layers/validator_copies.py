@@ -47,5 +47,5 @@ class CopyCheck:
         try:
             await validator.put(commitment, blob, 0, self._timeout_ms)
         except LayerFailed as error:
-            return is_damaged, f"{had}, and takes no new one: {error.message}"
-        return is_damaged, f"{had}; it has a good one now"
+            return is_damaged, f"{had}, and does not accept a new one: {error.message}"
+        return is_damaged, f"{had}; it was repaired"

@@ -86,7 +86,7 @@ class QuorumReader:
         if failed:
             # The validators that did not answer may have it.
             raise LayerFailed(
-                f"too few validators answer to know whether blob {commitment} is stored: {_sentences(failed)}",
+                f"too few validators responded to determine whether blob {commitment} is stored: {_sentences(failed)}",
                 layer=self._layer,
                 commitment=commitment,
             )
@@ -119,7 +119,7 @@ class QuorumReader:
             await end_all(pending)
         if len(answers) < self._reads_min:
             raise LayerFailed(
-                f"only {len(answers)} validators answer, and {self._reads_min} are needed to read every blob: "
+                f"only {len(answers)} validators responded, and {self._reads_min} are needed to read every blob: "
                 f"{_sentences(failures)}",
                 layer=self._layer,
             )

@@ -57,15 +57,15 @@ class BlobServer:
         except Unreachable as error:
             raise self._failed("cannot be reached") from error
         except (Disconnected, TimedOut) as error:
-            raise self._unknown(commitment, "did not answer") from error
+            raise self._unknown(commitment, "did not respond") from error
         match answer.status:
             case 200:
                 try:
                     put = self._decode(answer, BlobKept, "to a put")
                 except LayerFailed as error:
-                    raise self._unknown(commitment, "sent an answer that is not valid") from error
+                    raise self._unknown(commitment, "sent an invalid response") from error
                 if put.commitment != commitment:
-                    raise self._unknown(commitment, f"answered about {put.commitment}")
+                    raise self._unknown(commitment, f"responded about {put.commitment}")
                 return put
             case 500 | 502 | 504:
                 raise self._unknown(commitment, f"answered {answer.status}")
@@ -90,7 +90,7 @@ class BlobServer:
         answer = await self._ask(f"/blobs?from={after}&limit={min(count_max, LAYER_LIST_MAX)}", timeout_ms)
         if answer.status != 200:
             raise self._refusal(answer)
-        page = self._decode(answer, BlobList, "with its list")
+        page = self._decode(answer, BlobList, "to a list request")
         heights = [after, *(line.height for line in page.blobs)]
         if heights != sorted(set(heights)) or page.next != heights[-1]:
             raise self._failed("listed blobs out of order")
@@ -103,13 +103,13 @@ class BlobServer:
         answer = await self._ask("/health", timeout_ms)
         if answer.status != 200:
             raise self._refusal(answer)
-        return self._decode(answer, ServerHealth, "about its health")
+        return self._decode(answer, ServerHealth, "to a health check")
 
     async def _ask(self, target: str, timeout_ms: int) -> Answer:
         try:
             return await self._send("GET", target, b"", {}, timeout_ms)
         except (Unreachable, Disconnected, TimedOut) as error:
-            raise self._failed("did not answer") from error
+            raise self._failed("did not respond") from error
 
     async def _send(self, method: str, target: str, body: bytes, headers: Mapping[str, str], timeout_ms: int) -> Answer:
         return await self._http.send(
@@ -125,7 +125,7 @@ class BlobServer:
         try:
             return msgspec.json.decode(answer.body, type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise self._failed(f"answered {what} in an unknown format") from error
+            raise self._failed(f"responded {what} in an unknown format") from error
 
     def _refusal(self, answer: Answer) -> LayerFailed:
         """The error for an unsuccessful status; its class says whether a retry may help."""

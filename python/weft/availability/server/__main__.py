@@ -59,7 +59,9 @@ def main(arguments: list[str] | None = None) -> int:
 async def _serve(kind: str, settings: WitnessSettings, listener: socket.socket, log: Log) -> None:
     blobs = BlobLog(settings.directory)
     if blobs.torn_bytes:
-        log.warning("the end of the log was an incomplete record and was moved away", size_bytes=blobs.torn_bytes)
+        log.warning(
+            "the log ended with an incomplete record, which was moved to a separate file", size_bytes=blobs.torn_bytes
+        )
     for begin, end in blobs.damaged_spans:
         log.warning("a part of the log is damaged", offset=begin, size_bytes=end - begin)
     store = BlobStore(blobs)
@@ -86,7 +88,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="weft.availability.server", description="Stores blobs for clusters.")
     kinds = parser.add_subparsers(dest="kind", required=True)
     for kind, what in (
-        ("emergency", "Stores a coordinator's blobs when no other layer takes them (EMERGENCY_DA_URL)."),
+        ("emergency", "Stores a coordinator's blobs when no other layer accepts them (EMERGENCY_DA_URL)."),
         ("validator", "Stores blobs and signs for them (QUORUM_VALIDATORS)."),
     ):
         one = kinds.add_parser(kind, help=what, description=what)

@@ -141,7 +141,7 @@ class BlobLog:
         except OSError as error:
             raise _damaged(self.path, entry, error.strerror or "") from error
         if sha3_hex(blob) != commitment:
-            raise _damaged(self.path, entry, "its bytes have changed")
+            raise _damaged(self.path, entry, "checksum mismatch")
         return blob
 
     def append(self, drafts: Sequence[NewBlob]) -> list[BlobEntry]:
@@ -215,7 +215,7 @@ class BlobLog:
     def _take_lock(self, lock: int, directory: Path) -> None:
         if not try_lock(lock) or holder_elsewhere(directory / "lock") is not None:
             raise Misconfigured(
-                f"{directory} is used by another witness; stop that one, or give this one its own directory",
+                f"{directory} is in use by another witness; stop that one, or give this one its own directory",
                 variable="--data",
             )
 

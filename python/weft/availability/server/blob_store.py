@@ -30,7 +30,7 @@ class BlobStore:
         if self._closed:
             raise ShuttingDown("this server is stopping")
         if len(self._waiting) >= WITNESS_WAITING_MAX:
-            raise Busy("too many blobs wait for the disk; try again")
+            raise Busy("the disk write queue is full; try again")
         future: asyncio.Future[BlobEntry] = asyncio.get_running_loop().create_future()
         self._waiting.append((draft, future))
         if self._writing is None:

@@ -30,4 +30,4 @@ def open_key(directory: Path, random: Random) -> SigningKey:
     try:
         return SigningKey(bytes.fromhex(text), Domain.VALIDATOR)
     except ValueError as error:
-        raise Misconfigured(f"{path} does not contain a key; restore it from a copy", variable="--data") from error
+        raise Misconfigured(f"{path} does not contain a key; restore it from a backup", variable="--data") from error

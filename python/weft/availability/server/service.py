@@ -56,7 +56,7 @@ class Witness:
         self._name = name
         self.metrics = Metrics()
         self.metrics.gauge("weft_witness_blobs", "Blobs kept.", lambda: store.log.count)
-        self.metrics.gauge("weft_witness_log_bytes", "Bytes of the log of blobs.", lambda: store.log.size_bytes)
+        self.metrics.gauge("weft_witness_log_bytes", "Size of the blob log in bytes.", lambda: store.log.size_bytes)
         self.app: ASGIApp = build_app(
             Service(
                 routes=WITNESS,
@@ -86,7 +86,7 @@ class Witness:
         blob = await call.read(LAYER_BLOB_BYTES_MAX, LAYER_MS_MAX)
         if sha3_hex(blob) != commitment:
             raise InvalidField(
-                f"the body is not the blob of {commitment}: its SHA3-256 is {sha3_hex(blob)}", field="commitment"
+                f"the body does not match commitment {commitment}: its SHA3-256 is {sha3_hex(blob)}", field="commitment"
             )
         entry = await self._store.put(NewBlob(commitment, blob, height_min))
         if self._key is None or cluster is None:
@@ -157,7 +157,5 @@ def _commitment(call: Call) -> str:
 def _height(call: Call, height: int) -> int:
     text = (call.header(HEIGHT_HEADER) or b"0").decode("latin-1")
     if not text.isascii() or not text.isdigit() or int(text) > min(COUNT_MAX, height + HEIGHT_LEAP_MAX):
-        raise InvalidField(
-            "Weft-Height must be a whole number not far above the last stored height", field="Weft-Height"
-        )
+        raise InvalidField("Weft-Height must be an integer not far above the last stored height", field="Weft-Height")
     return int(text)

@@ -34,7 +34,7 @@ def check_rdma(root: Path) -> Finding:
         return limited(
             "RDMA devices",
             described,
-            meaning="there is an adapter, but no port is active, so transfers use TCP",
+            meaning="an adapter is present but has no active port, so transfers use TCP",
             remedy="check the cable and the link: `ibv_devinfo` shows why a port is down",
         )
     return ok("RDMA devices", described)
@@ -53,16 +53,16 @@ def check_kvm(root: Path) -> Finding:
         return missing(
             "KVM",
             "no /dev/kvm",
-            meaning="virtual machines on this node run by emulation; everything else works",
-            remedy="turn on virtualization in the firmware, or nested virtualization where this is itself a guest",
+            meaning="VMs on this node use emulation; everything else works",
+            remedy="enable virtualization in the firmware, or nested virtualization if this machine is a VM",
         )
     try:
         descriptor = os.open(device, os.O_RDWR | os.O_CLOEXEC)
     except OSError as error:
         return limited(
             "KVM",
-            f"/dev/kvm does not open: {error.strerror}",
-            meaning="virtual machines on this node run by emulation; everything else works",
+            f"cannot open /dev/kvm: {error.strerror}",
+            meaning="VMs on this node use emulation; everything else works",
             remedy="add this user to the group that owns /dev/kvm (usually kvm) and log in again",
         )
     try:
@@ -70,20 +70,20 @@ def check_kvm(root: Path) -> Finding:
     except OSError as error:
         return limited(
             "KVM",
-            f"/dev/kvm does not answer: {error.strerror}",
-            meaning="virtual machines on this node run by emulation; everything else works",
-            remedy="load the module for this processor: kvm_intel or kvm_amd",
+            f"/dev/kvm does not respond: {error.strerror}",
+            meaning="VMs on this node use emulation; everything else works",
+            remedy="load the module for this CPU: kvm_intel or kvm_amd",
         )
     finally:
         os.close(descriptor)
     if version != _KVM_API_VERSION:
         return limited(
             "KVM",
-            f"interface version {version}, {_KVM_API_VERSION} is needed",
-            meaning="virtual machines on this node run by emulation; everything else works",
-            remedy="use a kernel of this century: the version has not changed since Linux 2.6.22",
+            f"API version {version}, but {_KVM_API_VERSION} is required",
+            meaning="VMs on this node use emulation; everything else works",
+            remedy="use Linux 2.6.22 or newer",
         )
-    return ok("KVM", "/dev/kvm opens and answers")
+    return ok("KVM", "/dev/kvm is usable")
 
 
 def check_gpu(
@@ -97,7 +97,7 @@ def check_gpu(
         return missing(
             "GPU",
             "none in /proc/driver/nvidia",
-            meaning="this machine sends and receives its own memory; with an NVIDIA GPU, also that GPU's memory",
+            meaning="transfers use host memory; with an NVIDIA GPU, also GPU memory",
             remedy="nothing to do; with an NVIDIA GPU, install its driver",
         )
     models = ", ".join(_model(card) for card in cards)
@@ -106,7 +106,7 @@ def check_gpu(
             "GPU",
             f"{models}, but no /dev/nvidia0",
             meaning="programs cannot open the GPU, so its memory cannot be sent or received",
-            remedy="run `nvidia-modprobe`, or give the container its devices",
+            remedy="run `nvidia-modprobe`, or pass the devices to the container",
         )
     try:
         open_gpu(0)
@@ -122,11 +122,11 @@ def check_gpu(
     except WeftError as error:
         return limited(
             "GPU",
-            f"{models}, but no kernel that gathers small parts",
+            f"{models}, but no gather kernel for small parts",
             meaning="its memory can be registered, sent and received; small parts of a vector are copied one by one",
             remedy=str(error),
         )
-    return ok("GPU", models, meaning="its memory can be registered, sent and received like this machine's own")
+    return ok("GPU", models, meaning="its memory can be registered, sent and received like host memory")
 
 
 def _model(card: Path) -> str:

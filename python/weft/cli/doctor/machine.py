@@ -22,11 +22,8 @@ def check_processors(count: int) -> Finding:
         return limited(
             "processors",
             "1",
-            meaning=(
-                "the program and the thread that serves its page faults share it, so every fault "
-                "costs two context switches"
-            ),
-            remedy="give this machine or container a second processor",
+            meaning=("the program and its page fault thread share it, so every fault costs two context switches"),
+            remedy="give this machine or container a second CPU",
         )
     return ok("processors", str(count))
 
@@ -38,8 +35,8 @@ def check_memory(memory: MachineMemory) -> Finding:
         return limited(
             "memory",
             found,
-            meaning="little can be lent before this machine runs short itself",
-            remedy="end programs that are not needed, or lend from another machine",
+            meaning="this machine has little memory to lend",
+            remedy="stop unneeded programs, or lend from another machine",
         )
     return ok("memory", found)
 
@@ -51,8 +48,8 @@ def check_page_size(size_bytes: int) -> Finding:
     return missing(
         "page size",
         format_size(size_bytes),
-        meaning="regions cannot be attached here: Weft moves pages of 4 KiB",
-        remedy="boot a kernel with pages of 4 KiB; on a Raspberry Pi 5, put kernel=kernel8.img into config.txt",
+        meaning="regions cannot be attached: Weft requires 4 KiB pages",
+        remedy="boot a kernel with 4 KiB pages; on a Raspberry Pi 5, put kernel=kernel8.img in config.txt",
         needed=True,
     )
 
@@ -65,7 +62,7 @@ def check_swap(release: str, swaps: str) -> Finding:
         return limited(
             "swap",
             f"in use, with Linux {release}",
-            meaning="a page that leaves a region while the kernel swaps it out may be mixed up with another",
+            meaning="a page evicted while the kernel swaps it out may be mixed up with another",
             remedy="use Linux 6.14 or newer, or turn swap off: swapoff -a",
         )
     return ok("swap", "sound")

@@ -16,17 +16,16 @@ def check_ports(port_first: int, port_last: int) -> Finding:
     if len(taken) == count:
         return missing(
             name,
-            "every one is taken",
-            meaning="a node finds no port to listen on",
+            "all in use",
+            meaning="a node has no port to listen on",
             remedy=(
-                "end the programs that listen there (`ss -ltnp` shows them), or give `weft node` "
-                "--port-first and --port-last"
+                "stop the programs that use them (see `ss -ltnp`), or pass --port-first and --port-last to `weft node`"
             ),
             needed=True,
         )
     if taken:
         shown = ", ".join(map(str, taken[:8])) + (", …" if len(taken) > 8 else "")
-        return ok(name, f"{count - len(taken)} of {count} free (taken: {shown}); a node takes the first that is free")
+        return ok(name, f"{count - len(taken)} of {count} free (in use: {shown}); a node uses the first free port")
     return ok(name, f"all {count} free")
 
 
@@ -67,12 +66,12 @@ def check_congestion(root: Path) -> Finding:
         return limited(
             name,
             found,
-            meaning=f"cubic is available but not allowed, and {current} can halve the rate of bulk transfers",
+            meaning=f"cubic is available but not allowed, and {current} can halve bulk transfer throughput",
             remedy='as root: sysctl -w net.ipv4.tcp_allowed_congestion_control="' + " ".join([*allowed, "cubic"]) + '"',
         )
     return limited(
         name,
         found,
-        meaning=f"cubic is not in this kernel, and {current} can halve the rate of bulk transfers",
+        meaning=f"cubic is not in this kernel, and {current} can halve bulk transfer throughput",
         remedy="load it as root: modprobe tcp_cubic",
     )

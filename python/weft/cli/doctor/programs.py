@@ -16,19 +16,19 @@ _PROGRAM: Final = Path("/bin/sh")
 def check_programs() -> list[Finding]:
     """Check whether programs that know nothing of Weft can use it here."""
     return [
-        _finding("weft run", find_obstacle(_PROGRAM), "unchanged programs cannot have more memory than this machine"),
+        _finding("weft run", find_obstacle(_PROGRAM), "unmodified programs cannot use remote memory"),
         _finding(
             "weft run --swap",
             find_swap_obstacle(),
-            "Java and static programs cannot have more memory than this machine",
+            "Java and static programs cannot use remote memory",
         ),
-        _finding("weft mount", find_mount_obstacle(), "regions and objects cannot be files here"),
+        _finding("weft mount", find_mount_obstacle(), "regions and objects cannot be mounted as files"),
     ]
 
 
 def check_guests() -> Finding:
     """Check whether virtual machines can have the pool's memory here."""
-    return _finding("weft guest", find_guest_obstacle(), "virtual machines cannot have memory of other machines here")
+    return _finding("weft guest", find_guest_obstacle(), "VMs on this machine cannot use remote memory")
 
 
 def _finding(command: str, obstacle: str | None, meaning: str) -> Finding:

@@ -9,18 +9,23 @@ _NEWER_KERNEL = "use Linux 6.8 or newer"
 
 # Feature, whether attaching needs it, the first kernel with it, and the consequence of its absence.
 _FEATURES = (
-    ("event_remap", True, "4.11", "moving a mapping with mremap would silently read zeros, so regions do not attach"),
-    ("event_remove", True, "4.11", "discarding a mapping's pages would go unnoticed, so regions do not attach"),
-    ("event_unmap", True, "4.11", "unmapping a mapping would go unnoticed, so regions do not attach"),
-    ("poison", True, "6.6", "a lost page could not be told from zeros, so regions do not attach"),
-    ("write_protect", True, "5.7", "written pages would look like clean ones, so regions cannot be attached to write"),
+    (
+        "event_remap",
+        True,
+        "4.11",
+        "moving a mapping with mremap would silently read zeros, so regions cannot be attached",
+    ),
+    ("event_remove", True, "4.11", "discarding a mapping's pages would go unnoticed, so regions cannot be attached"),
+    ("event_unmap", True, "4.11", "unmapping a mapping would go unnoticed, so regions cannot be attached"),
+    ("poison", True, "6.6", "a lost page would be indistinguishable from zeros, so regions cannot be attached"),
+    ("write_protect", True, "5.7", "dirty pages would look clean, so regions cannot be attached for writing"),
     (
         "write_protect_async",
         True,
         "6.7",
-        "every first write to a page would stop a thread, so regions cannot be attached to write",
+        "every first write to a page would block a thread, so regions cannot be attached for writing",
     ),
-    ("move", False, "6.8", "regions attached to write stay in this machine's memory as a whole"),
+    ("move", False, "6.8", "regions attached for writing stay fully resident"),
 )
 
 
@@ -30,11 +35,11 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
         return [
             missing(
                 "userfaultfd",
-                str(report.get("userfaultfd_error") or "no reason is known"),
-                meaning="no region can be attached and no pager started from here; lending still works",
+                str(report.get("userfaultfd_error") or "unknown reason"),
+                meaning="this machine cannot attach regions or start a pager; lending still works",
                 remedy=(
-                    f"{ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable to this user, or run with "
-                    "CAP_SYS_PTRACE; in a container also allow the system call userfaultfd"
+                    f"{ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable by this user, or run with "
+                    "CAP_SYS_PTRACE; in a container also allow the userfaultfd system call"
                 ),
                 needed=True,
             )
@@ -44,13 +49,13 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
 
 def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
     if report.get("kernel_faults"):
-        return ok("userfaultfd", "available, for this program's code and for system calls it makes", needed=True)
+        return ok("userfaultfd", "available for user-mode and kernel-mode faults", needed=True)
     return limited(
         "userfaultfd",
-        "available for this program's own code only",
-        meaning="a system call such as read(2) directly into a missing page fails with EFAULT; touching pages works",
+        "available for user-mode faults only",
+        meaning="a system call such as read(2) into a non-resident page fails with EFAULT; direct access works",
         remedy=(
-            f"prefetch such ranges first; or {ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable to "
+            f"prefetch such ranges first; or {ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable by "
             "this user"
         ),
     )
@@ -63,7 +68,7 @@ def _check_feature(
     if report.get(feature):
         return ok(name, "available", needed=needed)
     return missing(
-        name, f"not in this kernel (Linux {since} has it)", meaning=without, remedy=_NEWER_KERNEL, needed=needed
+        name, f"not in this kernel (requires Linux {since})", meaning=without, remedy=_NEWER_KERNEL, needed=needed
     )
 
 
@@ -72,8 +77,8 @@ def _check_scan(report: Mapping[str, str | int | bool]) -> Finding:
         return ok("pagemap scan", "available", needed=True)
     return missing(
         "pagemap scan",
-        "not in this kernel (Linux 6.7 has it)",
-        meaning="written pages cannot be listed, so regions cannot be attached to write",
+        "not in this kernel (requires Linux 6.7)",
+        meaning="dirty pages cannot be listed, so regions cannot be attached for writing",
         remedy=_NEWER_KERNEL,
         needed=True,
     )

@@ -25,14 +25,14 @@ _RECLAIM_S = 600.0
     modules={"qemu": "weft.cli.guest.qemu:qemu", "serve": "weft.cli.guest.serve:serve"},
 )
 def guest() -> None:
-    """Run virtual machines whose memory is the pool's, and move them between machines."""
+    """Run VMs on pooled memory, and live-migrate them between machines."""
 
 
 @guest.command("list")
 @with_cluster
 @json_option
 def list_guests(cluster: Cluster, as_json: bool) -> None:
-    """List the guests: where each runs, and how much of its memory is there."""
+    """List the VMs: where each runs, and how much of its memory is local."""
     guests = [region.info for region in cluster.regions() if region.name.startswith(GUEST_PREFIX)]
     if as_json:
         print_json(guests)
@@ -40,11 +40,11 @@ def list_guests(cluster: Cluster, as_json: bool) -> None:
     if not guests:
         click.echo("no guests; `weft guest qemu -- ARGUMENTS` starts one")
         return
-    table = new_table("guest", "runs on", ">here", ">may be here", ">faults")
+    table = new_table("guest", "runs on", ">local", ">local limit", ">faults")
     for info in guests:
         name = info.name.removeprefix(GUEST_PREFIX)
         if not info.attachments:
-            table.add_row(name, "saved" + (", sealed for copies" if info.sealed else ""), "-", "-", "-")
+            table.add_row(name, "saved" + (", sealed for cloning" if info.sealed else ""), "-", "-", "-")
         for attachment in info.attachments:
             use = attachment.reported
             sizes = (
@@ -60,18 +60,18 @@ def list_guests(cluster: Cluster, as_json: bool) -> None:
             if attachment.mode == "exclusive":
                 table.add_row(name, machine_of(holder), *sizes)
             else:
-                table.add_row(guest_of(holder) or name, f"{machine_of(holder)}, a copy of {name}", *sizes)
+                table.add_row(guest_of(holder) or name, f"{machine_of(holder)}, a clone of {name}", *sizes)
     console().print(table)
 
 
 @guest.command()
 @click.argument("name")
-@click.option("--to", "node", metavar="NODE", required=True, help="The machine that waits for it.")
+@click.option("--to", "node", metavar="NODE", required=True, help="The destination machine.")
 def send(name: str, node: str) -> None:
-    """Send a running guest to another machine, where it goes on within a second.
+    """Live-migrate a running VM to another machine, where it resumes within a second.
 
-    There, `weft guest qemu --again --name NAME` must wait for it, with the same arguments for QEMU. Its memory follows
-    as the guest touches it.
+    First start `weft guest qemu --again --name NAME` on the destination, with the same QEMU arguments. Memory is
+    fetched on demand (post-copy).
     """
     _show(_ask(name, GuestRequest(wanted="send", node=node), _SEND_S))
 
@@ -79,10 +79,10 @@ def send(name: str, node: str) -> None:
 @guest.command()
 @click.argument("name")
 def save(name: str) -> None:
-    """Stop a running guest and keep it in its region.
+    """Stop a running VM and save it in its region.
 
-    `weft guest qemu --again --name NAME` continues it on any machine. After `weft region seal guest/NAME`, any number
-    of copies can start from it: `weft guest qemu --copy-of NAME`.
+    `weft guest qemu --again --name NAME` resumes it on any machine. After `weft region seal guest/NAME`, any number of
+    clones can start from it: `weft guest qemu --copy-of NAME`.
     """
     _show(_ask(name, GuestRequest(wanted="send"), _SEND_S))
 
@@ -91,7 +91,7 @@ def save(name: str) -> None:
 @click.argument("name")
 @click.argument("size")
 def reclaim(name: str, size: str) -> None:
-    """Make room on this machine: at most SIZE of a running guest's memory stays here."""
+    """Limit a running VM's local memory to SIZE, and evict the rest."""
     with failures_as_sentences():
         local_bytes = parse_size(size)
     _show(_ask(name, GuestRequest(wanted="reclaim", local_bytes=local_bytes), _RECLAIM_S))

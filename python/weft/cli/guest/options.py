@@ -24,7 +24,7 @@ from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size
 
 local_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--local", metavar="SIZE", help="How much of its memory may be on this machine; by default half of what is free."
+    "--local", metavar="SIZE", help="The VM's local memory limit; by default half of the free memory."
 )
 _USERFAULTFD: Final = "/dev/userfaultfd"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
@@ -43,7 +43,7 @@ def connect_as(coordinator: str | None, name: str, node: str | None = None) -> I
     with failures_as_sentences():
         if _NAME.fullmatch(name) is None:
             raise BadArgument(
-                f"{name!r} is no name for a guest: use up to 64 letters, digits, dots, dashes and underscores"
+                f"{name!r} is not a valid guest name: use up to 64 letters, digits, dots, dashes and underscores"
             )
         with connect_to(coordinator, holder=holder_of(node or socket.gethostname(), name)) as cluster:
             if (lack := describe_lack(cluster)) is not None:
@@ -69,10 +69,7 @@ def ended_by_signals(end: Callable[[], None], *numbers: signal.Signals) -> Itera
 def find_guest_obstacle() -> str | None:
     """The first thing that `weft guest` lacks, with its remedy; None if there is none."""
     if os.geteuid() != 0 and not os.access(_USERFAULTFD, os.R_OK | os.W_OK):
-        return f"{_USERFAULTFD} is closed to this user; root can open it: `setfacl -m u:$USER:rw {_USERFAULTFD}`"
+        return f"this user has no access to {_USERFAULTFD}; as root, run `setfacl -m u:$USER:rw {_USERFAULTFD}`"
     if shutil.which(QEMU) is None:
-        return (
-            f"`{QEMU}` is not installed; it is in the packages qemu-system-x86 and qemu-system-arm, and Firecracker "
-            "works without it"
-        )
+        return f"`{QEMU}` is not installed; install qemu-system-x86 or qemu-system-arm (Firecracker does not need it)"
     return None

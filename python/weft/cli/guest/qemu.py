@@ -14,12 +14,12 @@ from weft.client.guest.qemu_guest import QemuGuest
 
 @click.command("qemu", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="-- [ARGUMENT]...")
-@click.option("--name", help="What the guest is called in the cluster; by default qemu- and the process id.")
+@click.option("--name", help="The VM's name in the cluster; by default qemu-PID.")
 @local_option
 @replicas_option
-@click.option("--again", is_flag=True, help="Continue the saved guest, or the one that another machine sends here.")
-@click.option("--copy-of", metavar="NAME", help="Start a copy of a saved guest, whose region is sealed.")
-@click.option("--node", help="What this machine is called for `weft guest send --to`; by default its host name.")
+@click.option("--again", is_flag=True, help="Resume the saved VM, or receive a live migration.")
+@click.option("--copy-of", metavar="NAME", help="Start a clone of a saved VM whose region is sealed.")
+@click.option("--node", help="This machine's name for `weft guest send --to`; by default its hostname.")
 @coordinator_option
 def qemu(
     arguments: tuple[str, ...],
@@ -31,15 +31,15 @@ def qemu(
     node: str | None,
     coordinator: str | None,
 ) -> None:
-    """Run QEMU with a guest whose memory may be larger than this machine's.
+    """Run a QEMU VM whose memory can exceed this machine's.
 
-    The arguments are QEMU's own, and `-m` is the guest's memory. What the guest uses least goes to the machines that
-    lend memory. The status is QEMU's.
+    The arguments are passed to QEMU, and `-m` sets the VM's memory. Pages over the local limit are evicted to the
+    lenders. Exits with QEMU's status.
     """
     if again and copy_of is not None:
-        raise click.UsageError("--again continues a guest and --copy-of starts another one; choose one of them")
+        raise click.UsageError("--again resumes a guest and --copy-of clones one; choose one")
     if again and name is None:
-        raise click.UsageError("--again needs the --name of the guest that goes on")
+        raise click.UsageError("--again needs the --name of the guest to resume")
     name = name or f"qemu-{os.getpid()}"
     with connect_as(coordinator, name, node) as cluster:
         guest = QemuGuest(

@@ -17,16 +17,14 @@ _ENDING: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 @click.command()
 @click.argument("name")
-@click.option("--size", help="The memory of a guest that begins.")
+@click.option("--size", help="The memory size of a new VM.")
 @local_option
 @click.option(
-    "--socket", "path", required=True, type=click.Path(path_type=Path), help="Where the VMM connects; made by this."
+    "--socket", "path", required=True, type=click.Path(path_type=Path), help="The socket to create for the VMM."
 )
 @replicas_option
-@click.option("--again", is_flag=True, help="Continue a guest after `weft guest save`.")
-@click.option(
-    "--copy-of", metavar="NAME", help="Start a copy of the guest whose memory is in the sealed region guest/NAME."
-)
+@click.option("--again", is_flag=True, help="Resume a VM after `weft guest save`.")
+@click.option("--copy-of", metavar="NAME", help="Start a clone of the VM saved in the sealed region guest/NAME.")
 @coordinator_option
 def serve(
     name: str,
@@ -38,13 +36,13 @@ def serve(
     copy_of: str | None,
     coordinator: str | None,
 ) -> None:
-    """Serve the memory of a guest to a VMM that connects to a socket.
+    """Serve a VM's memory to a VMM that connects to a socket.
 
-    The VMM sends Firecracker's message: give the socket as `backend_path` with the backend_type Uffd. Pages are brought
-    in, and all that came stays here, unless the VMM also sends a memfd of its guest's memory.
+    The VMM uses Firecracker's protocol: set `backend_path` to the socket and backend_type to Uffd. Pages are fetched on
+    demand, and are evicted only if the VMM also sends a memfd of the guest memory.
     """
     if sum((size is not None, again, copy_of is not None)) != 1:
-        raise click.UsageError("give one of --size, --again and --copy-of: what the guest begins with")
+        raise click.UsageError("pass one of --size, --again and --copy-of to set the guest's initial memory")
     with connect_as(coordinator, name) as cluster:
         guest = ServedGuest(cluster, name, local_bytes_of(local), lambda text: click.echo(f"weft: {text}"))
         with ended_by_signals(_end, *_ENDING):

@@ -33,7 +33,7 @@ _PYTHON: Final = (sys.executable, "-P", "-u", "-m")
 
 @click.command(context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- PROGRAM [ARGUMENT]...")
-@click.option("--lend", metavar="SIZE", help="The most memory to lend per node; by default 7/8 of the job's share.")
+@click.option("--lend", metavar="SIZE", help="Maximum memory to lend per node; by default 7/8 of the job's allocation.")
 @click.option("--interface", metavar="NAME", help="The network interface to use on every node, such as ib0.")
 def job(command: tuple[str, ...], lend: str | None, interface: str | None) -> None:
     """Run a program in a Slurm job, with a private, encrypted cluster on the job's nodes.
@@ -64,7 +64,7 @@ def _node_count(env: Mapping[str, str]) -> int:
     if not config.text_of(env, "SLURM_JOB_ID"):
         raise CommandFailed("this is not a Slurm job; use it under sbatch or salloc, or start a cluster with `weft up`")
     if config.count_of(env, "SLURM_STEP_NUM_TASKS", 1) > 1:
-        raise CommandFailed("every task would start a cluster of its own; write `weft job -- srun PROGRAM` instead")
+        raise CommandFailed("every task would start its own cluster; use `weft job -- srun PROGRAM` instead")
     return config.count_of(env, "SLURM_JOB_NUM_NODES", 1)
 
 
@@ -83,7 +83,7 @@ def _own_host(interface: str | None) -> str:
                 return named
         return own_address() or "127.0.0.1"
     if (address := own_address(interface)) is None:
-        raise CommandFailed(f"{socket.gethostname()} has no address on an interface {interface}; see `ip address`")
+        raise CommandFailed(f"{socket.gethostname()} has no address on interface {interface}; see `ip address`")
     return address
 
 

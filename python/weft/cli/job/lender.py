@@ -33,7 +33,7 @@ _PORTS_TRIED: Final = 1_000
 @click.option("--lend", type=int)
 @click.option("--interface")
 def lender(lend: int | None, interface: str | None) -> None:
-    """Run a node. It is not drained at the end, because the whole cluster ends."""
+    """Run a node. It is not drained on exit, because the whole cluster shuts down."""
     # `scancel --signal` reaches every step, and those are meant for the user's program.
     for number in (signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
@@ -70,7 +70,8 @@ def _lent_bytes(env: Mapping[str, str], wanted: int | None) -> int:
     limit = min(allocated or total, total)
     if wanted is not None and wanted > limit:
         raise CommandFailed(
-            f"--lend {format_size(wanted)} is more than the job's {format_size(limit)} there; lend less, or raise --mem"
+            f"--lend {format_size(wanted)} exceeds the job's {format_size(limit)} on that node; lend less, or raise "
+            "--mem"
         )
     return limit * 7 // 8 // STRIPE_BYTES * STRIPE_BYTES if wanted is None else wanted
 

@@ -23,25 +23,23 @@ from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 
 _ALONE: Final = (
-    "weft: there is no cluster, so what does not fit into --local is only compressed; `weft up` starts one, and "
-    "`--remote 0` does not look for one"
+    "weft: no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
+    "0` to skip this check"
 )
 
 
 @click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- PROGRAM [ARGUMENT]...")
-@click.option(
-    "--local", metavar="SIZE", help="How much of its memory stays on this machine; by default half of what is free."
-)
+@click.option("--local", metavar="SIZE", help="Local memory limit; by default half of the free memory.")
 @click.option(
     "--remote",
     metavar="SIZE",
-    help="How much may go to other machines; by default half of what they have free. With 0, no cluster is needed.",
+    help="Remote memory limit; by default half of what the lenders have free. With 0, no cluster is needed.",
 )
 @replicas_option
-@click.option("--library", "way", flag_value="library", help="Load a library into the program, or refuse.")
-@click.option("--swap", "way", flag_value="swap", help="Let the kernel swap, or refuse. Needs root.")
-@click.option("-v", "--verbose", is_flag=True, help="Say which of the two is used and why, and where the memory was.")
+@click.option("--library", "way", flag_value="library", help="Use the LD_PRELOAD library, or fail.")
+@click.option("--swap", "way", flag_value="swap", help="Use kernel swap, or fail. Needs root.")
+@click.option("-v", "--verbose", is_flag=True, help="Print which mode is used and why, and a memory summary on exit.")
 @coordinator_option
 def run(
     command: tuple[str, ...],
@@ -52,15 +50,16 @@ def run(
     verbose: bool,
     coordinator: str | None,
 ) -> None:
-    """Run any program, unchanged, with compressed memory and memory of other machines.
+    """Run an unmodified program with compressed and remote memory.
 
-    The pages that the program uses least are compressed, move on to the machines that lend memory, and come back when
-    it touches them. Without a cluster they are only compressed. A library in the program does that where it can; for
-    all others the kernel swaps to the cluster, which needs root. The status is the program's.
+    Pages over the local limit are compressed, evicted to the lenders, and fetched on the next access. The eviction
+    policy cannot see reads: it first evicts the pages that sequential scans will reach last. Without a cluster, pages
+    are only compressed. Weft uses an LD_PRELOAD library where possible, and otherwise kernel swap, which needs root.
+    Exits with the program's status.
     """
     found = shutil.which(command[0])
     if found is None:
-        raise CommandFailed(f"there is no program {command[0]!r}")
+        raise CommandFailed(f"program {command[0]!r} not found")
     chosen, reason = _choose(Path(found), way)
     if verbose:
         click.echo(f"weft: {reason}", err=True)
@@ -70,7 +69,9 @@ def run(
     if chosen == "library":
         sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose))
     if url is None:
-        raise CommandFailed(f"--remote 0 leaves nothing to swap to, and only the library compresses; {reason}")
+        raise CommandFailed(
+            f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
+        )
     sys.exit(run_by_swap(url, region, command, sizes))
 
 
@@ -100,16 +101,16 @@ def _plan(
 
 def _choose(program: Path, way: str | None) -> tuple[str, str]:
     """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
-    no_library = find_obstacle(program) if way != "swap" else "the kernel was asked for"
+    no_library = find_obstacle(program) if way != "swap" else "--swap was given"
     if no_library is None:
-        return "library", f"a library serves the memory of {program}"
+        return "library", f"using the LD_PRELOAD library for {program}"
     no_swap = find_swap_obstacle() if way != "library" else None
     if way == "library" or (no_swap is not None and way is None):
         also = f", and {no_swap}" if no_swap is not None else ""
         raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
     if no_swap is not None:
         raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")
-    return "swap", f"the kernel swaps the memory of {program}: {no_library}"
+    return "swap", f"using kernel swap for {program}: {no_library}"
 
 
 def _plain(name: str) -> str:

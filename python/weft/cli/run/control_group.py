@@ -109,7 +109,7 @@ class ControlGroup:
                     self.folder.rmdir()
                     return
             if time.monotonic() > ends_at:
-                raise TimeoutError(f"processes of {self.folder} did not end")
+                raise TimeoutError(f"processes in {self.folder} did not exit")
             time.sleep(_LOOKED_S)
 
     @property
@@ -150,11 +150,11 @@ def parent_group(own: str, mounts: str) -> Path:
                 if folder == Path(mount):
                     break
             raise NotSupported(
-                f"no group with a memory limit can be made in {mount}: processes are in that group itself, as in "
-                f"containers. Move them first: `mkdir {mount}/init && for p in $(cat {mount}/cgroup.procs); do echo $p "
+                f"cannot create a memory cgroup in {mount}: that cgroup contains processes, as in containers. Move "
+                f"them first: `mkdir {mount}/init && for p in $(cat {mount}/cgroup.procs); do echo $p "
                 f">{mount}/init/cgroup.procs; done; echo +memory >{mount}/cgroup.subtree_control`"
             )
-    raise NotSupported("this kernel has no control groups that limit memory")
+    raise NotSupported("this kernel has no cgroup memory controller")
 
 
 def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) -> str | None:
@@ -162,14 +162,14 @@ def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) ->
     if not (group / "cgroup.controllers").exists():
         return None
     if int(swappiness) == 0:
-        return "vm.swappiness is 0, so the kernel swaps nothing; `sysctl vm.swappiness=60` lets it"
+        return "vm.swappiness is 0, which disables swapping; run `sysctl vm.swappiness=60`"
     for folder in (group, *group.parents):
         limit = folder / "memory.swap.max"
         if limit.exists() and limit.read_text().strip() == "0":
-            return f"{limit} is 0, so nothing below it is swapped; `echo max >{limit}` allows it"
+            return f"{limit} is 0, which disables swapping in its cgroup; run `echo max >{limit}`"
         writeback = folder / "memory.zswap.writeback"
         if has_zswap and _words(writeback) == ["0"]:
-            return f"{writeback} is 0, so no page below it reaches a swap area; `echo 1 >{writeback}` allows it"
+            return f"{writeback} is 0, which disables writeback to swap in its cgroup; run `echo 1 >{writeback}`"
     return None
 
 

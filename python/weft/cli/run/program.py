@@ -150,7 +150,7 @@ def _become(command: Sequence[str], prepare: Callable[[], None], parent: int, ma
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         _execute(command)
     except FileNotFoundError:
-        what = "no such program" if shutil.which(command[0]) is None else "the interpreter that it names is not here"
+        what = "no such program" if shutil.which(command[0]) is None else "its interpreter was not found"
         print(f"weft: {command[0]}: {what}", file=sys.stderr, flush=True)  # noqa: T201
         status = _NOT_FOUND
     except OSError as error:

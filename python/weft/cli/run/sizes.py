@@ -38,9 +38,9 @@ def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas
         remote_bytes = free_bytes // 2 // replicas
         if remote_bytes < _REMOTE_BYTES_MIN:
             raise CommandFailed(
-                f"the other machines have {format_size(free_bytes)} free, and this takes half of that, at least "
-                f"{format_size(replicas * _REMOTE_BYTES_MIN)}; `weft up` on another machine lends more, and "
-                "`--remote 0` only compresses"
+                f"the other machines have {format_size(free_bytes)} free; the default is half of that, and at least "
+                f"{format_size(replicas * _REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
+                "or pass `--remote 0` to only compress"
             )
     return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas)
 
@@ -62,5 +62,5 @@ def _plan_local(local: str | None) -> int:
             err=True,
         )
     if local_bytes < _LOCAL_BYTES_MIN:
-        raise CommandFailed(f"--local is {format_size(local_bytes)}; a program needs {format_size(_LOCAL_BYTES_MIN)}")
+        raise CommandFailed(f"--local is {format_size(local_bytes)}; the minimum is {format_size(_LOCAL_BYTES_MIN)}")
     return local_bytes // _PAGE_BYTES * _PAGE_BYTES

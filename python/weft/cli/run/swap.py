@@ -31,22 +31,25 @@ _DEVICES: Final = (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop"))
 def find_swap_obstacle() -> str | None:
     """The first thing that `weft run --swap` lacks, with its remedy; None if there is none."""
     if os.geteuid() != 0:
-        return f"only root may let the kernel swap to other machines: `sudo {shutil.which('weft') or 'weft'} run …`"
+        return f"swapping to other machines requires root: `sudo {shutil.which('weft') or 'weft'} run …`"
     if not may_administer():
-        return "this container may not add swap areas; start it with `--privileged`, or run `weft run` on the host"
+        return (
+            "this container has no permission to add swap areas; start it with `--privileged`, or run `weft run` on "
+            "the host"
+        )
     for device, module in _DEVICES:
         if not os.access(device, os.R_OK | os.W_OK):
-            return f"{device} is missing; `modprobe {module}` adds it, and containers need it passed on"
+            return f"{device} is missing; run `modprobe {module}`, and in a container pass the device through"
     if not Path("/proc/swaps").exists():
-        return "this kernel cannot swap"
+        return "this kernel has no swap support"
     if shutil.which("mkswap") is None:
-        return "`mkswap` is not installed; it is in the package util-linux"
+        return "`mkswap` is not installed; install the util-linux package"
     try:
         parent = new_group("weft").folder.parent
     except NotSupported as error:
         return str(error)
     if not os.access(parent, os.W_OK) or _is_read_only(parent):
-        return f"no control group can be made in {parent}; containers need `--privileged`"
+        return f"cannot create a cgroup in {parent}; containers need `--privileged`"
     return find_swap_limit(parent, Path("/proc/sys/vm/swappiness").read_text(), has_zswap=is_zswap_enabled())
 
 
@@ -66,7 +69,7 @@ def run_by_swap(coordinator: str, region: str, command: Sequence[str], sizes: Si
     with failures_as_sentences(), _kept(setting) as keeping:
         status = program.run(command, ControlGroup(Path(setting.group)).add_this_process)
     if keeping.returncode not in (0, OUTGROWN):
-        click.echo(f"weft: {command[0]} was ended, because its memory on other machines is gone", err=True)
+        click.echo(f"weft: {command[0]} was killed because its remote memory was lost", err=True)
     return status
 
 
@@ -81,7 +84,7 @@ def _kept(setting: Setting) -> Iterator[subprocess.Popen[str]]:
         answer = process.stdout.readline().strip()
         signal.signal(signal.SIGINT, before)
         if answer != READY:
-            raise CommandFailed(answer or "the process that keeps the program's memory has ended")
+            raise CommandFailed(answer or "the process that holds the program's memory has exited")
         yield process
     finally:
         with contextlib.suppress(OSError):

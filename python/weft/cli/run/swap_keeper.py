@@ -39,8 +39,8 @@ def keep(setting: Setting) -> int:
     with alone() as is_alone:
         if not is_alone:
             print(  # noqa: T201 - `weft run` prints it
-                "another `weft run` is at work on this machine, and programs would share their memory elsewhere; "
-                "wait until it ends, or run both by one: `weft run -- sh -c 'FIRST & SECOND; wait'`",
+                "another `weft run` is swapping on this machine, and the programs would share remote memory; wait "
+                "until it exits, or run both together: `weft run -- sh -c 'FIRST & SECOND; wait'`",
                 flush=True,
             )
             return 1
@@ -58,7 +58,7 @@ def _keep(setting: Setting) -> int:
         server.stdin.write("begin\n")
         server.stdin.flush()
         if (answer := server.stdout.readline().strip()) != READY:
-            print(answer or "the process that serves the program's memory has ended", flush=True)  # noqa: T201
+            print(answer or "the process that serves the program's memory has exited", flush=True)  # noqa: T201
             return 1
         group = ControlGroup(Path(setting.group))
         group.make(setting.local_bytes, zswap_limit_bytes(setting.local_bytes) if is_flusher else 0)
@@ -76,7 +76,7 @@ def _keep(setting: Setting) -> int:
                 is_short = not group.ease(shortage, setting.local_bytes)
             if is_short and swap_area.are_full():
                 sizes = f"--local {format_size(setting.local_bytes)} and --remote {format_size(setting.remote_bytes)}"
-                print(f"weft: the program needs more memory than {sizes} give it", file=sys.stderr, flush=True)  # noqa: T201
+                print((f"weft: the program needs more memory than {sizes} allow"), file=sys.stderr, flush=True)  # noqa: T201
                 return OUTGROWN
 
 

@@ -41,15 +41,15 @@ def find_obstacle(program: Path) -> str | None:
     report = report_machine()
     if not report.get("userfaultfd") or not report.get("kernel_faults"):
         return (
-            "this user may not serve page faults of system calls. This line allows it for good: "
+            "this user has no permission to handle page faults in system calls. To grant it permanently: "
             f"`{ALLOW_PAGE_FAULTS}`. A container also needs `--device /dev/userfaultfd`"
         )
     if not LIBRARY.exists():
-        return f"{LIBRARY.name} is not installed; `make build` builds it"
+        return f"{LIBRARY.name} is not installed; run `make build`"
     if mmap.PAGESIZE != _PAGE_BYTES:
-        return f"this kernel has pages of {mmap.PAGESIZE >> 10} KiB, and the library needs 4 KiB"
+        return f"this kernel has {mmap.PAGESIZE >> 10} KiB pages, and the library needs 4 KiB"
     if (limit := _find_address_limit()) is not None:
-        return f"this process may not reserve {SPACE_BYTES_MIN >> 30} GiB of addresses; {limit} allows it"
+        return f"this process cannot reserve {SPACE_BYTES_MIN >> 30} GiB of address space; {limit} allows it"
     return find_obstacle_in_file(program)
 
 
@@ -80,9 +80,9 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
     """What is wrong with the program's file."""
     try:
         if os.geteuid() != 0 and program.stat().st_mode & (stat.S_ISUID | stat.S_ISGID):
-            return f"{program} runs with the rights of another user, and the loader ignores libraries for those"
+            return f"{program} is setuid or setgid, so the loader ignores LD_PRELOAD"
         if os.geteuid() != 0 and _CAPABILITIES in os.listxattr(program):
-            return f"{program} has rights of its own (`getcap {program}`), and the loader ignores libraries for those"
+            return f"{program} has file capabilities (`getcap {program}`), so the loader ignores LD_PRELOAD"
         with program.open("rb") as file:
             head = file.read(64)
             if head.startswith(b"#!") and depth > 0:
@@ -92,7 +92,7 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
             if is_shell_script(head):
                 return _find_obstacle_in(SHELL, 0)
             if not head.startswith(_ELF) or head[4] != _BITS_64:
-                return f"{program} is not a program for 64 bits"
+                return f"{program} is not a 64-bit program"
             segments = _read_segments(file, head)
             file.seek(0)
             sanitizer = _SANITIZER.search(file.read(_NAMES_BYTES_MAX))
@@ -100,15 +100,15 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
         # It can be run, but not read; the loader knows better.
         return None
     if _INTERPRETER not in segments:
-        return f"{program} is linked statically, so no library can be loaded into it"
+        return f"{program} is statically linked, so LD_PRELOAD has no effect"
     loader = segments[_INTERPRETER].rstrip(b"\0").decode(errors="replace")
     if "ld-linux" not in loader:
-        return f"{program} uses the loader {loader}, and the library needs that of the GNU C library"
+        return f"{program} uses the loader {loader}, and the library needs glibc's"
     if sanitizer is not None:
-        return f"{program} is built with a sanitizer ({sanitizer[1].decode()}), which must be the first library"
+        return f"{program} is built with a sanitizer ({sanitizer[1].decode()}), which must be loaded first"
     language = "Go" if _GO_BUILD in segments.get(_NOTES, b"") else _OWN_HEAPS.get(program.resolve().name)
     if language is not None:
-        return f"{program} has a heap of {language}, which no library can serve"
+        return f"{program} uses the {language} runtime, whose heap the library cannot page"
     return None
 
 

@@ -29,10 +29,10 @@ def find_cause(process: Path, *, is_connected: bool) -> str | None:
         if LIBRARY.name not in maps:
             return _why_not_loaded(process)
         if (runtime := next((name for file, name in _RUNTIMES.items() if file in maps), None)) is not None:
-            return f"it has a heap of {runtime}, which no library can serve"
+            return f"it uses the {runtime} runtime, whose heap the library cannot page"
         return (None if is_connected else _why_not_connected(process)) or _describe_memory(process, maps)
     except PermissionError:
-        return "it runs with other privileges, so `weft run` cannot inspect it"
+        return "it runs with different privileges, so `weft run` cannot inspect it"
     except OSError:
         return None
 
@@ -40,9 +40,7 @@ def find_cause(process: Path, *, is_connected: bool) -> str | None:
 def _why_not_loaded(process: Path) -> str:
     variables = (process / "environ").read_bytes().split(b"\0")
     if not any(one.startswith(b"LD_PRELOAD=") and LIBRARY.name.encode() in one for one in variables):
-        return (
-            "it was started with an LD_PRELOAD that lacks Weft's library, so add to that variable and do not replace it"
-        )
+        return "its LD_PRELOAD lacks Weft's library; append to that variable instead of replacing it"
     return f"its loader ignored LD_PRELOAD, because it is setuid or its user cannot read {LIBRARY}"
 
 
@@ -65,11 +63,11 @@ def _describe_memory(process: Path, maps: str) -> str:
     allocator = "its allocator" if (found := _ALLOCATORS.search(maps)) is None else f"its allocator, {found[1]},"
     flags = int((process / "stat").read_text(errors="replace").rpartition(")")[2].split()[6])
     return {
-        "[heap]": f"{allocator} takes memory with brk, which the library does not serve",
-        "[stack]": "that is its stack, which the library does not serve",
-        "file": "that is a private mapping of a file, which the library does not serve",
-        "code": "it has mapped that memory as executable, and the library does not serve such mappings",
-        "anonymous": "it is a forked child, and what it has from its parent stays local"
+        "[heap]": f"{allocator} allocates with brk, which the library does not page",
+        "[stack]": "that memory is its stack, which the library does not page",
+        "file": "that memory is a private file mapping, which the library does not page",
+        "code": "that memory is mapped executable, which the library does not page",
+        "anonymous": "it is a forked child, and its inherited memory stays local"
         if flags & _FORKED_WITHOUT_EXEC
-        else f"{allocator} does not get that memory through the library's malloc or a plain mmap",
+        else f"{allocator} does not allocate that memory through the library's malloc or a plain mmap",
     }[max(sizes, key=sizes.__getitem__, default="anonymous")]

@@ -37,13 +37,13 @@ def find_unserved(local_bytes: int, served: Mapping[int, int], explained: Set[in
         use = _measure(process)
         if use.shared_bytes > most_bytes:
             return (
-                f"{use.name} has {format_size(use.shared_bytes)} on this machine that its processes share: the library "
-                "serves only what one process has for itself; `weft run --swap` serves all"
+                f"{use.name} has {format_size(use.shared_bytes)} of shared memory that stays local: the library pages "
+                "only private memory; `weft run --swap` pages all of it"
             )
         is_unserved = process not in explained and use.private_bytes - served.get(process, 0) > most_bytes
         if is_unserved and (cause := find_cause(_PROCESSES / str(process), is_connected=process in served)) is not None:
             local = format_size(use.private_bytes)
-            return f"{use.name} has {local} on this machine: {cause}; `weft run --swap` serves all"
+            return f"{use.name} has {local} that stays local: {cause}; `weft run --swap` pages all of it"
     return None
 
 

@@ -38,7 +38,7 @@ def stop_running(directory: Path, on_line: Callable[[str], None]) -> bool:
     ends_at = time.monotonic() + DOWN_S
     while lock_pid(directory) == pid:
         if time.monotonic() > ends_at:
-            raise CommandFailed(f"process {pid} did not end in {DOWN_S:.0f} s; {log} says what it waits for")
+            raise CommandFailed(f"process {pid} did not exit within {DOWN_S:.0f} s; see {log} for the reason")
         time.sleep(_LOOK_S)
         read_to = _pass_on(log, read_to, on_line)
     _pass_on(log, read_to, on_line)

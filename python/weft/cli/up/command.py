@@ -51,12 +51,14 @@ _OPTIONS = (
         "--join",
         "invitation",
         metavar="SECRET[@HOST]",
-        help="Join that cluster instead of beginning one; - asks for the text. Without @HOST, it is searched on the "
-        "local network.",
+        help=(
+            "Join that cluster instead of creating one; - prompts for the value. Without @HOST, searches the local "
+            "network."
+        ),
     ),
-    click.option("--lend", metavar="SIZE", help="The most memory to lend; by default what is idle."),
+    click.option("--lend", metavar="SIZE", help="Maximum memory to lend; by default the idle memory."),
     click.option("--name", metavar="NAME", help="This node's name; by default the hostname."),
-    click.option("--host", metavar="ADDRESS", help="The address at which other machines reach this one."),
+    click.option("--host", metavar="ADDRESS", help="The address that other machines connect to."),
     click.option(
         "--port", type=click.IntRange(1, 65_535), help=f"The coordinator's port; by default {COORDINATOR_PORT}."
     ),
@@ -82,7 +84,7 @@ def up_options(command: Callable[..., Any]) -> Callable[..., Any]:
     is_flag=True,
     help="Run in the foreground, and wait for the first machine if it starts later; for services and job scripts.",
 )
-@click.option("--again", is_flag=True, help="Return to the cluster of before, and fail if there was none.")
+@click.option("--again", is_flag=True, help="Rejoin the previous cluster, and fail if there is none.")
 @click.option("--ready-fd", type=int, hidden=True)
 def up(
     invitation: str | None,
@@ -95,17 +97,17 @@ def up(
     again: bool,
     ready_fd: int | None,
 ) -> None:
-    """Begin a cluster on this machine, or join one, and lend memory.
+    """Create a cluster on this machine, or join one, and lend memory.
 
-    The flags are remembered: after a restart, `weft up` alone returns to the same cluster.
+    The flags are saved: after a reboot, `weft up` alone rejoins the same cluster.
     """
     with failures_as_sentences():
         directory = config.data_directory(os.environ)
         flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
         if again and config.read_machine(directory) is None:
             raise CommandFailed(
-                f"{directory} has no settings of a cluster, so this would begin a new one; if they are on another "
-                "disk, mount it first; otherwise run `weft up` without --again"
+                f"{directory} has no cluster settings, so this would create a new one; if they are on another disk, "
+                "mount it first; otherwise run `weft up` without --again"
             )
         invited = await_cluster(flags) if foreground else parse_flags(flags)
         pid = running_pid(directory)
@@ -118,7 +120,7 @@ def up(
         ):
             if not flags.has_only_invitation:
                 raise CommandFailed(
-                    "weft is up on this machine already; run `weft down`, then `weft up` with new flags"
+                    "weft is already up on this machine; run `weft down`, then `weft up` with new flags"
                 )
             _Starter(ready_fd).tell(None)  # Two of them were typed at once, and the other one was first.
             describe(directory, config.read_machine(directory) or config.MachineSettings())
@@ -142,7 +144,7 @@ def up(
         except CommandFailed:
             if pid is not None:
                 start_in_background(directory)
-                click.echo("weft: this machine is back in the cluster in which it took part before", err=True)
+                click.echo("weft: this machine has rejoined its previous cluster", err=True)
             raise
         if foreground:
             _stay(directory, settings, _Starter(ready_fd))
@@ -159,8 +161,8 @@ def _warn_of_first_start(directory: Path, *, begins: bool) -> None:
         click.echo(f"weft: this starts a second cluster, which you may not want. {advice}", err=True)
     if config.ends_with_container(directory):
         click.echo(
-            f"weft: {directory} ends with this container, and the next one would begin another cluster: mount a volume "
-            "there",
+            f"weft: {directory} is lost when this container exits, and the next one would create a new cluster: mount "
+            "a volume there",
             err=True,
         )
 
@@ -175,12 +177,12 @@ def _refuse_copy(others: OtherClusters, directory: Path) -> None:
 
 
 @click.command()
-@click.option("--forget", is_flag=True, help="Forget the cluster too: the next `weft up` begins or joins another.")
-@click.option("--force", is_flag=True, help="Do not ask, even if regions lose memory that has no room elsewhere.")
+@click.option("--forget", is_flag=True, help="Forget the cluster too: the next `weft up` creates or joins another.")
+@click.option("--force", is_flag=True, help="Do not ask, even if regions lose data that cannot be migrated.")
 def down(forget: bool, force: bool) -> None:
-    """End this machine's part in the cluster. Its regions' memory moves to other machines first.
+    """Stop Weft on this machine. Its region memory migrates to other machines first.
 
-    If they have too little room, this asks before anything is lost; without a terminal it fails.
+    If they lack the capacity, this asks before losing data; without a terminal it fails.
     """
     with failures_as_sentences():
         directory = config.data_directory(os.environ)
@@ -195,12 +197,12 @@ def down(forget: bool, force: bool) -> None:
             click.echo("weft is down")
         elif settings is not None and settings.coordinator is None:
             click.echo(
-                "weft is down, with the cluster's coordinator; other machines wait until `weft up` runs here again"
+                "weft is down, including the cluster's coordinator; other machines wait until `weft up` runs here again"
             )
         else:
-            click.echo("weft is down; `weft up` returns to the cluster")
+            click.echo("weft is down; `weft up` rejoins the cluster")
         if forget and (aside := earlier_cluster.set_aside(directory)) is not None:
-            click.echo(f"this machine has forgotten the cluster; what it had of it is kept in {aside}")
+            click.echo(f"this machine has forgotten the cluster; its files are kept in {aside}")
 
 
 def pass_on(line: str) -> None:
@@ -230,7 +232,7 @@ def start_in_background(directory: Path) -> None:
         # The pipe closes when that process ends, and every wait in it has a deadline.
         answer = ready.readline()
     if not answer:
-        raise CommandFailed(f"weft ended while it was starting; {directory / LOG_FILE} may say why")
+        raise CommandFailed(f"weft exited during startup; see {directory / LOG_FILE}")
     if (reason := json.loads(answer)) is not None:
         raise CommandFailed(reason)
 

@@ -45,10 +45,10 @@ def find_cluster(secret: str) -> config.Invitation:
             url = next((url for url in announcement.urls if answers(url, _TRY_S, secret)), announcement.urls[0])
             click.echo(f"weft: found the cluster of {announcement.node} at {url}")
             return config.Invitation(url, secret)
-    others = f"; the clusters of {_names(found)} have other secrets" if found else ""
+    others = f"; the clusters of {_names(found)} have different secrets" if found else ""
     raise NoClusterYet(
-        f"no cluster with this secret was found on the local network{others}. If `weft up` runs there, the network "
-        "may keep machines from finding each other: add the address, as in --join SECRET@HOST"
+        f"no cluster with this secret was found on the local network{others}. If `weft up` is running there, the "
+        "network may block discovery: add the address, as in --join SECRET@HOST"
     )
 
 
@@ -70,7 +70,7 @@ class OtherClusters:
         if not others:
             return []
         return [
-            f"On this network there is already the cluster of {_names(others)}. To join it instead, type here",
+            f"This network already has the cluster of {_names(others)}. To join it instead, run",
             "`weft up --join SECRET`, with the secret that `weft join` shows there.",
         ]
 
@@ -79,9 +79,8 @@ class OtherClusters:
         self._thread.join()
         if own_secret is not None and (running := _other_coordinator(self._found, own_secret.decode())) is not None:
             raise CommandFailed(
-                f"{running}. Two of them would each go on with a log of its own, so weft is not up here. If this "
-                "machine is a copy of that one, run `weft down --forget` here, then `weft up --join` with what "
-                "`weft join` prints there"
+                f"{running}. A second one would fork the log, so weft was not started. If this machine is a clone of "
+                "that one, run `weft down --forget` here, then `weft up --join` with what `weft join` prints there"
             )
 
 
@@ -92,7 +91,7 @@ async def watch_for_copies(tell: Callable[[str], None]) -> None:
         return
     found = await asyncio.to_thread(search, _LOOK_S)
     if (running := await asyncio.to_thread(_other_coordinator, found, secret.decode())) is not None:
-        tell(f"weft up: {running}, and each goes on with a log of its own: end one of them")
+        tell(f"weft up: {running}, and their logs are diverging: stop one of them")
 
 
 def _other_coordinator(found: list[config.Announcement], secret: str) -> str | None:
@@ -103,7 +102,7 @@ def _other_coordinator(found: list[config.Announcement], secret: str) -> str | N
             continue
         # A machine that has got another address is still announced at the old one for a while.
         if (url := next((url for url in one.urls if answers(url, _TRY_S, secret)), None)) is not None:
-            return f"the coordinator of this cluster runs on another machine already: {one.node} at {url}"
+            return f"this cluster's coordinator is already running on another machine: {one.node} at {url}"
     return None
 
 
@@ -176,7 +175,7 @@ async def _announce_at(
                 if await asyncio.to_thread(own_addresses, settings.host) != addresses:
                     return
     except (OSError, Error) as error:
-        tell(f"weft up: this machine cannot be found on the local network: {error}")
+        tell(f"weft up: this machine cannot be discovered on the local network: {error}")
 
 
 def _interfaces(addresses: list[str]) -> dict[str, Any]:

@@ -49,7 +49,7 @@ def set_aside(directory: Path) -> Path | None:
         except OSError as error:
             raise CommandFailed(
                 with_remedy(
-                    f"cannot keep the earlier cluster's files aside in {directory}: {error}", error.errno, ends=True
+                    f"cannot archive the previous cluster's files in {directory}: {error}", error.errno, ends=True
                 )
             ) from error
 
@@ -98,6 +98,6 @@ def _lock_files(directory: Path, locks: ExitStack) -> None:
             locks.callback(os.close, descriptor)
             if not try_lock(descriptor) or holder_elsewhere(path) is not None:
                 raise CommandFailed(
-                    f"a coordinator or a node that `weft up` did not start uses {directory}; end it, or set "
+                    f"a coordinator or a node that `weft up` did not start is using {directory}; stop it, or set "
                     "WEFT_DATA_DIR to another directory"
                 )

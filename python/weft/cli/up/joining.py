@@ -28,7 +28,7 @@ from weft.model.sizes import parse_size
 _JOURNAL = "journal.sqlite"
 _HEAD_S = 600.0
 """How long `--foreground --join` waits for the first machine, which a scheduler may start minutes later."""
-_NOT_HERE = "--no-encryption is for the machine that has the coordinator; the others follow it"
+_NOT_HERE = "--no-encryption applies only to the coordinator's machine; the others follow its setting"
 
 
 class Flags(Struct, frozen=True, kw_only=True):
@@ -57,7 +57,7 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     if flags.invitation is None:
         return None
     if flags.port is not None:
-        raise click.UsageError("--port is for a coordinator on this machine; write SECRET@HOST:PORT after --join")
+        raise click.UsageError("--port is for a coordinator on this machine; use SECRET@HOST:PORT after --join")
     if flags.no_encryption:
         raise click.UsageError(_NOT_HERE)
     text = flags.invitation
@@ -129,7 +129,7 @@ def check_invitation(invited: config.Invitation) -> None:
     """
     if config.is_secret_given(os.environ) and config.find_secret(os.environ) != invited.secret.encode():
         raise CommandFailed(
-            "WEFT_SECRET or WEFT_SECRET_FILE gives another cluster's secret here; unset it, and join again"
+            "WEFT_SECRET or WEFT_SECRET_FILE is set to another cluster's secret; unset it, and join again"
         )
     config.resolve_host(urlsplit(invited.url).hostname or "", "--join")
     with connect_to(invited.url, secret=invited.secret, patience_s=5.0) as cluster:
@@ -137,14 +137,14 @@ def check_invitation(invited: config.Invitation) -> None:
             cluster.capacity()
         except Unauthorized as error:
             raise CommandFailed(
-                f"the coordinator at {invited.url} has another secret; `weft join` there prints the right line"
+                f"the coordinator at {invited.url} has a different secret; `weft join` there prints the correct command"
             ) from error
         except WeftError as error:
             if not error.temporary:
                 return  # It answers, and its cluster is only about to be founded.
             raise NoClusterYet(
-                f"no coordinator answers at {invited.url}; is `weft up` running there, and does its firewall let this "
-                "port through?"
+                f"cannot reach the coordinator at {invited.url}; is `weft up` running there, and is the port open in "
+                "its firewall?"
             ) from error
 
 
@@ -185,7 +185,7 @@ def remembered(directory: Path, flags: Flags, invited: config.Invitation | None)
                 (directory / config.SECRET_FILE).unlink(missing_ok=True)
         raise
     if aside is not None:
-        click.echo(f"what this machine had of another cluster is kept in {aside}")
+        click.echo(f"the previous cluster's files are kept in {aside}")
 
 
 def _choose_encryption(

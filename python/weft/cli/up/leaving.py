@@ -42,7 +42,7 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
                 if staying:
                     names = ", ".join(f"{name} ({format_count(count, 'extent')})" for name, count in staying.items())
                     _ask(
-                        f"no other machine has room for memory of these regions, which would be lost: {names}",
+                        f"no other machine has capacity for these regions, which would lose data: {names}",
                         "lend more on another machine",
                     )
             except BaseException:
@@ -53,7 +53,7 @@ def keep_region_memory(pid: int, node_id: str, settings: config.MachineSettings)
         except WeftError as error:
             if _has_extents(pid):
                 _ask(
-                    f"this machine has memory of regions, which would be lost, because it cannot be moved: {error}",
+                    f"this machine holds region data that cannot be migrated and would be lost: {error}",
                     "start the coordinator first",
                 )
 
@@ -74,8 +74,8 @@ def leave_cluster(pid: int, own: str, settings: config.MachineSettings) -> None:
         keep_region_memory(pid, own, settings)
         return
     _ask(
-        f"{', '.join(others[:_NAMES_MAX])}{' and others' if len(others) > _NAMES_MAX else ''} take part in the cluster "
-        "whose coordinator is on this machine, and would be without one",
+        f"{', '.join(others[:_NAMES_MAX])}{(' and others' if len(others) > _NAMES_MAX else '')} depend on the "
+        "coordinator on this machine, and would lose it",
         "join from those machines first",
     )
 
@@ -91,7 +91,7 @@ def _move(client: Client, node_id: str) -> dict[str, int]:
     """Wait until no more extents of a drained node can move. Returns how many of each region no other node has."""
     held = client.show_node_memory(node_id=node_id)
     total_bytes, changed_s = held.held_bytes, time.monotonic()
-    with progress_bar("moving memory to other machines", total_bytes) as advance:
+    with progress_bar("migrating memory to other machines", total_bytes) as advance:
         while held.alone and held.moving and time.monotonic() < changed_s + _STALLED_S:
             time.sleep(_LOOK_S)
             before, held = held, client.show_node_memory(node_id=node_id)
@@ -104,9 +104,9 @@ def _move(client: Client, node_id: str) -> dict[str, int]:
 def _ask(loss: str, remedy: str) -> None:
     """Ask on a terminal whether to lose this. Raises CommandFailed elsewhere, or if the answer is no."""
     if not sys.stdin.isatty():
-        raise CommandFailed(f"{loss}; {remedy}, or lose it with `weft down --force`")
+        raise CommandFailed(f"{loss}; {remedy}, or discard it with `weft down --force`")
     click.echo(f"weft: {loss}", err=True)
-    if not click.confirm("End this machine's part all the same?", err=True):
+    if not click.confirm("Stop Weft on this machine anyway?", err=True):
         raise CommandFailed("weft is still up on this machine")
 
 

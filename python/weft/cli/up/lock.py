@@ -57,7 +57,7 @@ class RunningLock:
             os.close(self._descriptor)
             if error.errno not in (errno.EACCES, errno.EAGAIN):
                 raise _unusable(path, error) from error
-            raise CommandFailed("weft is up on this machine already; `weft down` ends it") from error
+            raise CommandFailed("weft is already up on this machine; stop it with `weft down`") from error
         self._write_record(node)
         self._presence = Presence(path)
 
@@ -97,8 +97,8 @@ def running_pid(directory: Path) -> int | None:
 
 def _out_of_reach(directory: Path, host: str) -> CommandFailed:
     return CommandFailed(
-        f"weft runs with the data directory {directory} on {host}, out of reach from here: run this command there, "
-        "or set WEFT_DATA_DIR here to a directory of its own"
+        f"weft is using the data directory {directory} on {host}, which is unreachable from here: run this command "
+        "there, or set WEFT_DATA_DIR to a separate directory"
     )
 
 
@@ -160,5 +160,5 @@ def _is_open_in(pid: int, path: Path) -> bool:
 
 def _unusable(path: Path, error: OSError) -> CommandFailed:
     return CommandFailed(
-        f"cannot lock {path}: {error.strerror}; set WEFT_DATA_DIR to a directory of a local disk that you may write to"
+        f"cannot lock {path}: {error.strerror}; set WEFT_DATA_DIR to a writable directory on a local disk"
     )

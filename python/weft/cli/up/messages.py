@@ -25,7 +25,7 @@ _STALE_S = 1.5
 def describe(directory: Path, settings: config.MachineSettings) -> None:
     """Print what is there now, and what to do next."""
     _print_state(directory, settings)
-    click.echo("After a restart of this machine, `weft up` brings it back; `weft service install` does that by itself.")
+    click.echo("After a reboot, run `weft up` again, or use `weft service install` to start at boot.")
     if (other := _other_coordinator(settings)) is not None:
         click.echo(
             f"But commands and programs in this shell look for a coordinator at {other}: unset WEFT_COORDINATOR, "
@@ -52,7 +52,7 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     if settings.coordinator is not None:
         click.echo(f"weft is up: node {name} of the cluster at {settings.coordinator}")
         if not answers(settings.coordinator, _LOOK_S):
-            click.echo("That coordinator does not answer now. The node joins as soon as it does.")
+            click.echo("That coordinator is not responding. The node joins as soon as it does.")
             return
         _warn_if_unreachable(settings.coordinator, name)
         click.echo("`weft status` shows the cluster, and `weft down` leaves it.")
@@ -61,7 +61,7 @@ def _print_state(directory: Path, settings: config.MachineSettings) -> None:
     _warn_if_unreachable(settings.url, name)
     for line in ["", *invitation_lines(directory, settings), ""]:
         click.echo(line)
-    click.echo("`weft status` shows the cluster, and `weft down` ends this machine's part in it.")
+    click.echo("`weft status` shows the cluster, and `weft down` stops Weft on this machine.")
 
 
 def _warn_if_unreachable(url: str, name: str) -> None:
@@ -112,7 +112,7 @@ def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[
         "",
         f"  weft up --join {config.write_invitation(secret.decode(), host, port)}",
         "",
-        "That line has the cluster's secret, which gives access to all memory and data here. Treat it like a key.",
+        "That command contains the cluster's secret, which gives access to all its memory and data. Keep it private.",
         *tls_lines(),
     ]
 
@@ -123,8 +123,8 @@ def tls_lines() -> list[str]:
         return []
     return [
         "",
-        "This cluster speaks TLS: where the authority's key is, make that machine a certificate with",
+        "This cluster uses TLS: on the machine with the CA key, issue a certificate for the new machine with",
         "`weft tls issue DIRECTORY NAME`, copy ca.pem, NAME.pem and NAME.key over, and set WEFT_TLS_CA,",
-        "WEFT_TLS_CERT and WEFT_TLS_KEY to them before the command. NAME is the node's: its hostname, unless",
-        "--name gives another.",
+        "WEFT_TLS_CERT and WEFT_TLS_KEY to them before the command. NAME is the node name: its hostname, unless",
+        "--name overrides it.",
     ]

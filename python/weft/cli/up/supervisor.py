@@ -76,7 +76,7 @@ class _Child:
         try:
             await asyncio.wait_for(self.ended(), _STOP_S)
         except TimeoutError:
-            self._write(f"weft up: {self.part.name} did not end in {_STOP_S:.0f} s and is killed\n".encode())
+            self._write(f"weft up: {self.part.name} did not exit within {_STOP_S:.0f} s and was killed\n".encode())
             with contextlib.suppress(ProcessLookupError):
                 self.process.kill()
             await self.ended()
@@ -144,7 +144,7 @@ class Supervisor:
             status = await child.ended()
             pause_s = _PAUSE_FIRST_S if clock() - began_s > _STEADY_S else pause_s
             name = child.part.name
-            self._write(f"weft up: {name} ended with status {status}; it starts again in {pause_s:g} s\n".encode())
+            self._write(f"weft up: {name} exited with status {status}; restarting in {pause_s:g} s\n".encode())
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _PAUSE_LONGEST_S)
             began_s = clock()
@@ -164,8 +164,8 @@ async def _is_ready(child: _Child, stopped: "asyncio.Task[bool]") -> bool:
             return not stopped.done()
         if ended.done():
             await child.ended()
-            raise CommandFailed(f"the {child.part.name} does not start: {child.last_line}")
-        raise CommandFailed(f"the {child.part.name} is not ready after {READY_S:.0f} s; it said: {child.last_line}")
+            raise CommandFailed(f"the {child.part.name} failed to start: {child.last_line}")
+        raise CommandFailed(f"the {child.part.name} is not ready after {READY_S:.0f} s; last output: {child.last_line}")
     finally:
         ready.cancel()
         ended.cancel()

@@ -30,7 +30,7 @@ class FaultyMembers:
         member = committee.members[number - 1]
         self.faults[member.public_key] = MemberFault(reason, self._clock.monotonic_ms())
         self._log.error(
-            "a member sent a bad share or commitment, and is left out",
+            "a member sent a bad share or commitment, and is excluded",
             member=number,
             address=member.address,
             reason=reason,

@@ -114,7 +114,7 @@ class Founder:
         made = await self._ask_all(draft, finish, KeyMade)
         keys = {(reply.group_key, reply.public_shares) for reply, _ in made.values()}
         if len(keys) != 1:
-            raise CommitteeFailed("the members did not make the same key; form the committee again", state="failed")
+            raise CommitteeFailed("the members did not generate the same key; form the committee again", state="failed")
         group_key, public_shares = keys.pop()
         return msgspec.structs.replace(draft, group_key=group_key, public_shares=public_shares)
 
@@ -127,7 +127,7 @@ class Founder:
         found: dict[int, tuple[T, bytes]] = {}
         for number, answered in answers.items():
             if not isinstance(answered.reply, kind):
-                raise CommitteeFailed(f"member {number} answered with something other than {kind.__name__}")
+                raise CommitteeFailed(f"member {number} sent an unexpected response; expected {kind.__name__}")
             found[number] = (answered.reply, answered.envelope)
         return found
 
@@ -142,7 +142,7 @@ async def _all_or_none(asked: Mapping[Name, Coroutine[Any, Any, Result]]) -> dic
     try:
         return {name: await task for name, task in tasks.items()}
     except WeftError as error:
-        raise CommitteeFailed(f"not all coordinators take part: {error.message}", state="failed") from error
+        raise CommitteeFailed(f"not all coordinators are participating: {error.message}", state="failed") from error
     finally:
         for task in tasks.values():
             task.cancel()

@@ -156,7 +156,7 @@ class KeySessions:
     def _session(self, sender: bytes, session_id: bytes) -> KeySession:
         session = self._sessions.get(session_id)
         if session is None or session.founder != sender:
-            raise VoteRefused("this key generation is unknown here; begin again", check="session")
+            raise VoteRefused("unknown key generation; start again", check="session")
         return session
 
 

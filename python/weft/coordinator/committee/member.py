@@ -174,7 +174,7 @@ class CommitteeMember:
         threshold_min = self._threshold_min or safe_threshold(len(request.members))
         if request.threshold < threshold_min:
             raise VoteRefused(
-                f"a threshold of {request.threshold} is less than {threshold_min}, which this coordinator accepts; set "
+                f"a threshold of {request.threshold} is less than {threshold_min}, this coordinator's minimum; set "
                 "WEFT_RECEIPT_THRESHOLD to the same value on all",
                 check="threshold",
             )
@@ -223,7 +223,7 @@ class CommitteeMember:
             raise VoteRefused("the time of the signature is not the current time", check="time")
         reason = await self._judge(statement, claims)
         if reason is None and sender != share.founder and not await self._may_stand_in(sender, share):
-            reason = "only the founder of the committee may propose receipts for a log that this coordinator has not"
+            reason = "only the committee's founder may propose receipts for a log that this coordinator does not have"
         if reason:
             return reason, loaded
         try:
@@ -280,10 +280,10 @@ def _check_proposal(share: StoredShare, statement: Statement, claims: Sequence[C
     if (statement.log_id, statement.epoch) != (committee.log_id, committee.epoch):
         raise VoteRefused(f"the committee is of epoch {committee.epoch}, not {statement.epoch}", check="epoch")
     if statement.count != len(claims) or statement.count > RECEIPTS_RUN_MAX or statement.first < 0:
-        raise VoteRefused(f"{len(claims)} claims came for {statement.count} receipts", check="claims")
+        raise VoteRefused(f"received {len(claims)} claims for {statement.count} receipts", check="claims")
     if statement.is_handover:
         return
     if any(claim.number != statement.first + index for index, claim in enumerate(claims)):
         raise VoteRefused("the claims are not numbered in order", check="claims")
     if tree_of(claims, statement.epoch).root != statement.root:
-        raise VoteRefused("the root is not that of the claims", check="root")
+        raise VoteRefused("the root does not match the claims", check="root")

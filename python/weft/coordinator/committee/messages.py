@@ -195,8 +195,8 @@ class Post:
         is_ours = for_anyone or envelope.receiver in (b"", self.key.public)
         if envelope.is_reply is not is_reply or not is_ours:
             raise BadMessage(
-                "this message is for another coordinator; the one that runs here now has another key, because it lost "
-                "its data directory or took the address over",
+                "this message is for another coordinator; this one has a different key, because it lost its data "
+                "directory or took over the address",
                 check="receiver",
             )
         return envelope

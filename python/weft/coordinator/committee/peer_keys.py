@@ -30,7 +30,7 @@ class PeerKeys:
         """
         failures = await self._ask_all()
         if failures:
-            raise CommitteeFailed(f"not all coordinators answer: {'; '.join(failures)}", state="failed")
+            raise CommitteeFailed(f"not all coordinators responded: {'; '.join(failures)}", state="failed")
         members = {self._own.public_key: self._own}
         for address, key in self._known.items():
             members.setdefault(key, Member(public_key=key, address=address))
@@ -44,8 +44,8 @@ class PeerKeys:
         if unknown := self._unknown(keys):
             names = ", ".join(sorted(key.hex() for key in unknown))
             raise VoteRefused(
-                f"no coordinator in this one's WEFT_PEERS has the key {names}"
-                f"{'; these did not answer: ' if failures else ''}{'; '.join(failures)}",
+                "no coordinator in this one's WEFT_PEERS has the key "
+                f"{names}{('; these did not respond: ' if failures else '')}{'; '.join(failures)}",
                 check="members",
             )
 

@@ -108,7 +108,7 @@ class CommitteePeers:
             sender = self._post.open(data, is_reply=True).sender
             self._known[address] = PeerHealth(last_seen_ms=self._clock.now_ms(), public_key=sender)
             return self._read(address, public_key, request_id, data)
-        raise TimedOut(f"{address} did not answer in {within_ms} ms: {last}", url=address)
+        raise TimedOut(f"{address} timed out after {within_ms} ms: {last}", url=address)
 
     async def _send(self, address: str, envelope: bytes, timeout_ms: int) -> bytes:
         """Send one request. Raises `Failed` without an answer, and `BadMessage` if the peer refuses the envelope."""
@@ -125,12 +125,12 @@ class CommitteePeers:
     def _read(self, address: str, public_key: bytes, request_id: bytes, data: bytes) -> PeerReply:
         envelope = self._post.open(data, is_reply=True)
         if envelope.id != request_id:
-            raise BadMessage(f"{address} sent the answer to another request", check="replay")
+            raise BadMessage(f"{address} sent the response to another request", check="replay")
         if public_key and envelope.sender != public_key:
-            raise BadMessage(f"{address} is not the member that it was", check="sender")
+            raise BadMessage(f"{address} is now a different member", check="sender")
         reply = read_reply(envelope)
         if isinstance(reply, RequestRefused):
-            raise VoteRefused(f"{address} refuses: {reply.reason}", check=reply.check)
+            raise VoteRefused(f"{address} rejected the request: {reply.reason}", check=reply.check)
         return PeerReply(reply, envelope.sender, data)
 
     def _note_failure(self, address: str) -> None:
@@ -145,7 +145,7 @@ def _parse_answer(address: str, answer: Answer) -> bytes:
         if answer.status == 200:
             return base64.b64decode(str(body["envelope"]), validate=True)
     except (msgspec.DecodeError, KeyError, ValueError) as error:
-        raise Failed(f"{address} answered with something other than a message") from error
-    why = f"{address} refuses the message: {body.get('error', answer.status)}"
+        raise Failed(f"{address} sent an invalid response") from error
+    why = f"{address} rejected the message: {body.get('error', answer.status)}"
     error_class: type[WeftError] = BadMessage if 400 <= answer.status < 500 else Failed
     raise error_class(why, check="refused")

@@ -197,10 +197,10 @@ class Proposer:
                 vote = Vote(member=number, reason=reply.message)
             else:
                 # No authentic answer of this member, so it does not count as a vote.
-                troubles[number] = reply.message if isinstance(reply, WeftError) else "it sent something else"
+                troubles[number] = reply.message if isinstance(reply, WeftError) else "unexpected response"
                 return False
             if not vote.approves:
-                self._log.warning("a member rejects a receipt", member=number, reason=vote.reason)
+                self._log.warning("a member rejected a receipt", member=number, reason=vote.reason)
             is_new = all(number != earlier.member for earlier in consensus.votes)
             if is_new and consensus.stage in (VoteState.PROPOSED, VoteState.VOTING):
                 consensus = add_vote(consensus, vote, self._clock.monotonic_ms())
@@ -225,8 +225,8 @@ class Proposer:
                 self._keep_commitment(committee, number, reply)
                 shares[number] = reply.share
             else:
-                why = reply.message if isinstance(reply, WeftError) else "it sent something else"
-                self._log.warning("a member does not sign, and is left out", member=number, reason=why)
+                why = reply.message if isinstance(reply, WeftError) else "unexpected response"
+                self._log.warning("a member did not sign, and is excluded", member=number, reason=why)
             return False
 
         await self._ask_all(committee, dict.fromkeys(commitments, request), SHARE_MS_MAX, take)

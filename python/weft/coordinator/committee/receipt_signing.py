@@ -37,8 +37,8 @@ _IDLE_MS: Final = 10_000
 _PING_S: Final = 10.0
 """How often the others are asked whether they run, so that `weft receipt committee` shows it."""
 _REMEDY: Final = (
-    "Start the coordinators that do not answer; signing then continues by itself. If too few members still have their "
-    "share of the key, begin with a new key and publish it: weft receipt committee --replace"
+    "Start the unresponsive coordinators; signing then resumes automatically. If too few members still have their key "
+    "share, generate a new key and publish it: weft receipt committee --replace"
 )
 _RETRY_S: Final = 0.5
 _RETRY_S_MAX: Final = 10.0
@@ -226,7 +226,7 @@ class Receipts:
             return marks.epoch >= statement.epoch and marks.requested >= last and marks.signed >= statement.first - 1
 
         if not await self._changes.until(has_read, REQUEST_MS_MAX // 2):
-            return f"the log has not come to receipt {statement.first} of epoch {statement.epoch} here"
+            return f"this coordinator's log has not reached receipt {statement.first} of epoch {statement.epoch}"
         if state.receipt_marks.epoch != statement.epoch:
             return f"epoch {statement.epoch} has ended; this is epoch {state.receipt_marks.epoch}"
         if not statement.is_handover and statement.first <= state.receipt_marks.signed:

@@ -21,11 +21,11 @@ from weft.telemetry import Metrics
 
 _METRICS: Final = {
     "weft_cache_blocks": ("blocks", "Blocks in a cache."),
-    "weft_cache_used_bytes": ("used_bytes", "The memory that the blocks of a cache take."),
-    "weft_cache_hits": ("hits", "Keys that were found, since each lender started."),
-    "weft_cache_misses": ("misses", "Keys that were not found, since each lender started."),
-    "weft_cache_evictions": ("evictions", "Blocks that left to make room, since each lender started."),
-    "weft_cache_oldest_ms": ("oldest_ms", "How long the next block to leave has been unused."),
+    "weft_cache_used_bytes": ("used_bytes", "Memory used by a cache's blocks."),
+    "weft_cache_hits": ("hits", "Cache hits since each lender started."),
+    "weft_cache_misses": ("misses", "Cache misses since each lender started."),
+    "weft_cache_evictions": ("evictions", "Blocks evicted since each lender started."),
+    "weft_cache_oldest_ms": ("oldest_ms", "Idle time of the next block to be evicted."),
 }
 
 

@@ -121,7 +121,7 @@ class PoolNodeHandlers:
             if counted is not None:
                 self.node_events.count(counted, call.path.get("node_id"), "disabled")
             raise CloudProfileOff(
-                f"the cloud profile is off, so there is no registry of nodes; set {CLOUD_VARIABLE}=true to have one",
+                f"the cloud profile is off, so there is no node registry; set {CLOUD_VARIABLE}=true to enable it",
                 variable=CLOUD_VARIABLE,
                 node_id=call.path.get("node_id") or await _node_named(call, route),
             )

@@ -60,7 +60,7 @@ class EventHandlers:
         self._reading = asyncio.Lock()
         self._watching = 0
         self._sent = metrics.counter("weft_events_streamed_total", "Events sent to watchers.")
-        metrics.gauge("weft_watchers", "Streams of events that are open.", lambda: self._watching)
+        metrics.gauge("weft_watchers", "Open event streams.", lambda: self._watching)
 
     async def watch_events(self, call: Call) -> Stream:
         """GET /events."""
@@ -69,7 +69,7 @@ class EventHandlers:
             since = parse_cursor(last_seen.decode("latin-1"), "Last-Event-ID")
         await self._check(since)
         if self._watching >= WATCHERS_MAX:
-            raise Unavailable(f"{self._watching} streams of events are open already", reason="watchers")
+            raise Unavailable(f"{self._watching} event streams are already open", reason="watchers")
         return Stream(self._follow(since, call.query.follow), SSE)
 
     async def reach(self, at_least: int) -> None:
@@ -95,7 +95,7 @@ class EventHandlers:
         needed = since.position + 1 if since.event is None else since.position
         if oldest and needed < oldest:
             raise PositionCompacted(
-                f"the log begins at position {oldest}; read the state, and follow from its Weft-Position",
+                f"the log starts at position {oldest}; read the state, and follow from its Weft-Position",
                 **{"from": since.position, "oldest": oldest},
             )
 
@@ -174,7 +174,7 @@ def parse_cursor(text: str, field: str = "from") -> Cursor:
     """Parse an event id: "17" means after the whole batch at 17, "17.2" after its third event."""
     position, dot, index = text.partition(".")
     if not _is_number(position) or (dot and not _is_number(index)):
-        raise InvalidField("a place in the log is a position, or a position and an index like 17.2", field=field)
+        raise InvalidField("a log cursor must be a position, or a position and an index like 17.2", field=field)
     return Cursor(Position(int(position)), int(index) if dot else None)
 
 

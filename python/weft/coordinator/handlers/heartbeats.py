@@ -45,7 +45,7 @@ class HeartbeatHandlers:
 
     def __post_init__(self) -> None:
         self._count = self.metrics.counter("weft_beats_total", "Heartbeats heard.")
-        self.metrics.gauge("weft_beats_waiting", "Heartbeats waiting for news.", lambda: self._beats.waiting_count)
+        self.metrics.gauge("weft_beats_waiting", "Heartbeats waiting for an update.", lambda: self._beats.waiting_count)
 
     async def beat(self, call: Call) -> BeatReply:
         """POST /nodes/{node_id}/beat."""

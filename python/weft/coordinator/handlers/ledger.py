@@ -88,11 +88,13 @@ class AvailabilityHandlers:
         except ValueError as error:
             raise BadHex(f"data_hex is not an even number of hexadecimal digits: {error}", field="data_hex") from error
         if len(blob) > bytes_max:
-            raise BodyTooLarge(f"a blob has at most {bytes_max} bytes, this one {len(blob)}", limit_bytes=bytes_max)
+            raise BodyTooLarge(
+                f"the blob size limit is {bytes_max} bytes, and this one has {len(blob)}", limit_bytes=bytes_max
+            )
         if availability.state.now.active is None:
-            raise NoLayer("no availability layer can take a blob now, and this one was not stored; try again")
+            raise NoLayer("no availability layer can accept a blob now, and this one was not stored; try again")
         if self._posting >= BLOBS_AT_ONCE_MAX:
-            raise Unavailable(f"{self._posting} blobs are being posted already; try again", reason="busy")
+            raise Unavailable(f"{self._posting} blobs are already being posted; try again", reason="busy")
         if call.body.receipt:
             current_committee(self._writer.state)
         self._posting += 1
@@ -111,7 +113,7 @@ class AvailabilityHandlers:
         """GET /da/blob/{commitment}."""
         text = call.path["commitment"]
         if not _COMMITMENT.fullmatch(text):
-            raise BadHex("a commitment is 64 hexadecimal digits", field="commitment")
+            raise BadHex("a commitment must be 64 hexadecimal digits", field="commitment")
         commitment = Commitment(text.lower())
         blob = await self._configured().posted.get(commitment)
         return BlobInfo(commitment=commitment, size_bytes=len(blob), data_hex=blob.hex())
@@ -216,7 +218,7 @@ class AvailabilityHandlers:
         """GET /ready."""
         now = self._now()
         if not self._writer.is_writing:
-            raise Unavailable("this coordinator does not take writes", reason="stopping")
+            raise Unavailable("this coordinator does not accept writes", reason="stopping")
         self._writer.check_lease()
         if now is not None and (trouble := self._write_trouble(now)) is not None:
             raise Unavailable(trouble, reason="availability")
@@ -272,7 +274,7 @@ class AvailabilityHandlers:
     def _write_trouble(self, now: Routing) -> str | None:
         """Why the next write would wait or be refused; None if it would be taken."""
         if now.active_health is not LayerHealth.HEALTHY:
-            return f"the layer that would take a write is not healthy ({now.standing.value})"
+            return f"the active layer is not healthy ({now.standing.value})"
         if self._acknowledgement is Acknowledgement.AVAILABLE and now.has_backlog:
             return f"{now.unshipped} earlier batches are not in a layer yet, and writes wait until they are"
         return None
@@ -331,7 +333,7 @@ def _spell_reason(now: Routing, *, brings: bool) -> str | None:
     if standing is LayerStanding.HEALTHY:
         return None
     if standing is LayerStanding.WARNING:
-        return f"the primary failed {failures} checks in a row"
+        return f"the primary failed {failures} consecutive health checks"
     if standing is LayerStanding.RECOVERING:
         if now.is_cursor_stuck or now.stuck == now.pending:
             return f"the primary is back, and {now.pending} blobs that it lacks are stuck; see: weft ledger stuck"
@@ -340,7 +342,11 @@ def _spell_reason(now: Routing, *, brings: bool) -> str | None:
         return f"the primary is back, and {now.pending - now.stuck} blobs are being copied to it"
     if standing is LayerStanding.UNAVAILABLE:
         return "no layer is healthy"
-    return "the primary is out" if now.watched.failures else "the primary is back, and has not passed enough checks yet"
+    return (
+        "the primary is down"
+        if now.watched.failures
+        else "the primary is back, but has not passed enough health checks yet"
+    )
 
 
 def _counts_body(counts: Counts) -> DaMetrics:

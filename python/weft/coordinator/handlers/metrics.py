@@ -18,9 +18,9 @@ from weft.serve import Call, Content
 from weft.telemetry import PROMETHEUS_TYPE, Metrics
 
 _LOCAL_MEMORY = {
-    "budget_bytes": "How much of their regions open attachments may keep in local memory, as last reported.",
-    "resident_bytes": "How much of their regions open attachments have in local memory, as last reported.",
-    "evicted_pages": "Pages that left the local memory of open attachments to make room, as last reported.",
+    "budget_bytes": "Local memory budget of open attachments, as last reported.",
+    "resident_bytes": "Resident memory of open attachments, as last reported.",
+    "evicted_pages": "Pages evicted by open attachments, as last reported.",
 }
 
 
@@ -36,21 +36,21 @@ class MetricsHandlers:
         # Not `writer.state` once and for all: a snapshot replaces it at the start.
         metrics.gauge("weft_log_position", "The last merged position of the log.", lambda: writer.state.marks.position)
         metrics.gauge("weft_nodes", "Nodes in the cluster.", lambda: len(writer.state.nodes))
-        metrics.gauge(
-            "weft_nodes_silent", "Nodes that send heartbeats and were silent lately.", lambda: len(beats.silent())
-        )
+        metrics.gauge("weft_nodes_silent", "Nodes that recently missed heartbeats.", lambda: len(beats.silent()))
         metrics.gauge("weft_regions", "Regions in any state.", lambda: len(writer.state.regions))
         metrics.gauge("weft_attachments", "Open attachments.", lambda: len(writer.state.attachments))
-        metrics.gauge("weft_lent_bytes", "Memory lent by nodes that can be given work.", self._lent_bytes)
-        metrics.gauge("weft_reserved_bytes", "Memory of all nodes that regions have reserved.", self._reserved_bytes)
+        metrics.gauge("weft_lent_bytes", "Memory lent by schedulable nodes.", self._lent_bytes)
+        metrics.gauge("weft_reserved_bytes", "Memory reserved by regions on all nodes.", self._reserved_bytes)
         metrics.gauge("weft_remote_faults_per_second", "Remote faults of all nodes, as last reported.", self._rate)
-        metrics.gauge("weft_remote_miss_ratio", "Remote faults over all faults, as last reported.", self._miss_ratio)
+        metrics.gauge(
+            "weft_remote_miss_ratio", "Ratio of remote faults to all faults, as last reported.", self._miss_ratio
+        )
         for name, help_text in _LOCAL_MEMORY.items():
             metrics.gauge(f"weft_attached_{name}", help_text, partial(self._reported, name))
-        metrics.gauge("weft_remote_fault_us_mean", "Mean time of a remote fault, as last reported.", self._mean_us)
+        metrics.gauge("weft_remote_fault_us_mean", "Mean remote fault latency, as last reported.", self._mean_us)
         metrics.gauge(
             "weft_corrupted_connections",
-            "Connections of running nodes that ended because a checksum or TLS found corrupted bytes.",
+            "Connections of running nodes closed because a checksum or TLS detected corruption.",
             lambda: sum(heard.counters.get("connections_corrupted", 0) for heard in beats.heard.values()),
         )
 

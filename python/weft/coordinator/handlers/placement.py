@@ -110,13 +110,13 @@ class JobHandlers:
         self._now_s = now_s
         self._last: PoolKey | None = None
         self._decisions = metrics.counter(
-            "weft_placement_decisions_total", "Jobs placed or refused.", ("strategy", "outcome")
+            "weft_placement_decisions_total", "Jobs placed or rejected.", ("strategy", "outcome")
         )
         self._latency = metrics.histogram(
-            "weft_placement_latency_seconds", "How long choosing the node for a job took.", PLACEMENT_BOUNDS_S
+            "weft_placement_latency_seconds", "Time taken to choose a job's node.", PLACEMENT_BOUNDS_S
         )
-        metrics.gauge("weft_placements", "Jobs that have a place.", lambda: len(jobs))
-        metrics.gauge("weft_placements_waiting", "Jobs that wait for a slot.", lambda: len(queue))
+        metrics.gauge("weft_placements", "Jobs that hold a slot.", lambda: len(jobs))
+        metrics.gauge("weft_placements_waiting", "Jobs waiting for a slot.", lambda: len(queue))
 
     async def place_job(self, call: Call) -> JobPlaced:
         """POST /v2/placements."""

@@ -33,7 +33,7 @@ OVERVIEW_RECEIPTS_MAX: Final = 5
 """Receipts in the overview. `weft receipt list` shows all."""
 
 _LOST_KEY: Final = (
-    "another key answers there: the coordinator lost its data directory, and has no share of the committee's key. "
+    "it responds with a different key: the coordinator lost its data directory and its share of the committee's key. "
     "`weft receipt committee --rotate` gives it one"
 )
 _TREES_MAX: Final = 16
@@ -69,7 +69,7 @@ class ReceiptHandlers:
         await self._writer.submit(RequestReceipt(workload_id=workload, blob_hash=blob_hash, nodes=nodes), cause)
         number = self._writer.state.claim_numbers.get(workload)
         if number is None:
-            raise ReceiptNotFound("the receipt was forgotten already, because so many came after it")
+            raise ReceiptNotFound("the receipt is too old and is no longer retained")
         return number
 
     async def show_receipt(self, call: Call) -> SignedReceipt:
@@ -163,7 +163,7 @@ class ReceiptHandlers:
     def _configured(self) -> Receipts:
         if self._receipts is None:
             raise CommitteeNotFound(
-                "this coordinator is in no committee: WEFT_PEERS does not name the other coordinators", epoch=0
+                "this coordinator is in no committee: WEFT_PEERS does not list the other coordinators", epoch=0
             )
         return self._receipts
 

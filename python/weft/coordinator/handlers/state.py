@@ -83,7 +83,7 @@ class StateHandlers:
         source: str = call.body.source
         layers = None if source == JOURNAL else choose_layers(self.layers, source)
         if self._busy:
-            raise Unavailable("the state is being rebuilt already; try again when that has ended", reason="busy")
+            raise Unavailable("a rebuild is already running; try again when it finishes", reason="busy")
         self._busy = True
         try:
             return await self._rebuild(source, layers)

@@ -52,8 +52,8 @@ def _remedy(node_id: NodeId, error: str, *, is_stopped: bool) -> str:
     if _LARGE_PACKETS in error:
         return _MTU
     return (
-        f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with the address that "
-        "others reach."
+        f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with an address that "
+        "others can reach."
     )
 
 

@@ -255,7 +255,7 @@ class Heartbeats:
         is_pager = lend_bytes is None and node.lend_bytes > 0 and report.incarnation not in node.retired
         if node.incarnation not in (None, report.incarnation) and (node_id in self._waiting or is_pager):
             raise IncarnationRetired(
-                f"a node named {node_id} is running already; add --name NAME to the command, with another name here",
+                f"a node named {node_id} is already running; choose another name with --name NAME",
                 node_id=node_id,
             )
         lends_otherwise = lend_bytes is not None and lend_bytes != node.lend_bytes
@@ -344,7 +344,7 @@ class Heartbeats:
     def _check_incarnation(self, node_id: NodeId, incarnation: Incarnation) -> None:
         if existing_node(self._writer.state, node_id).incarnation != incarnation:
             raise IncarnationRetired(
-                f"node {node_id} has been started again since; this process is an older incarnation of it",
+                f"node {node_id} has been restarted; this process is an older incarnation",
                 node_id=node_id,
             )
 

@@ -50,7 +50,7 @@ class NodeEventLog:
         )
         metrics.gauges("orchd_nodes", "Nodes by status.", ("status",), self._by_standing)
         metrics.gauges(
-            "orchd_node_heartbeat_age_ms", "How long ago each watched node was heard.", ("node_id",), self._ages
+            "orchd_node_heartbeat_age_ms", "Time since each monitored node's last heartbeat.", ("node_id",), self._ages
         )
         metrics.gauges(
             "orchd_pool_slots_free", "Free slots, as last reported.", ("node_id", "pool_id"), lambda: self._slots(True)

@@ -35,8 +35,8 @@ class ReplayGuard:
         if abs(off_ms) > self._skew_ms:
             where = "ahead of" if off_ms > 0 else "behind"
             raise InvalidField(
-                f"timestamp: it is {abs(off_ms)} ms {where} the coordinator's clock, {self._skew_ms} ms are allowed;"
-                " set the clocks right, or send a new heartbeat",
+                f"timestamp: it is {abs(off_ms)} ms {where} the coordinator's clock, {self._skew_ms} ms are allowed; "
+                "synchronize the clocks, or send a new heartbeat",
                 field="timestamp",
                 node_id=node_id,
             )
@@ -64,7 +64,7 @@ def _parse(node_id: NodeId, timestamp: str | None) -> int:
         at = None
     if at is None or at.tzinfo is None:
         raise InvalidField(
-            "timestamp: a heartbeat carries its time as ISO 8601 with a zone, as in 2025-09-30T22:00:00Z",
+            "timestamp: must be ISO 8601 with a time zone, as in 2025-09-30T22:00:00Z",
             field="timestamp",
             node_id=node_id,
         )

@@ -51,7 +51,7 @@ class StallDetector:
         # Before the listeners are called, since they may call `check` themselves.
         self._noted_ms = now_ms
         self._log.warning(
-            "this process was stopped for a while; node timeouts and leases are extended by that time", late_ms=late_ms
+            "this process was paused; node timeouts and leases are extended by the pause", late_ms=late_ms
         )
         for listener in self._listeners:
             listener(late_ms)

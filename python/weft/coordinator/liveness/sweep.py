@@ -89,7 +89,9 @@ class Sweep:
     def _lost_nodes(self) -> list[Command]:
         nodes, verdict = self._writer.state.nodes, self._beats.verdict()
         if verdict.doubted and not self._doubted:
-            self._log.warning("most nodes fell silent at once; none is marked offline yet", nodes=len(verdict.doubted))
+            self._log.warning(
+                "most nodes became unresponsive at once; none is marked offline yet", nodes=len(verdict.doubted)
+            )
         self._doubted = verdict.doubted
         rows = [nodes.get(node_id) for node_id in sorted(verdict.lost)]
         return [GiveUpNode(node_id=node.node_id, incarnation=node.incarnation) for node in rows if node is not None]

@@ -45,7 +45,7 @@ LAYERS_AWAITED_MS_MAX: Final = 10_000
 """How long a coordinator without a log waits for layers that may have it. The same as for a shared journal's server."""
 
 _TRY_AGAIN_S: Final = 0.5
-_DECIDE: Final = "to begin a new log anyway, run this once: weft ledger begin"
+_DECIDE: Final = "to start a new log anyway, run this once: weft ledger begin"
 
 
 async def recover_log(
@@ -63,8 +63,8 @@ async def recover_log(
     lasting = [layer for layer in layers if not isinstance(layer, MemoryLayer)]
     if lasting and settings.is_secret_kept:
         log.warning(
-            "the cluster's secret is on this disk alone, and without it the log cannot be restored from the layers; "
-            "keep a copy of it, or set WEFT_SECRET",
+            "the cluster's secret is only on this disk, and without it the log cannot be restored from the layers; "
+            "back it up, or set WEFT_SECRET",
             path=str(settings.data_dir / SECRET_FILE),
         )
     if snapshots is None or not lasting:
@@ -73,15 +73,15 @@ async def recover_log(
         await _complete(settings, shared, lasting, snapshots, key, clock, log)
         return
     names = ", ".join(layer.name for layer in lasting)
-    log.info("the journal holds no log; searching the layers for this cluster's", layers=names, otherwise=_DECIDE)
+    log.info("the journal holds no log; searching the layers for this cluster's log", layers=names, otherwise=_DECIDE)
     survey = await _survey(lasting, key.public, clock, log)
     cluster_id = choose_log(survey.logs, None)
     if cluster_id is None:
         if settings.is_secret_kept and survey.foreign_count:
             raise JournalFailed(
-                f"there is no log here, and {names} hold {survey.foreign_count} blobs that were signed under another "
-                "secret than the one in the data directory. If this machine lost its disk, set WEFT_SECRET to what the "
-                f"cluster's secret was and start again; {_DECIDE}",
+                f"there is no local log, and {names} hold {survey.foreign_count} blobs signed with a different secret "
+                "than the one in the data directory. If this machine lost its disk, set WEFT_SECRET to the cluster's "
+                f"original secret and restart; {_DECIDE}",
                 path=settings.journal.shown,
             )
         return
@@ -96,13 +96,14 @@ async def recover_log(
             await comparison.read(layer)
         branches = await comparison.branches()
         raise LogForked(
-            f"there is no log here, and the layers have branches of this cluster's: {spell_differing(branches)}. "
-            f"Choose one, and the others are kept aside: weft ledger choose {branches[0].branch_id}",
+            "there is no local log, and the layers have several branches of this cluster's log: "
+            f"{spell_differing(branches)}. Choose one; the others are archived: weft ledger choose "
+            f"{branches[0].branch_id}",
             **error.facts,
         ) from error
     except JournalDamaged as error:
         raise JournalDamaged(
-            f"there is no log here, and the layers do not give all of this cluster's: {error.message}; {_DECIDE}",
+            f"there is no local log, and this cluster's log in the layers is incomplete: {error.message}; {_DECIDE}",
             **error.facts,
         ) from error
     _tell(log, "the journal held no log; it was restored from the layers", restored)
@@ -152,7 +153,7 @@ async def _complete(
         if noted is None:
             raise
         raise JournalDamaged(
-            f"{reason}. It cannot be restored from the layers by itself: {error.message}", **damage.facts
+            f"{reason}. It cannot be restored from the layers automatically: {error.message}", **damage.facts
         ) from error
     _tell(log, f"the log was restored from the layers, and the old journal is kept: {reason}", restored)
 
@@ -185,7 +186,7 @@ async def _survey(layers: Sequence[Layer], publisher: PublicKey, clock: Clock, l
         except LayerFailed as error:
             if isinstance(error, LayerRefused) or clock.monotonic_ms() >= until_ms:
                 raise JournalFailed(
-                    f"there is no log here, and a layer that may hold this cluster's cannot be read: {error.message}. "
-                    f"Start again when it can; {_DECIDE}"
+                    "there is no local log, and a layer that may hold this cluster's log cannot be read: "
+                    f"{error.message}. Restart when it is readable; {_DECIDE}"
                 ) from error
         await asyncio.sleep(_TRY_AGAIN_S)

@@ -71,8 +71,8 @@ async def catch_up(
         for branch in branches:
             if await _gives_up(branch, journal):
                 raise LogForked(
-                    f"this journal has a branch of the log that an operator gave up in favour of {branch}. Continue "
-                    f"the chosen one, and keep this journal aside: weft ledger choose {branch.branch_id}",
+                    f"this journal has a branch that an operator abandoned in favour of {branch}. Continue the chosen "
+                    f"one, and archive this journal: weft ledger choose {branch.branch_id}",
                     position=branch.first,
                 )
             log.warning(
@@ -113,7 +113,7 @@ async def _read_layers(
             read.append((layer, await comparison.read(layer, await read_cursor(notes, comparison, layer), looked)))
         except LayerFailed as error:
             log.warning(
-                "a layer cannot be read, and may hold a later part of this log; it is compared when it answers",
+                "a layer cannot be read, and may hold a later part of this log; it will be compared when it responds",
                 layer=layer.name,
                 reason=error.message,
             )
@@ -133,7 +133,7 @@ def _choose(tail: Position, branches: Sequence[Branch]) -> Branch | None:
         if later is None:
             raise LogForked(
                 f"the journal ends at position {tail}, and two branches of its log continue it: {chosen}; {branch}. "
-                f"Choose one; the other is kept aside: weft ledger choose {chosen.branch_id}",
+                f"Choose one; the other is archived: weft ledger choose {chosen.branch_id}",
                 position=tail + 1,
                 branches=[chosen.branch_id, branch.branch_id],
             )
@@ -145,7 +145,7 @@ async def _append(journal: Journal, comparison: LogComparison, branch: Branch, t
     for held in branch.batches:
         await journal.append(await comparison.fetch(held), Position(held.position - 1))
     log.warning(
-        "the journal ended before the log in the layers, as a restored backup does; it was completed from them",
+        "the journal was behind the layers, as after restoring a backup; it was caught up from them",
         ended_at=tail,
         position=branch.last,
         branch=branch.branch_id,
@@ -167,7 +167,7 @@ def _check_gap(tail: Position, branches: Sequence[Branch], names: Sequence[str])
         first = beyond[0].first
         raise JournalDamaged(
             f"the journal ends at position {tail}, and {', '.join(names)} hold its log from {first} to "
-            f"{beyond[0].last}; what is between them is in none of these layers. Restore a newer backup, or configure "
-            "the layer that has it",
+            f"{beyond[0].last}; none of these layers has the gap. Restore a newer backup, or configure the layer that "
+            "has it",
             position=tail + 1,
         )

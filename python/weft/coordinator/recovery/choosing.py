@@ -88,7 +88,7 @@ class LogBranches:
             fitting = [name for name in names if name.startswith(wanted.strip().lower())]
             if len(fitting) != 1 or not wanted.strip():
                 listed = "; ".join(map(str, [*([own] if own else []), *branches])) or "there is only one"
-                raise InvalidField(f"name one branch by the beginning of its id: {listed}", field="branch")
+                raise InvalidField(f"specify one branch by its id prefix: {listed}", field="branch")
             chosen = next((branch for branch in branches if branch.branch_id == fitting[0]), None)
             abandoned = await _abandoned(journal, own, chosen, branches)
             for branch in branches:

@@ -56,12 +56,12 @@ def choose_log(logs: Sequence[FoundLog], wanted: str | None) -> ClusterId | None
     if wanted is not None:
         fitting = [log for log in logs if log.cluster_id.hex().startswith(wanted.strip().lower())]
         if len(fitting) != 1 or not wanted.strip():
-            raise InvalidField(f"--cluster names one of these by the beginning of its id: {listed}", field="cluster")
+            raise InvalidField(f"--cluster must be the id prefix of one of these: {listed}", field="cluster")
         return fitting[0].cluster_id
     if len(logs) > 1:
         raise JournalFailed(
-            f"the layers hold the logs of {len(logs)} clusters: {listed}. Say which one this is: weft ledger rebuild "
-            "--from layers --cluster ID"
+            f"the layers hold the logs of {len(logs)} clusters: {listed}. Choose one: weft ledger rebuild --from "
+            "layers --cluster ID"
         )
     return logs[0].cluster_id if logs else None
 
@@ -97,7 +97,7 @@ class OfflineLedger:
         if restored.aside:
             _say(describe_old(restored.aside, snapshots))
         if restored.list_aside:
-            _say(f"acknowledged batches were given up; the old cursors are in {restored.list_aside}")
+            _say(f"acknowledged batches were discarded; the old cursors are in {restored.list_aside}")
 
     async def list_logs(self, source: str) -> None:
         """List the clusters whose logs layers hold."""
@@ -107,9 +107,9 @@ class OfflineLedger:
         for log in survey.logs:
             _say(str(log))
         if not survey.logs:
-            _say("the layers hold no log that was signed under this secret")
+            _say("the layers hold no log signed with this secret")
         if survey.foreign_count:
-            _say(f"{survey.foreign_count} blobs come from other publishers, or were signed under another secret")
+            _say(f"{survey.foreign_count} blobs come from other publishers, or were signed with a different secret")
 
     async def list_branches(self) -> None:
         """List the branches of this cluster's log, if it has several."""
@@ -127,7 +127,7 @@ class OfflineLedger:
         async with self._branches(cluster) as (branches, (report, looked)):
             restored = await branches.choose(wanted, self._begin_term, report, looked)
         if restored is None:
-            _say("the journal has this branch already; every later rebuild will choose it too")
+            _say("the journal already has this branch; every later rebuild will choose it too")
         else:
             _say(f"the log has the chosen branch, up to position {restored.position}")
             if restored.aside:
@@ -144,14 +144,14 @@ class OfflineLedger:
                 if cluster_id is None:
                     cluster_id = choose_log((await survey_layers(layers, self._key.public, shown[1])).logs, cluster)
                 if cluster_id is None:
-                    raise JournalFailed("neither this disk nor a layer has a log that was signed under this secret")
+                    raise JournalFailed("neither this disk nor a layer has a log signed with this secret")
                 yield LogBranches(self._settings, snapshots, layers, self._key, cluster_id), shown
 
     async def _begin_term(self, journal: Journal, target: Target, abandoned: tuple[Digest, ...]) -> None:
         writer = Writer(journal, self._clock, self._random, frozenset, self._log, Metrics())
         writer.adopt(target.state, target.answered)
         if not await writer.begin_term(f"{socket.gethostname()}:{os.getpid()}", abandoned=abandoned):
-            raise JournalFailed("another coordinator writes this log; stop it, and choose again")
+            raise JournalFailed("another coordinator is writing this log; stop it, and choose again")
 
     async def begin(self) -> None:
         """Begin a new, empty log. The old journal of this disk is kept under another name."""
@@ -162,7 +162,7 @@ class OfflineLedger:
         else:
             aside, list_aside = await begin_log(directory, snapshots, self._found)
             old = describe_old(aside, snapshots) if aside else ""
-        _say("a new log has begun; the next coordinator with these settings continues it")
+        _say("started a new log; the next coordinator with these settings continues it")
         if aside:
             _say(old)
         if list_aside:
@@ -210,8 +210,8 @@ class OfflineLedger:
             survey = await survey_layers(layers, self._key.public, looked)
             if not survey.logs and survey.foreign_count and self._settings.is_secret_kept:
                 raise JournalFailed(
-                    f"the layers hold {survey.foreign_count} blobs, none of them signed under the secret in "
-                    f"{self._settings.data_dir}; set WEFT_SECRET to what the cluster's secret was"
+                    f"the layers hold {survey.foreign_count} blobs, none of them signed with the secret in "
+                    f"{self._settings.data_dir}; set WEFT_SECRET to the cluster's original secret"
                 )
             cluster_id = choose_log(survey.logs, wanted)
             end = next((log.last for log in survey.logs if log.cluster_id == cluster_id), Position(0))
@@ -248,7 +248,7 @@ class OfflineLedger:
 
     def _snapshots(self) -> SnapshotFolder:
         if self._folder is None:
-            raise Misconfigured("a journal in memory is gone when its process ends", variable="WEFT_JOURNAL")
+            raise Misconfigured("an in-memory journal is lost when its process exits", variable="WEFT_JOURNAL")
         return self._folder
 
     @asynccontextmanager

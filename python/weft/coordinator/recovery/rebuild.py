@@ -96,7 +96,9 @@ async def restore_from_layers(
     `forced` accepts it anyway.
     """
     if place.kind is JournalKind.MEMORY:
-        raise JournalFailed("a journal in memory is not rebuilt: it is gone when its process ends", path=place.shown)
+        raise JournalFailed(
+            "an in-memory journal cannot be rebuilt: it is lost when its process exits", path=place.shown
+        )
     if place.is_shared:
         return await _fill_shared(layers, place, directory, snapshots, key, report, cluster_id, chosen, forced=forced)
 
@@ -120,7 +122,7 @@ async def _check_has(target: JournalTarget, acknowledged: Tail, names: str) -> N
     if 0 < await target.journal.oldest() <= position:
         (sealed,) = await target.journal.read(Position(position - 1), 1)
         if sealed.digest != acknowledged.digest:
-            raise JournalDamaged(f"{names} hold another batch at position {position}", position=position)
+            raise JournalDamaged(f"{names} hold a different batch at position {position}", position=position)
 
 
 async def rebuild_beside(
@@ -244,7 +246,7 @@ async def _fill_shared(
             raise JournalFailed(
                 f"an earlier rebuild has filled {place.shown} up to position {tail} of {until}, and {names} hold the "
                 f"log only up to {end}; rebuild from the same layers as before"
-                + ("" if end < tail else ", or give up what is missing with --force"),
+                + ("" if end < tail else ", or discard the missing batches with --force"),
                 path=place.shown,
                 position=end + 1,
             )
@@ -252,7 +254,7 @@ async def _fill_shared(
 
         async def refuse_to_empty() -> Journal:
             raise JournalFailed(
-                f"batches written to {place.shown} cannot be removed from here; empty it by hand and rebuild again"
+                f"batches written to {place.shown} cannot be removed from here; empty it manually and rebuild again"
             )
 
         target = ResumedTarget(journal, refuse_to_empty, tail, lambda: announce_filling(journal, end), place.shown)

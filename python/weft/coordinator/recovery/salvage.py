@@ -55,7 +55,7 @@ async def salvage_journal(
     restored = await rebuild_beside(directory, snapshots, fill, check)
     if noted is None or noted.position <= restored.position:
         return restored
-    given_up = f"acknowledged batches are given up: positions {restored.position + 1} to {noted.position}"
+    given_up = f"discarding acknowledged batches: positions {restored.position + 1} to {noted.position}"
     return msgspec.structs.replace(restored, doubts=(*restored.doubts, given_up))
 
 
@@ -63,14 +63,14 @@ def _check(directory: Path, target: JournalTarget, noted: Tail | None, *, forced
     marks = target.state.marks
     if target.state.ledger is None:
         raise JournalDamaged(
-            f"nothing of a log is left in {directory}; to begin a new one: weft ledger begin",
+            f"no log remains in {directory}; to start a new one: weft ledger begin",
             path=str(directory),
             position=1,
         )
     if not forced and noted is not None and marks.position < noted.position:
         raise JournalDamaged(
-            f"of the log in {directory} positions 1 to {marks.position} can be repaired, and batches up to "
-            f"{noted.position} were acknowledged; give up the rest with --force, or restore the journal from a copy",
+            f"the log in {directory} can be repaired from position 1 to {marks.position}, but batches up to "
+            f"{noted.position} were acknowledged; discard the rest with --force, or restore the journal from a backup",
             path=str(directory),
             position=marks.position + 1,
         )
@@ -92,8 +92,7 @@ async def _recover_longest(
             await asyncio.to_thread(copy_journal, directory, copy, is_repaired=is_repaired)
         except OSError as error:
             raise JournalFailed(
-                f"cannot copy the journal to {copy}, where it would be repaired: {error.strerror}; "
-                "correct this and run the rebuild again",
+                f"cannot copy the journal to {copy} for repair: {error.strerror}; fix this and rerun the rebuild",
                 path=str(copy),
             ) from error
         await _replay_until_damage(copy, target, snapshots, report)

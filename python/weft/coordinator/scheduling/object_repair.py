@@ -139,16 +139,16 @@ class ObjectRepair:
         self._recalled_from: dict[ObjectHash, dict[NodeId, None]] = {}
         self._stale_targets: dict[NodeId, None] = {}
         """The nodes whose target must be computed again."""
-        self._changes = metrics.counter("weft_replicas_total", "Copies gained and lost, by how.", ("change",))
+        self._changes = metrics.counter("weft_replicas_total", "Copies gained and lost, by cause.", ("change",))
         self._failures = metrics.counter("weft_copies_failed_total", "Copies a node could not make.")
         metrics.gauge(
             "weft_objects",
-            "Registered objects, deleted ones that nodes still hold included.",
+            "Registered objects, including deleted ones that nodes still hold.",
             lambda: len(writer.state.objects),
         )
         metrics.gauge(
             "weft_objects_restless",
-            "Objects with more or fewer copies than wanted.",
+            "Under- or over-replicated objects.",
             lambda: sum(self._replication.count(need) for need in Need if need is not Need.AWAITED),
         )
         metrics.gauge(
@@ -156,7 +156,7 @@ class ObjectRepair:
             "Deleted objects that nodes still hold.",
             lambda: self.replication.deleted_count,
         )
-        metrics.gauge("weft_copies_planned", "Copies planned at this moment.", lambda: len(self.plan.copies))
+        metrics.gauge("weft_copies_planned", "Copies currently planned.", lambda: len(self.plan.copies))
 
     def initialize(self) -> None:
         """Start with the objects and nodes of the replayed state."""
@@ -292,13 +292,13 @@ class ObjectRepair:
             if seen is None:
                 reasons[node.node_id] = "it is offline"
             elif not seen.gives:
-                reasons[node.node_id] = "it has been silent for a while"
+                reasons[node.node_id] = "it is unresponsive"
             elif node.node_id in self._cut_off:
                 reasons[node.node_id] = "other machines cannot reach it"
             elif not seen.takes:
                 reasons[node.node_id] = "it has not listed its objects yet"
             elif seen.free_bytes < found.size_bytes:
-                reasons[node.node_id] = f"it has room for {seen.free_bytes} bytes"
+                reasons[node.node_id] = f"it has {seen.free_bytes} bytes free"
         return reasons
 
     def replan_when_due(self, reported_count: int = 1) -> None:

@@ -19,8 +19,8 @@ from weft.model.events import Event
 from weft.model.ids import NodeId
 from weft.model.node import Node, NodeStatus
 
-SILENT: Final = "the node is silent"
-DOUBTED: Final = "the node is silent, like most others, and not given up yet"
+SILENT: Final = "the node is unresponsive"
+DOUBTED: Final = "the node is unresponsive, like most others, and not marked offline yet"
 OFFLINE: Final = "the node is offline"
 DRAINING: Final = "the node is draining"
 JOINING: Final = "the node has registered and sent no heartbeat yet"

@@ -141,7 +141,7 @@ class Jobs:
             self.lose_node(job.node_id)
         if placement_id in self._lost:
             raise WorkerReset(
-                f"node {job.node_id} was lost, and the job with it; place it again",
+                f"the job was lost with node {job.node_id}; place it again",
                 placement_id=placement_id,
                 node_id=job.node_id,
             )
@@ -194,7 +194,7 @@ class Jobs:
     def _known(self, placement_id: PlacementId) -> Job:
         job = self._jobs.get(placement_id)
         if job is None:
-            raise PlacementNotFound(f"no placement {placement_id}; it has ended, or is too old to be remembered")
+            raise PlacementNotFound(f"no placement {placement_id}; it has finished or expired")
         return job
 
     def _keep(self, job: Job) -> None:

@@ -115,10 +115,13 @@ class AdmissionQueue:
         queue = self._queues[Priority.BATCH] or self._queues[priority]
         if self._policy is Policy.REJECT or not queue:
             raise AdmissionRejected(
-                f"{len(self)} jobs wait for a slot, as many as ORCHD_ADMISSION_CAPACITY allows", waiting=len(self)
+                f"{len(self)} jobs are waiting for a slot, the limit set by ORCHD_ADMISSION_CAPACITY", waiting=len(self)
             )
         oldest = next(iter(queue))
-        _refuse(queue.pop(oldest), QueueFullDropped("the queue is full, and newer jobs have come", waiting=len(self)))
+        _refuse(
+            queue.pop(oldest),
+            QueueFullDropped("dropped from the full queue in favour of a newer job", waiting=len(self)),
+        )
 
 
 def _refuse(waiting: _Waiting, reason: PoolUnavailable | QueueFullDropped) -> None:

@@ -97,11 +97,9 @@ class BatchDecider:
             except Exception as error:
                 # Deciding changes nothing, so a bug in it fails only this command and does not damage the log.
                 self._log.error(
-                    "a bug stopped the decision on a command", error, command=type(pending.command).__name__
+                    "internal error while deciding a command", error, command=type(pending.command).__name__
                 )
-                drafted.outcomes.append(
-                    (pending, Internal("a bug in the coordinator stopped this request; see its log"))
-                )
+                drafted.outcomes.append((pending, Internal("internal error in the coordinator; see its log")))
                 continue
             for event in events:
                 apply(draft, event)

@@ -89,9 +89,9 @@ class LeaderElection:
         self._pulsed_ms = 0
         self._seen: bytes | None = None
         self._seen_ms: int | None = None
-        self._begun = metrics.counter("weft_terms_begun_total", "Terms that this coordinator has begun.")
-        metrics.gauge("weft_term", "The last term in the log, as far as it was followed.", self._last_term)
-        metrics.gauge("weft_reigns", "Whether this coordinator writes.", lambda: float(writer.is_leader))
+        self._begun = metrics.counter("weft_terms_begun_total", "Terms that this coordinator has started.")
+        metrics.gauge("weft_term", "The latest term that this coordinator has seen in the log.", self._last_term)
+        metrics.gauge("weft_reigns", "Whether this coordinator is the writer.", lambda: float(writer.is_leader))
 
     @property
     def sees_writer(self) -> bool:
@@ -110,7 +110,7 @@ class LeaderElection:
         except JournalFailed as error:
             # The log can be followed anyway; `_begin` reads the note again.
             unread = error
-            self._log.warning("the note beside the log could not be read", code=error.code, reason=error.message)
+            self._log.warning("the rebuild marker of the log could not be read", code=error.code, reason=error.message)
         else:
             await check_filled(self._journal, until)
         await self._writer.follow()
@@ -139,7 +139,7 @@ class LeaderElection:
                 await self._journal.pulse(self._sign(ended=True))
             except JournalFailed as error:
                 self._log.warning(
-                    "the term could not be marked as ended; followers wait for its lease to end",
+                    "the term could not be marked as ended; followers wait for its lease to expire",
                     code=error.code,
                     reason=error.message,
                 )
@@ -156,7 +156,7 @@ class LeaderElection:
             if is_newest:
                 self._pulsed_ms = began_ms
         except JournalFailed as error:
-            self._log.warning("the pulse could not be renewed", code=error.code, reason=error.message)
+            self._log.warning("the writer's lease could not be renewed", code=error.code, reason=error.message)
         await asyncio.sleep(self._pulse_ms / 1_000)
         if not self._writer.is_leader:
             self._seen_ms = None
@@ -207,7 +207,7 @@ class LeaderElection:
         except (JournalDamaged, JournalTrimmed):
             raise
         except JournalFailed as error:
-            self._writer.hold_back(f"the journal takes no new term: {error.message}")
+            self._writer.hold_back(f"the journal does not accept a new term: {error.message}")
             return False
 
     async def _is_whole(self) -> bool:
@@ -218,7 +218,7 @@ class LeaderElection:
             raise
         except JournalFailed as error:
             if self._writer.hold_back(f"it cannot rule out that half of the log is missing: {error.message}"):
-                self._log.warning("no term is begun", code=error.code, reason=error.message)
+                self._log.warning("not starting a term", code=error.code, reason=error.message)
             return False
         return True
 

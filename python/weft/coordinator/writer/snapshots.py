@@ -111,7 +111,7 @@ class Snapshots:
             return
         if oldest > 1:
             raise JournalDamaged(
-                f"the journal begins at position {oldest} and no good snapshot leads up to it{reason}. If a later "
+                f"the journal starts at position {oldest} and no valid snapshot leads up to it{reason}. If a newer "
                 "version of Weft ran here, install it again; otherwise run: weft ledger rebuild --from LAYER",
                 position=oldest - 1,
             )
@@ -209,7 +209,7 @@ class Snapshots:
             await self._store.put(position, await asyncio.to_thread(folder.envelopes, position))
             self.published = position
         except Failed as error:
-            self._log.warning("no layer took the snapshot", position=position, reason=error.message)
+            self._log.warning("no layer accepted the snapshot", position=position, reason=error.message)
 
     async def _trim(self, folder: SnapshotFolder) -> None:
         """Trim the journal, except what the oldest snapshot, readers and shipping may still need."""

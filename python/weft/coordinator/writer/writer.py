@@ -184,7 +184,7 @@ class Writer:
         for _ in range(APPEND_ATTEMPTS_MAX):
             if await self.begin_term(writer):
                 return
-        raise Unavailable("other writers were faster each time", reason="journal")
+        raise Unavailable("lost the race to other writers on every attempt", reason="journal")
 
     async def follow(self) -> int:
         """Merge the journal's new batches into the state, while this process does not write; returns how many."""
@@ -290,7 +290,7 @@ class Writer:
             if (first := self._in_flight.get(spelled)) is not None:
                 return await asyncio.shield(first)
         if len(self._queue) >= self._queue_max:
-            raise Unavailable(f"{len(self._queue)} commands are waiting already; try again", reason="busy")
+            raise Unavailable(f"{len(self._queue)} commands are already queued; try again", reason="busy")
         future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
         self._queue.append(Pending(command, spelled, cause.named, future))
         self._wake.set()
@@ -345,13 +345,13 @@ class Writer:
         try:
             done, _ = await asyncio.wait({writing}, timeout=self._append_s_max)
             if not done:
-                self._refuse_all(waiting, "the journal has not answered in time, and may still commit this")
+                self._refuse_all(waiting, "the journal timed out, and may still commit this")
             while not done:
                 count = len(self._queue)
                 done, _ = await asyncio.wait({writing}, timeout=self._append_s_max)
                 if not done:
                     late = [self._queue.popleft() for _ in range(min(count, len(self._queue)))]
-                    self._refuse_all(late, "the journal has not answered an earlier batch in time")
+                    self._refuse_all(late, "the journal timed out on an earlier batch")
         finally:
             writing.cancel()
         await writing
@@ -361,7 +361,7 @@ class Writer:
         attempts = 0
         while attempts < APPEND_ATTEMPTS_MAX:
             if self.is_leader and not self._lease_holds() and not await self._check_term():
-                self._refuse_all(waiting, "the journal cannot be read, and another coordinator may have begun a term")
+                self._refuse_all(waiting, "the journal cannot be read, and another coordinator may have started a term")
                 return
             if not self.is_leader:
                 self._commands.add(len(waiting), "unavailable")
@@ -388,7 +388,7 @@ class Writer:
                     if isinstance(error, PositionTaken):
                         attempts += 1
                         continue
-                    fate = "may have taken this or not" if is_kept is None else self._describe_missing()
+                    fate = "may or may not have committed this" if is_kept is None else self._describe_missing()
                     self._refuse_all(waiting, f"the journal {fate}: {error.message}")
                     return
             else:
@@ -397,14 +397,14 @@ class Writer:
             self._events.add(len(drafted.entries))
             self._answer(drafted)
             return
-        self._refuse_all(waiting, "other writers were faster each time")
+        self._refuse_all(waiting, "lost the race to other writers on every attempt")
 
     def _describe_missing(self) -> str:
         """What the error says of a batch that is not in the journal after a failed append."""
         if self._lease_holds is _always:
-            return "did not take the batch"
+            return "did not commit the batch"
         # The server of a shared journal may carry out an append after this coordinator has stopped waiting for it.
-        return "has not taken this, and may still do so; repeating it under the same Weft-Request-Id is safe"
+        return "has not committed this, but still may; retrying with the same Weft-Request-Id is safe"
 
     def _batch_bytes_max(self) -> int:
         """The largest batch to write. One that no layer takes would be committed and never become available."""
@@ -416,8 +416,7 @@ class Writer:
         limit_bytes = self._batch_bytes_max()
         if len(waiting) == 1:
             error = BatchTooLarge(
-                f"this would be {size_bytes} bytes in the log, which takes {limit_bytes} at once; "
-                "ask for less in one request",
+                f"this needs {size_bytes} bytes in the log, and the batch limit is {limit_bytes}; split the request",
                 size_bytes=size_bytes,
                 limit_bytes=limit_bytes,
             )
@@ -453,7 +452,7 @@ class Writer:
             if self._shipping is not None:
                 self._shipping.pause()
             self._log.warning(
-                "another coordinator has begun a newer term; this one no longer writes",
+                "another coordinator has started a newer term; this one is no longer the writer",
                 term=ledger.term,
                 writer=ledger.writer,
             )
@@ -498,8 +497,8 @@ class Writer:
         """Raise `Unavailable` unless this coordinator is certain to be the writer. For answers that need no log."""
         if not self.holds_lease:
             raise Unavailable(
-                "this coordinator cannot renew its lease, because the journal does not answer, and another one may "
-                "write by now; try again, or ask another coordinator",
+                "this coordinator cannot renew its lease because the journal is not responding, and another one may "
+                "now be the writer; try again, or use another coordinator",
                 reason="journal",
             )
 
@@ -512,11 +511,11 @@ class Writer:
         """The error for requests that only the writer answers. It names the writer, or says why there is none."""
         if self._held_back:
             return NotTheWriter(
-                f"there is no writer, and this coordinator does not become it: {self._held_back}", writer=""
+                f"there is no writer, and this coordinator cannot take over: {self._held_back}", writer=""
             )
         address = self.state.ledger.address if self.state.ledger is not None else ""
-        at = f"ask the writer, {address}" if address else "there is no writer at the moment; try again"
-        return NotTheWriter(f"this coordinator is a follower and takes no writes; {at}", writer=address)
+        at = f"use the writer, {address}" if address else "there is no writer at the moment; try again"
+        return NotTheWriter(f"this coordinator is a follower and does not accept writes; {at}", writer=address)
 
     def _refuse_all(self, waiting: list[Pending], reason: str) -> None:
         self._commands.add(len(waiting), "unavailable")
@@ -534,7 +533,7 @@ class Writer:
                 pending.answer(answer)
                 continue
             self._commands.add(1, "unavailable")
-            pending.refuse(NoLayer("no availability layer has taken the last batches yet, and nothing was done"))
+            pending.refuse(NoLayer("no availability layer has accepted the last batches yet, and nothing was done"))
 
 
 def _always() -> bool:

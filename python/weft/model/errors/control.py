@@ -4,7 +4,7 @@ from weft.model.errors.tree import Conflict, Failed, Gone, NotFound
 
 
 class ClusterNotFound(NotFound, code="CLUSTER_NOT_FOUND"):
-    """No cluster has been founded."""
+    """No cluster has been created."""
 
 
 class NodeNotFound(NotFound, code="NODE_NOT_FOUND"):
@@ -24,11 +24,11 @@ class CacheNotFound(NotFound, code="CACHE_NOT_FOUND"):
 
 
 class AttachmentNotFound(NotFound, code="ATTACHMENT_NOT_FOUND"):
-    """The attachment was closed, has lapsed or never existed. Facts: region, attachment_id."""
+    """The attachment was closed, has expired or never existed. Facts: region, attachment_id."""
 
 
 class PlacementNotFound(NotFound, code="PLACEMENT_NOT_FOUND"):
-    """The placement has ended, was forgotten or never existed. Facts: placement_id."""
+    """The placement has finished, has expired or never existed. Facts: placement_id."""
 
 
 class NoSuitableNode(NotFound, code="NO_SUITABLE_NODE"):
@@ -40,7 +40,7 @@ class ModelNotAvailable(NotFound, code="MODEL_NOT_AVAILABLE"):
 
 
 class ClusterExists(Conflict, code="CLUSTER_EXISTS"):
-    """A cluster exists already; a coordinator has only one. Facts: cluster_name."""
+    """A cluster already exists; a coordinator has only one. Facts: cluster_name."""
 
 
 class NodeExists(Conflict, code="NODE_EXISTS"):
@@ -48,7 +48,7 @@ class NodeExists(Conflict, code="NODE_EXISTS"):
 
 
 class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
-    """The process sends heartbeats for a node that another process has taken over since. Facts: node_id."""
+    """Another process has taken over the node that this process sends heartbeats for. Facts: node_id."""
 
 
 class BeatReplayed(Conflict, code="BEAT_REPLAYED"):
@@ -60,11 +60,11 @@ class RegionExists(Conflict, code="REGION_EXISTS"):
 
 
 class RegionNotReady(Conflict, code="REGION_NOT_READY"):
-    """The region cannot be used in the state it is in. Facts: region, state."""
+    """The region cannot be used in its current state. Facts: region, state."""
 
 
 class RegionSealed(Conflict, code="REGION_SEALED"):
-    """The region is sealed: it can no longer be written. Facts: region."""
+    """The region is sealed, and therefore read-only. Facts: region."""
 
 
 class RegionNotSealed(Conflict, code="REGION_NOT_SEALED"):
@@ -72,19 +72,19 @@ class RegionNotSealed(Conflict, code="REGION_NOT_SEALED"):
 
 
 class RegionInUse(Conflict, code="REGION_IN_USE"):
-    """Attachments are open. Facts: region, attachments."""
+    """The region has open attachments. Facts: region, attachments."""
 
 
 class AttachmentConflict(Conflict, code="ATTACHMENT_CONFLICT"):
-    """Another attachment excludes this one. Facts: region, holders."""
+    """Another attachment conflicts with this one. Facts: region, holders."""
 
 
 class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
-    """More memory was asked for than is lent and free. Facts: wanted_bytes, free_bytes."""
+    """The request exceeds the pool's free capacity. Facts: wanted_bytes, free_bytes."""
 
 
 class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
-    """An array or a shared value does not fit into the pool, or its copy into local memory."""
+    """An array or a shared value does not fit in the pool, or its copy in local memory."""
 
 
 class NotYet(Conflict, code="NOT_YET"):
@@ -96,7 +96,7 @@ class PositionAhead(Conflict, code="POSITION_AHEAD"):
 
 
 class WorkerReset(Gone, code="WORKER_RESET"):
-    """The node a job was placed on was lost, and the job with it; place it again. Facts: placement_id, node_id."""
+    """The job was lost with its node; place it again. Facts: placement_id, node_id."""
 
 
 class PositionCompacted(Gone, code="POSITION_COMPACTED"):
@@ -104,23 +104,23 @@ class PositionCompacted(Gone, code="POSITION_COMPACTED"):
 
 
 class Unavailable(Failed, code="UNAVAILABLE", temporary=True):
-    """The service cannot answer now. Facts: reason."""
+    """The service is temporarily unavailable. Facts: reason."""
 
 
 class NotTheWriter(Unavailable, code="NOT_THE_WRITER"):
-    """This coordinator is a follower, and another one is the writer. Facts: writer, its address or an empty text."""
+    """This coordinator is a follower, and another one is the writer. Facts: writer, its address or an empty string."""
 
 
 class LenderSilent(Failed, code="LENDER_SILENT", temporary=True):
-    """Lenders did not confirm in time. Facts: nodes."""
+    """Timed out waiting for lenders to confirm. Facts: nodes."""
 
 
 class CloudProfileOff(Failed, code="CLOUD_PROFILE_OFF"):
-    """The coordinator runs in the home profile, in which there is no registry of nodes. Facts: variable, node_id."""
+    """The coordinator runs in the home profile, which has no node registry. Facts: variable, node_id."""
 
 
 class Internal(Failed, code="INTERNAL"):
-    """A bug. The caller does not get the details; they are in the log under the request id."""
+    """An internal error. The details are not returned; they are logged under the request id."""
 
 
 class PoolUnavailable(Failed, code="POOL_UNAVAILABLE", temporary=True):
@@ -128,11 +128,11 @@ class PoolUnavailable(Failed, code="POOL_UNAVAILABLE", temporary=True):
 
 
 class AdmissionRejected(Failed, code="ADMISSION_REJECT", temporary=True):
-    """Too many jobs wait for a slot. Facts: waiting."""
+    """Too many jobs are waiting for a slot. Facts: waiting."""
 
 
 class QueueFullDropped(Failed, code="QUEUE_FULL_DROP_LRU", temporary=True):
-    """A waiting job had to leave the full queue for a newer one. Facts: waiting."""
+    """A waiting job was dropped from the full queue for a newer one. Facts: waiting."""
 
 
 class NodeUnavailable(Failed, code="NODE_UNAVAILABLE"):

@@ -10,7 +10,7 @@ class BadFrame(RefusedByPeer, code="bad_frame"):
 
 
 class UnsupportedVersion(RefusedByPeer, code="unsupported_version"):
-    """The two ends have no common version of the wire protocol."""
+    """The peers have no wire protocol version in common."""
 
 
 class WrongCluster(RefusedByPeer, code="wrong_cluster"):
@@ -18,27 +18,27 @@ class WrongCluster(RefusedByPeer, code="wrong_cluster"):
 
 
 class WrongSecret(RefusedByPeer, code="wrong_secret"):
-    """The two ends do not hold the same cluster secret."""
+    """The peers have different cluster secrets."""
 
 
 class TlsMismatch(RefusedByPeer, code="tls_mismatch"):
-    """One end uses TLS and the other does not."""
+    """One peer uses TLS and the other does not."""
 
 
 class CertificateRefused(RefusedByPeer, code="certificate_refused"):
-    """One end refuses the other's certificate; the message says which, and why."""
+    """One peer rejected the other's certificate; the message gives the reason and the peer."""
 
 
 class NotAuthenticated(RefusedByPeer, code="not_authenticated"):
-    """A request came before the handshake was finished."""
+    """A request arrived before the handshake completed."""
 
 
 class GrantForged(RefusedByPeer, code="grant_forged"):
-    """The grant does not carry this cluster's seal."""
+    """The grant is not signed by this cluster."""
 
 
 class GrantExpired(RefusedByPeer, code="grant_expired"):
-    """The grant's time has passed; renew the attachment."""
+    """The grant has expired; renew the attachment."""
 
 
 class StaleGeneration(RefusedByPeer, code="stale_generation"):
@@ -46,7 +46,7 @@ class StaleGeneration(RefusedByPeer, code="stale_generation"):
 
 
 class ExtentLost(RefusedByPeer, code="extent_lost"):
-    """The lender has lost the extent, most likely by a restart. It never answers with zeros instead."""
+    """The lender has lost the extent, most likely in a restart. It never returns zeros instead."""
 
 
 class UnknownHandle(RefusedByPeer, code="unknown_handle"):
@@ -54,19 +54,19 @@ class UnknownHandle(RefusedByPeer, code="unknown_handle"):
 
 
 class OutOfRange(RefusedByPeer, code="out_of_range"):
-    """The range does not lie inside the target."""
+    """The range is out of bounds."""
 
 
 class ReadOnly(RefusedByPeer, code="read_only"):
-    """The grant gives no right to write."""
+    """The grant has no write permission."""
 
 
 class TooLarge(RefusedByPeer, code="too_large"):
-    """The request is longer than the peer accepts."""
+    """The request exceeds the peer's size limit."""
 
 
 class NotSupported(RefusedByPeer, code="not_supported"):
-    """The peer knows this kind of request and does not support it."""
+    """The peer recognizes this request type but does not support it."""
 
 
 class Busy(Failed, code="busy", temporary=True):
@@ -78,23 +78,23 @@ class ShuttingDown(Failed, code="shutting_down", temporary=True):
 
 
 class NoMemory(Failed, code="no_memory"):
-    """The machine has not enough free memory for the request."""
+    """The machine does not have enough free memory for the request."""
 
 
 class PeerInternal(Failed, code="internal"):
-    """A bug in the peer."""
+    """An internal error in the peer."""
 
 
 class TimedOut(Failed, code="timed_out", temporary=True):
-    """The deadline passed."""
+    """The operation timed out."""
 
 
 class Disconnected(Failed, code="disconnected", temporary=True):
-    """The connection ended during a request."""
+    """The connection closed during a request."""
 
 
 class Unreachable(Failed, code="unreachable", temporary=True):
-    """No connection could be made."""
+    """The connection could not be established."""
 
 
 class Cancelled(Failed, code="cancelled"):
@@ -114,4 +114,4 @@ class PageUnavailable(Failed, code="page_unavailable"):
 
 
 class NoPrivilege(Failed, code="no_privilege"):
-    """The kernel does not allow this process to do this."""
+    """The kernel denied permission for the operation."""

@@ -8,7 +8,7 @@ class JournalFailed(Failed, code="journal_failed"):
 
 
 class JournalLocked(JournalFailed, code="journal_locked"):
-    """Another process writes this journal. Facts: path, pid."""
+    """Another process is writing this journal. Facts: path, pid."""
 
 
 class PositionTaken(JournalFailed, code="position_taken", temporary=True):
@@ -16,15 +16,15 @@ class PositionTaken(JournalFailed, code="position_taken", temporary=True):
 
 
 class JournalDamaged(JournalFailed, code="journal_damaged"):
-    """What the journal returned is not what was appended. Facts: path, position."""
+    """The journal returned different data than was appended. Facts: path, position."""
 
 
 class LogForked(JournalDamaged, code="log_forked"):
-    """Two branches of the log continue from one batch, and an operator must choose. Facts: position."""
+    """The log has forked, and an operator must choose a branch. Facts: position."""
 
 
 class LaterVersion(JournalFailed, code="later_version"):
-    """A sound log contains what only a later version of Weft can read. Facts: position."""
+    """The log is intact, but only a newer version of Weft can read it. Facts: position."""
 
 
 class JournalTrimmed(JournalFailed, code="journal_trimmed"):
@@ -32,7 +32,7 @@ class JournalTrimmed(JournalFailed, code="journal_trimmed"):
 
 
 class BatchTooLarge(JournalFailed, code="batch_too_large"):
-    """The events of one command are larger than a batch may be. Facts: path, size_bytes, limit_bytes."""
+    """The events of one command exceed the batch size limit. Facts: path, size_bytes, limit_bytes."""
 
 
 class SnapshotFailed(Failed, code="snapshot_failed"):
@@ -56,11 +56,11 @@ class LayerUnknown(LayerFailed, code="DA_OUTCOME_UNKNOWN"):
 
 
 class LayerRefused(LayerFailed, code="DA_LAYER_REFUSED", temporary=False):
-    """An availability layer refuses a request for good: a permission, a setting, a blob too large. Facts: layer."""
+    """An availability layer permanently rejected a request (permissions, configuration, blob size). Facts: layer."""
 
 
 class BlobTooLarge(LayerRefused, code="DA_BLOB_TOO_LARGE"):
-    """An availability layer takes no blob of this size. Facts: layer, size_bytes, and limit_bytes where it is known."""
+    """The blob exceeds an availability layer's size limit. Facts: layer, size_bytes, and limit_bytes if known."""
 
 
 class BlobMissing(LayerFailed, code="DA_BLOB_NOT_FOUND", temporary=False):
@@ -75,7 +75,7 @@ class BlobPruned(BlobMissing, code="DA_BLOB_PRUNED"):
 
 
 class BlobDamaged(LayerFailed, code="DA_BLOB_DAMAGED", temporary=False):
-    """An availability layer returned other bytes than were stored. Facts: layer, commitment."""
+    """An availability layer returned different data than was stored. Facts: layer, commitment."""
 
 
 class BlobForeign(LayerFailed, code="DA_BLOB_FOREIGN", temporary=False):
@@ -83,11 +83,11 @@ class BlobForeign(LayerFailed, code="DA_BLOB_FOREIGN", temporary=False):
 
 
 class NoLayer(LayerFailed, code="DA_UNAVAILABLE"):
-    """No availability layer can take a write now: each is unhealthy or none is configured."""
+    """No availability layer can accept a write now: each is unhealthy or none is configured."""
 
 
 class NotAvailableYet(LayerFailed, code="DA_NOT_AVAILABLE_YET"):
-    """The write is committed, and no availability layer has it yet; shipping goes on. Facts: position."""
+    """The write is committed, but no availability layer has it yet; shipping continues. Facts: position."""
 
 
 class PrimaryUnhealthy(LayerFailed, code="DA_PRIMARY_UNHEALTHY"):
@@ -103,4 +103,4 @@ class PendingFailed(LayerFailed, code="DA_PENDING_FAILED"):
 
 
 class BadHex(Invalid, code="BAD_HEX"):
-    """A field is not made of hexadecimal digits, or has the wrong length. Facts: field."""
+    """A field is not hexadecimal, or has the wrong length. Facts: field."""

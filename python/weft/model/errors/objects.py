@@ -8,7 +8,7 @@ class ObjectNotFound(NotFound, code="OBJECT_NOT_FOUND"):
 
 
 class ObjectConflict(Conflict, code="OBJECT_CONFLICT"):
-    """An object with that hash is registered with another size. Facts: hash, size_bytes, registered_bytes."""
+    """An object with that hash is registered with a different size. Facts: hash, size_bytes, registered_bytes."""
 
 
 class ObjectBeingDeleted(Conflict, code="OBJECT_BEING_DELETED", temporary=True):
@@ -28,7 +28,7 @@ class ObjectCorrupt(Failed, code="OBJECT_CORRUPT"):
 
 
 class StoreFull(Failed, code="STORE_FULL"):
-    """The disk, or the part of it for objects, is full. Facts: path, wanted_bytes, free_bytes."""
+    """The disk or the object store is full. Facts: path, wanted_bytes, free_bytes."""
 
 
 class StoreFailed(Failed, code="STORE_FAILED"):
@@ -36,4 +36,4 @@ class StoreFailed(Failed, code="STORE_FAILED"):
 
 
 class StoreUnreadable(StoreFailed, code="STORE_UNREADABLE", temporary=True):
-    """A copy could not be read now. It is kept, since it may still be good. Facts: path, reason."""
+    """A copy could not be read now. It is kept, since it may still be intact. Facts: path, reason."""

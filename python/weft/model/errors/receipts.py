@@ -8,7 +8,7 @@ class CommitteeNotFound(NotFound, code="COMMITTEE_NOT_FOUND"):
 
 
 class ReceiptNotFound(NotFound, code="RECEIPT_NOT_FOUND"):
-    """No receipt was requested for this workload, or it was so long ago that it is only in the log. Facts: workload."""
+    """No receipt was requested for this workload, or it is so old that only the log has it. Facts: workload."""
 
 
 class ReceiptPending(Conflict, code="RECEIPT_PENDING"):
@@ -20,11 +20,11 @@ class BadReceipt(Invalid, code="BAD_RECEIPT"):
 
 
 class VoteRefused(Rejected, code="VOTE_REFUSED"):
-    """A coordinator refuses to vote or to sign; `check` names why. Facts: check, member."""
+    """A coordinator refused to vote or to sign; `check` gives the reason. Facts: check, member."""
 
 
 class BadMessage(Rejected, code="BAD_PEER_MESSAGE"):
-    """A message between coordinators is forged, too old or repeated. Facts: check."""
+    """A message between coordinators is forged, too old or replayed. Facts: check."""
 
 
 class BadShare(Rejected, code="bad_share"):
@@ -32,8 +32,8 @@ class BadShare(Rejected, code="bad_share"):
 
 
 class NonceReused(Rejected, code="nonce_reused"):
-    """Nonces sign only once, because two signatures with the same ones reveal the key share."""
+    """A nonce was reused. Two signatures with the same nonces would reveal the key share."""
 
 
 class CommitteeFailed(Failed, code="COMMITTEE_FAILED", temporary=True):
-    """The committee did not sign: too few members answered in time, or too many refused. Facts: state, reasons."""
+    """The committee did not sign: too few members responded in time, or too many refused. Facts: state, reasons."""

@@ -14,7 +14,7 @@ class MalformedJson(Invalid, code="MALFORMED_JSON"):
 
 
 class InvalidField(Invalid, code="INVALID_FIELD"):
-    """A field has a value it cannot have. Facts: field."""
+    """A field has an invalid value. Facts: field."""
 
 
 class BadAddress(Invalid, code="BAD_ADDRESS"):
@@ -38,11 +38,11 @@ class UnsupportedMedia(Invalid, code="UNSUPPORTED_MEDIA"):
 
 
 class CrossOrigin(Rejected, code="CROSS_ORIGIN"):
-    """A web page of another site may have sent the request, and it has no token. Facts: origin or host."""
+    """The request has no token and may be cross-origin. Facts: origin or host."""
 
 
 class BadArgument(Invalid, ValueError, code="bad_argument"):
-    """A value passed to the native core is outside what it accepts."""
+    """A value passed to the native core is out of range."""
 
 
 class MissingToken(Unauthorized, code="MISSING_TOKEN"):
@@ -58,8 +58,8 @@ class BadSignature(Rejected, code="bad_signature"):
 
 
 class Misconfigured(Rejected, code="misconfigured"):
-    """A setting is wrong; the message names the variable. Facts: variable."""
+    """A setting is invalid; the message names the variable. Facts: variable."""
 
 
 class NotReached(Failed, code="NOT_REACHED", temporary=True):
-    """The log did not reach a position in time. Facts: position, at_least."""
+    """Timed out waiting for the log to reach a position. Facts: position, at_least."""

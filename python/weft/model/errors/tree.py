@@ -6,10 +6,9 @@ from typing import Any, ClassVar
 
 
 class WeftError(Exception):
-    """The base class of all errors of Weft. `facts` has the values that the message is about, by name.
+    """The base class of all Weft errors. `facts` holds the values in the message, by name.
 
-    Each class states its stable `code` for programs, and whether it is `temporary`: then the same request may succeed
-    later.
+    Each class has a stable `code` for programs, and a `temporary` flag: if it is set, a retry may succeed.
     """
 
     code: ClassVar[str] = "error"
@@ -39,39 +38,39 @@ class WeftError(Exception):
 
 
 class Rejected(WeftError, code="rejected"):
-    """The caller asked for something impossible. Repeating the request does not help."""
+    """The request cannot be satisfied. Retrying does not help."""
 
 
 class Failed(WeftError, code="failed"):
-    """A machine, a disk or a deadline failed. The request itself was fine."""
+    """A machine or disk failed, or the request timed out. The request itself was valid."""
 
 
 class Broken(WeftError, code="broken"):
-    """An invariant does not hold, and the process should stop."""
+    """An invariant was violated, and the process should exit."""
 
 
 class NotFound(Rejected, code="NOT_FOUND"):
-    """The named thing does not exist."""
+    """The resource does not exist."""
 
 
 class Conflict(Rejected, code="CONFLICT"):
-    """The request contradicts the current state."""
+    """The request conflicts with the current state."""
 
 
 class Gone(Rejected, code="GONE"):
-    """The named thing existed and will not exist again."""
+    """The resource is permanently gone."""
 
 
 class Invalid(Rejected, code="INVALID"):
-    """The request itself is wrong."""
+    """The request is invalid."""
 
 
 class Unauthorized(Rejected, code="UNAUTHORIZED"):
-    """The request has no accepted token."""
+    """The request has no valid token."""
 
 
 class RefusedByPeer(Rejected, code="refused"):
-    """Another machine understood the request and refused it."""
+    """A peer understood the request and rejected it."""
 
 
 def _rebuild(kind: type[WeftError], message: str, facts: dict[str, Any]) -> WeftError:

@@ -228,7 +228,7 @@ pub fn drive(
     }
     let peer = driven.peer().name.clone();
     driven.close();
-    Err(TransportError::TimedOut { peer, doing: "waiting for an answer" })
+    Err(TransportError::TimedOut { peer, doing: "waiting for a response" })
 }
 
 /// Idle request lanes that are kept. Further concurrent callers connect their own, and close them afterwards.

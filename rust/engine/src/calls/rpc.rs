@@ -30,7 +30,8 @@ impl Link {
     /// `too_large`, the peer's refusal, or the connection's error.
     pub fn request(self: &Arc<Self>, topic: u64, question: &[u8], deadline: Instant) -> Result<Vec<u8>, Failure> {
         if question.len() as u64 > MESSAGE_BYTES_MAX {
-            let detail = format!("a message has at most {MESSAGE_BYTES_MAX} bytes, this one {}", question.len());
+            let detail =
+                format!("the message size limit is {MESSAGE_BYTES_MAX} bytes, and this one has {}", question.len());
             return Err(Failure::new("too_large", &self.peer.name, detail));
         }
         let header = weft_transport::question(topic, question.len());

@@ -55,7 +55,7 @@ impl IpcTransport {
         read_memory(met.who.process, &word, &[Span::of(&mut seen)]).map_err(|error| match error.kind() {
             io::ErrorKind::PermissionDenied => io::Error::new(
                 error.kind(),
-                "the kernel lets processes read no memory of each other (kernel.yama.ptrace_scope, or a sandbox)",
+                "the kernel does not let processes read each other's memory (kernel.yama.ptrace_scope, or a sandbox)",
             ),
             _ => error,
         })?;
@@ -165,13 +165,13 @@ impl IpcLane {
     fn receive_record(&mut self, finished: &mut Vec<Finished>) -> Result<bool, TransportError> {
         let mut record = [0u8; RECORD_BYTES_MAX];
         let (length, descriptor) = match self.neighbour.connection.receive(&mut record) {
-            Ok((0, _)) => return Err(self.lost("waiting for an answer", None)),
+            Ok((0, _)) => return Err(self.lost("waiting for a response", None)),
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(self.lost("waiting for an answer", Some(error))),
+            Err(error) => return Err(self.lost("waiting for a response", Some(error))),
         };
         let Some((asked, question)) = self.asking.pop_front() else {
-            return Err(self.lost("receiving an unrequested answer", None));
+            return Err(self.lost("receiving an unexpected response", None));
         };
         let outcome = match asking_for_access::granted(&record[..length]) {
             Some(Ok(granted)) => {
@@ -196,7 +196,7 @@ impl IpcLane {
                 }
             }
             Some(Err(refusal)) => Outcome::Refused(refusal),
-            None => return Err(self.lost("reading an invalid answer", None)),
+            None => return Err(self.lost("reading an invalid response", None)),
         };
         if let Some(id) = asked {
             finished.push(Finished { id, outcome });
@@ -208,7 +208,7 @@ impl IpcLane {
     fn attached(&self, handle: u64, write: bool) -> Result<&Attached, Refusal> {
         let index = usize::try_from(handle).ok().and_then(|handle| handle.checked_sub(1));
         let Some(attached) = index.and_then(|index| self.attached.get(index)) else {
-            return Err(Refusal::new(Code::UnknownHandle, format!("handle {handle} was not given out here")));
+            return Err(Refusal::new(Code::UnknownHandle, format!("handle {handle} is unknown")));
         };
         if write && !attached.granted.writable {
             return Err(Refusal::new(Code::ReadOnly, "the advert is read-only"));
@@ -252,7 +252,7 @@ impl IpcLane {
     }
 
     fn taken_back(&self) -> Outcome {
-        let detail = format!("{} took this memory back, or it is not mapped here any more", self.peer.name);
+        let detail = format!("{} revoked this memory, or it is no longer mapped", self.peer.name);
         Outcome::Refused(Refusal::new(Code::ExtentLost, detail))
     }
 

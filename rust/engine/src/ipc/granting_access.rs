@@ -77,7 +77,7 @@ impl AccessPolicy for Owned {
         let extent = self.extents.0.store().find(&grant.region_id, index).ok_or_else(lost)?;
         drop(extent.gate.enter(grant.generation)?);
         if extent.is_on_gpu() != (asked.index == GPU_INDEX) {
-            return Err(Refusal::new(Code::NotSupported, "this is a GPU's memory, or was taken for it"));
+            return Err(Refusal::new(Code::NotSupported, "this is GPU memory, or was mistaken for it"));
         }
         if grant.rights.can_write() {
             extent.set_writer(writer, epoch)?;
@@ -137,7 +137,7 @@ impl AccessPolicy for Extents {
         // A lane names its writer, and checks its gate at every read. A program that maps the extent into its window
         // does neither.
         let lent = extent.share(granted.writer != (0, 0));
-        let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not handed over"))?;
+        let lent = lent.ok_or_else(|| Refusal::new(Code::NotSupported, "this extent is not shared directly"))?;
         Ok(GrantedMemory {
             right: Right::Extent(Arc::clone(&extent.region_id), extent.index, granted.generation),
             base: 0,

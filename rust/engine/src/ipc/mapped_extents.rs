@@ -209,7 +209,7 @@ impl FastPath for MappedExtents {
         self.extents.remove(&posted.header.handle);
         if posted.transfer.is_some() {
             // The head of the answer was already returned, and another read may find other pages written.
-            let doing = "reading an extent that was taken back meanwhile";
+            let doing = "reading an extent that has been revoked";
             return Err(TransportError::Disconnected { peer: self.peer.clone(), doing, cause: None }.into());
         }
         self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);

@@ -59,7 +59,7 @@ impl<'a> AttachRequest<'a> {
     /// # Errors
     /// The record is too short.
     pub fn decode(record: &'a [u8]) -> Result<Self, Refusal> {
-        let mut reader = Reader::new(record, "an attach request begins with an index and an incarnation");
+        let mut reader = Reader::new(record, "an attach request must start with an index and an incarnation");
         Ok(Self { index: reader.u32()?, life: reader.u64()?, opening: reader.rest })
     }
 }
@@ -405,7 +405,7 @@ impl Shared {
 
 /// The refusal for a buffer that does not exist, or no longer does.
 pub fn lost() -> Refusal {
-    Refusal::new(Code::ExtentLost, "this buffer is not lent here, or no longer")
+    Refusal::new(Code::ExtentLost, "this buffer is not lent here, or was released")
 }
 
 impl Client {

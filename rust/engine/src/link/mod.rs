@@ -107,7 +107,7 @@ impl Link {
     ) -> Result<Self, Failure> {
         let label = address.to_string();
         let writer = weft_sys::random::number()
-            .map_err(|error| Failure::new("internal", &label, format!("no randomness: {error}")))?;
+            .map_err(|error| Failure::new("internal", &label, format!("cannot get random bytes: {error}")))?;
         let driven = options
             .until(deadline, &label)
             .and_then(|options| TcpDriven::connect(address, &label, &identity, &options))
@@ -121,7 +121,7 @@ impl Link {
         let header = weft_transport::question(message.topic(), payload.len());
         let answer = answer_of(caller_lane.send_message(header, payload, deadline)?, &peer.name)?;
         let Ok((ControlMessage::Greet(theirs), _, _)) = ControlMessage::decode(message.topic(), &answer) else {
-            let detail = format!("{} answered a greeting with something else; is it an endpoint?", peer.name);
+            let detail = format!("{} sent an invalid response to the greeting; is it an endpoint?", peer.name);
             return Err(Failure::new("bad_frame", &peer.name, detail));
         };
         Ok(Self {
@@ -350,7 +350,7 @@ impl Link {
             return Err(Failure::closed(&self.peer.name));
         }
         if !has_room(&pool) {
-            return Err(Failure::timed_out(&self.peer.name, "waiting for a lane that is not in use"));
+            return Err(Failure::timed_out(&self.peer.name, "waiting for an idle lane"));
         }
         pool.out += 1;
         Ok(pool.idle.pop().unwrap_or_else(|| self.caller_lane(None, self.transport_number())))
@@ -382,7 +382,6 @@ fn of_incarnation(peer: &PeerIdentity, lane: impl Driven + 'static) -> Result<Bo
     if lane.peer().incarnation == peer.incarnation {
         return Ok(Box::new(lane));
     }
-    let detail =
-        "another process answers at its address now, which holds nothing of what this one advertised; connect again";
+    let detail = "a different process is now listening at its address, so its adverts are invalid; reconnect";
     Err(TransportError::Refused { peer: peer.name.clone(), code: Code::ExtentLost, detail: detail.to_owned() })
 }

@@ -103,7 +103,8 @@ impl Endpoint {
                 return taken;
             }
             "ipc" => {
-                let watch = self.watch.as_ref().ok_or_else(|| unsupported("this endpoint does not use neighbours"))?;
+                let watch =
+                    self.watch.as_ref().ok_or_else(|| unsupported("this endpoint does not use same-host IPC"))?;
                 Arc::new(IpcTransport::new(link.greeting.socket.clone(), peer, self.now_ms, Arc::clone(watch)))
             }
             "rdma" => {

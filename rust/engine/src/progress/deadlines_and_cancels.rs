@@ -180,7 +180,7 @@ impl Core {
             self.busy.insert(job.link);
         }
         for slot in torn {
-            self.break_lane(job.link, slot, "giving up a transfer");
+            self.break_lane(job.link, slot, "aborting a transfer");
         }
         drop(abandoned);
         match (job.after, status) {

@@ -437,7 +437,7 @@ impl Core {
             }
             let transfer = first.remove();
             if !transfer.has_ended() {
-                self.give_up(transfer.id(), Some("moving its bytes"));
+                self.give_up(transfer.id(), Some("transferring its data"));
             }
         }
     }

@@ -38,11 +38,11 @@ impl Endpoint {
     /// As [`Endpoint::post`].
     pub fn receive(&self, link: &Arc<Link>, tag: u64, span: Span, deadline: Instant) -> Result<Arc<Transfer>, Failure> {
         if span.is_empty() {
-            return Err(Failure::argument("a receive needs room for at least one byte"));
+            return Err(Failure::argument("a receive buffer needs at least one byte"));
         }
         self.check_reached()?;
         if !self.matching.has_room(&peer_key(link)) {
-            let detail = format!("{POSTED_MAX} receives are posted to it already; wait for some before posting more");
+            let detail = format!("{POSTED_MAX} receives are already posted to it; wait for some before posting more");
             return Err(Failure { temporary: true, ..Failure::new("busy", &link.peer.name, detail) });
         }
         let lasts = deadline.saturating_duration_since(clock::now());
@@ -78,7 +78,7 @@ impl Core {
             Status::Failed(Failure::new(
                 "bad_frame",
                 peer,
-                format!("{peer} reports that it sent more than there was room for"),
+                format!("{peer} reports that it sent more than the buffer holds"),
             ))
         } else {
             Status::Done(length)
@@ -106,7 +106,7 @@ impl Core {
         if clock::now() >= occupied.until && occupied.status.take().is_some() {
             let peer = &occupied.receive.link.peer.name;
             let detail = format!(
-                "{peer} has stopped in the middle of a copy into this buffer; leave the buffer alone until it goes on or ends"
+                "{peer} stalled during a copy into this buffer; do not use the buffer until the peer resumes or exits"
             );
             transfer.occupy();
             transfer.end(Status::Failed(Failure { temporary: true, ..Failure::new("busy", peer, detail) }));

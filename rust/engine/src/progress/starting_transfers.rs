@@ -206,7 +206,7 @@ impl Endpoint {
             return Err(Failure::closed(&link.peer.name));
         }
         if self.under_way.load(Ordering::Relaxed) >= TRANSFERS_MAX {
-            let detail = format!("{TRANSFERS_MAX} transfers are under way; wait for some before posting more");
+            let detail = format!("{TRANSFERS_MAX} transfers are in flight; wait for some before posting more");
             return Err(Failure { temporary: true, ..Failure::new("busy", &link.peer.name, detail) });
         }
         Ok(Transfer::new(self.transfer_next.fetch_add(1, Ordering::Relaxed), deadline, &self.under_way))

@@ -99,7 +99,7 @@ fn unavailable_transport_leaves_link_unchanged() {
     other.use_transport(&link, "rdma", None, soon()).unwrap_err();
     assert_eq!((link.wanted(), link.transport()), ("tcp", "tcp"));
     assert!(link.status().last_error.unwrap().contains("RDMA"), "it names what could not be had");
-    assert!(other.use_transport(&link, "ipc", None, soon()).is_err(), "the owner answers no neighbours");
+    assert!(other.use_transport(&link, "ipc", None, soon()).is_err(), "the owner does not accept same-host IPC");
     assert_eq!(other.use_transport(&link, "pigeon", None, soon()).unwrap_err().code, "bad_argument");
     let mut memory = vec![0u8; BYTES];
     let (_, advert) = advertise(&owner, &mut memory, true);

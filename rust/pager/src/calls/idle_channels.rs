@@ -48,7 +48,8 @@ impl Lanes {
         if let Some(lane) = self.0.lock_unpoisoned().pop() {
             return Ok(lane);
         }
-        let landings = Mapping::anonymous(DEPTH * LANDING_BYTES, true).map_err(PagerError::system("map a landing"))?;
+        let landings =
+            Mapping::anonymous(DEPTH * LANDING_BYTES, true).map_err(PagerError::system("map a receive buffer"))?;
         let reader = BlockingReader::with_dialers(source.channel(), Some(Arc::clone(target.dialers())));
         Ok(Lane { reader: reader.map_err(PagerError::system("open a channel"))?, landings })
     }

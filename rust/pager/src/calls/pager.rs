@@ -93,7 +93,7 @@ impl Pager {
         options: &Options,
     ) -> Result<Self, PagerError> {
         if mode == RegionMode::Exclusive && sink.is_none() || mode == RegionMode::Read && sink.is_some() {
-            let detail = "an exclusive window needs a page sink, and one for reading takes none".to_owned();
+            let detail = "an exclusive window needs a page sink, and a read-only one takes none".to_owned();
             return Err(PagerError::BadArgument { detail });
         }
         let len = usize::try_from(bytes).unwrap_or(0);
@@ -133,8 +133,7 @@ impl Pager {
     ) -> Result<Self, PagerError> {
         check_len(span.len())?;
         if !(span.base() as usize).is_multiple_of(PAGE) || directory.pages() < (span.len() / PAGE) as u64 {
-            let detail =
-                "the memory must begin at a page boundary, and its directory must cover exactly its pages".to_owned();
+            let detail = "the memory must be page-aligned, and its directory must cover exactly its pages".to_owned();
             return Err(PagerError::BadArgument { detail });
         }
         let origin = Origin::Directory(directory, source);
@@ -182,13 +181,13 @@ impl Pager {
         // The kernel answers ENOMEM to an advice for a hole, and EINVAL when it cannot watch a mapping.
         let refused = |what, error: io::Error, unfit| {
             if error.kind() == unfit && !self.memory.ours {
-                let detail = "the memory must be mapped and anonymous; a pager cannot serve the mapping of a file";
+                let detail = "the memory must be mapped and anonymous; a pager cannot serve a file mapping";
                 return PagerError::BadArgument { detail: detail.to_owned() };
             }
             PagerError::system(what)(error)
         };
         span.keep_small()
-            .map_err(|error| refused("keep the window in small pages", error, io::ErrorKind::OutOfMemory))?;
+            .map_err(|error| refused("disable huge pages for the window", error, io::ErrorKind::OutOfMemory))?;
         for piece in self.target.addresses().pieces() {
             let registered =
                 self.target.uffd().register(span_at(piece.address, piece.len), self.target.tracks_writes());
@@ -196,14 +195,14 @@ impl Pager {
         }
         // This comes last, so that children still inherit memory that was refused.
         span.keep_from_children()
-            .map_err(|error| refused("keep the window from children", error, io::ErrorKind::OutOfMemory))
+            .map_err(|error| refused("exclude the window from fork", error, io::ErrorKind::OutOfMemory))
     }
 
     fn serve_inline(&self, options: &Options) -> Result<InlineFaults, PagerError> {
         let mut servers = Vec::with_capacity(SERVERS);
         for _ in 0..SERVERS {
             let server = WindowFaults::new_loop(&self.target, None, options);
-            servers.push(Box::new(server.map_err(PagerError::system("make a fault loop"))?));
+            servers.push(Box::new(server.map_err(PagerError::system("create a fault loop"))?));
         }
         let servers = servers.try_into().unwrap_or_else(|_| unreachable!("as many as there are places"));
         InlineFaults::serve(self.memory.span, servers)
@@ -215,7 +214,7 @@ impl Pager {
         self.target.dialers().start(threads)?;
         for index in 0..options.threads {
             let engine = WindowFaults::new_loop(&self.target, Some(index), options);
-            let engine = engine.map_err(PagerError::system("make a fault loop"))?;
+            let engine = engine.map_err(PagerError::system("create a fault loop"))?;
             threads.push(spawn(&format!("weft-fault-{index}"), move || engine.serve())?);
         }
         if self.target.local().is_some() {
@@ -302,7 +301,7 @@ impl Pager {
             self.target
                 .pagemap()
                 .resident(piece.address, piece.address + piece.len, |start, end| bytes += end - start)
-                .map_err(PagerError::system("scan the window for what is here"))?;
+                .map_err(PagerError::system("scan the window for resident pages"))?;
         }
         Ok(bytes)
     }
@@ -487,14 +486,14 @@ impl Pager {
 }
 
 fn cannot_leave() -> PagerError {
-    PagerError::NotSupported { detail: "pages of this window cannot leave".to_owned() }
+    PagerError::NotSupported { detail: "pages of this window cannot be evicted".to_owned() }
 }
 
 pub(crate) fn check_len(len: usize) -> Result<(), PagerError> {
     if len > 0 && len.is_multiple_of(PAGE) {
         return Ok(());
     }
-    Err(PagerError::BadArgument { detail: format!("a window is a whole number of pages, not {len} bytes") })
+    Err(PagerError::BadArgument { detail: format!("a window must be a whole number of pages, not {len} bytes") })
 }
 
 impl std::fmt::Debug for Pager {

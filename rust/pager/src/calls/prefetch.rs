@@ -81,7 +81,7 @@ impl Pager {
                 continue;
             }
             if !local.budget.take(pages.into(), deadline) {
-                return Err(PagerError::TimedOut { what: "making room in local memory" });
+                return Err(PagerError::TimedOut { what: "evicting pages from local memory" });
             }
             let restorer = restorer.get_or_insert_with(Restorer::default);
             let restored = restorer.restore(&self.target, start, start + count, false);
@@ -191,7 +191,7 @@ impl Fetch<'_> {
         let Some(local) = self.target.local() else { return Ok(true) };
         let is_alone = self.lane.reader.outstanding() == 0;
         if is_alone && !local.budget.take(batch.count.into(), deadline) {
-            return Err(PagerError::TimedOut { what: "making room in local memory" });
+            return Err(PagerError::TimedOut { what: "evicting pages from local memory" });
         }
         Ok(is_alone || local.budget.try_take(batch.count.into()))
     }

@@ -76,13 +76,13 @@ impl Pager {
             } else {
                 let landing = match &lane_landing {
                     Some(landing) => landing,
-                    None => lane_landing.insert(warm_landing().map_err(PagerError::system("map a landing"))?),
+                    None => lane_landing.insert(warm_landing().map_err(PagerError::system("map a receive buffer"))?),
                 };
                 let len = (whole * PAGE).min(landing.len());
                 if let Some(local) = self.target.local()
                     && !local.budget.take((len / PAGE) as u64, deadline)
                 {
-                    return Err(PagerError::TimedOut { what: "making room in local memory" });
+                    return Err(PagerError::TimedOut { what: "evicting pages from local memory" });
                 }
                 let written = self.write_pages(at, &rest[..len], landing.span());
                 // Each page took its own room when it arrived.

@@ -92,9 +92,11 @@ impl ChildEviction {
             let before = faults.pages.count();
             let failure = match faults.link.exists() {
                 true => self.evict(faults, allowed - allowed / 8).err(),
-                false => {
-                    Some("it cannot evict pages, because it was not made by `fork`, has dropped privileges or has entered a namespace".into())
-                }
+                false => Some(
+                    "it cannot evict pages, because it was not created by `fork`, has dropped privileges or has \
+                         entered a namespace"
+                        .into(),
+                ),
             };
             tries -= u64::from(faults.pages.count() >= before);
             self.failure = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into()));

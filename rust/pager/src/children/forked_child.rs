@@ -214,7 +214,7 @@ impl Children {
         }
         if pages as u64 > self.budget.limit() {
             let cause =
-                "its parent exits, and has to hand over all inherited memory; let the parent wait for its children";
+                "its parent is exiting and must hand over all inherited memory; make the parent wait for its children";
             warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
         }
         let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;

@@ -150,7 +150,10 @@ impl Evictor {
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
-                warn(target.lost().region(), &format!("pages cannot leave ({error}); more will stay in local memory"));
+                warn(
+                    target.lost().region(),
+                    &format!("pages cannot be evicted ({error}); more will stay in local memory"),
+                );
             }
             let left = evicted.unwrap_or(0);
             let has_progressed = wanted == 0 || has_released || has_repacked || self.pages_tried(local) > tried;

@@ -47,7 +47,10 @@ impl Overflow {
         self.has_reported = true;
         let cause = refusal().unwrap_or_else(|| {
             let cause = match target.counters().evictions_refused.get() {
-                0 => "its pages are locked or pinned, or remote memory is late; raise the limit, or see `weft status`",
+                0 => {
+                    "its pages are locked or pinned, or remote memory is slow to respond; raise the limit, or see \
+                     `weft status`"
+                }
                 _ => "a lender does not accept evicted pages; see `weft status`",
             };
             cause.to_owned()
@@ -68,7 +71,8 @@ impl Overflow {
             return spare;
         }
         if !std::mem::replace(&mut self.has_warned, true) {
-            let what = "no page can leave, and this machine is nearly out of memory; the kernel may end the program";
+            let what =
+                "no page can be evicted, and this machine is nearly out of memory; the program may be OOM-killed";
             warn(target.lost().region(), what);
         }
         u64::MAX

@@ -193,7 +193,7 @@ impl Pager {
             self.target
                 .pagemap()
                 .written(piece.address, piece.address + piece.len, add)
-                .map_err(PagerError::system("scan the window for written pages"))?;
+                .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
         self.target.lost().each(|page| dirty.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         drop(sink);
@@ -245,7 +245,7 @@ impl Pager {
             self.target
                 .pagemap()
                 .take_written(piece.address, piece.address + piece.len, take)
-                .map_err(PagerError::system("scan the window for written pages"))?;
+                .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
         changed.iter().for_each(|page| unsent.insert(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         // For the scan, poisoned pages count as written.
@@ -270,7 +270,7 @@ impl Pager {
                 self.target
                     .pagemap()
                     .resident(address_of(from), address_of(to), keep)
-                    .map_err(PagerError::system("scan the window for what is here"))?;
+                    .map_err(PagerError::system("scan the window for resident pages"))?;
             }
         }
         *unsent = here.iter().copied().collect();
@@ -290,7 +290,7 @@ impl Pager {
             self.target
                 .pagemap()
                 .resident(address, address + PAGE_BYTES, |_, _| is_here = true)
-                .map_err(PagerError::system("scan the window for what is here"))?;
+                .map_err(PagerError::system("scan the window for resident pages"))?;
             let is_lost = self.target.lost().first_in(page, page + 1).is_some();
             if is_here && !is_lost && checksum_of(span_at(address, PAGE_BYTES)) != sum {
                 changed.push(page);
@@ -392,7 +392,7 @@ impl Pager {
             self.target
                 .pagemap()
                 .resident(start, start + span.len() as u64, keep)
-                .map_err(PagerError::system("scan the window for what is here"))?;
+                .map_err(PagerError::system("scan the window for resident pages"))?;
         }
         Ok(here)
     }

@@ -111,7 +111,7 @@ impl PrivatePages {
     }
 
     fn damaged(&self, page: u64) -> FetchError {
-        let detail = "it returned other bytes than the compressed page that it was given".to_owned();
+        let detail = "it returned different data than the compressed page that was stored".to_owned();
         FetchError { node: self.home(page).to_string(), code: "bad_frame", detail, temporary: false }
     }
 }

@@ -63,7 +63,7 @@ impl Snapshot {
                 return Err(self
                     .pages
                     .refusal()
-                    .unwrap_or_else(|| "remote memory is late; see `weft status`".to_owned()));
+                    .unwrap_or_else(|| "remote memory is slow to respond; see `weft status`".to_owned()));
             }
         }
     }

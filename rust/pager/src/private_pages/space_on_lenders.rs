@@ -339,7 +339,7 @@ fn check_room(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
     if slots.count() >= slots.window_pages() || slots.count_free() >= count as u64 {
         return Ok(());
     }
-    let detail = "forked children have used the remote memory that was left".to_owned();
+    let detail = "forked children have used up the remaining remote memory".to_owned();
     Err(vec![FetchError { node: "here".to_owned(), code: "internal", detail, temporary: true }])
 }
 

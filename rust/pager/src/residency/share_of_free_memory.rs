@@ -95,7 +95,7 @@ pub(crate) fn limit_of(bytes: u64, budget: LocalBudget) -> Result<Option<u64>, P
         LocalBudget::Bytes(limit) if limit >= bytes => return Ok(None),
         LocalBudget::Bytes(limit) if limit < LOCAL_BYTES_MIN => {
             let detail =
-                format!("a budget of {limit} bytes of local memory is too small: give at least {LOCAL_BYTES_MIN}");
+                format!("a local memory budget of {limit} bytes is too small: the minimum is {LOCAL_BYTES_MIN}");
             return Err(PagerError::BadArgument { detail });
         }
         LocalBudget::Bytes(limit) => limit,

@@ -147,7 +147,7 @@ impl WindowState {
         let local = match leaves.then(|| LocalMemory::new(pages, limit, options, mode != RegionMode::Read)) {
             Some(Err(error)) if matches!(options.local, LocalBudget::Bytes(_)) => {
                 return Err(PagerError::System {
-                    what: "make room for pages that leave (Linux 6.8 or newer can)",
+                    what: "set up the staging area for evicted pages (needs Linux 6.8 or newer)",
                     error,
                 });
             }
@@ -172,7 +172,7 @@ impl WindowState {
             inboxes: std::iter::repeat_with(Inbox::new)
                 .take(options.threads)
                 .collect::<Result<_, _>>()
-                .map_err(PagerError::system("make an eventfd"))?,
+                .map_err(PagerError::system("create an eventfd"))?,
             dialers,
             fault_deadline: options.fault_deadline,
             fetches: Fetches {

@@ -141,7 +141,7 @@ impl Call<'_> {
     /// Receives the rest of an answer, which must fill `into` exactly.
     fn receive(&mut self, reply: Reply, into: &[Span]) -> Result<(), TransportError> {
         if reply.bytes() != into.iter().map(|span| span.len()).sum::<usize>() {
-            let cause = WireError::Payload("the answer has another length than the blocks");
+            let cause = WireError::Payload("the response length does not match the blocks");
             return Err(TransportError::Garbage { peer: self.lane.peer().name.clone(), cause });
         }
         if reply.filled < reply.bytes() {

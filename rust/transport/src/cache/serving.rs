@@ -62,7 +62,7 @@ impl CacheSession {
     ) -> Result<Answer, Refusal> {
         let (head, names) = CacheHead::decode(payload, has_epoch)?;
         if !is_granted && (operation, head) != (CacheOperation::Count, CacheHead::default()) {
-            return Err(Refusal::new(Code::GrantForged, "caches need a grant, which takes the cluster's secret"));
+            return Err(Refusal::new(Code::GrantForged, "caches need a grant, which requires the cluster's secret"));
         }
         if operation != CacheOperation::More || self.found.is_empty() {
             *self = Self::default();
@@ -70,7 +70,10 @@ impl CacheSession {
         }
         let moves = matches!(operation, CacheOperation::Get | CacheOperation::Reserve | CacheOperation::Replace);
         if moves && names.len() > BLOCKS_MOVED_MAX {
-            return Err(Refusal::new(Code::TooLarge, format!("a request moves at most {BLOCKS_MOVED_MAX} blocks")));
+            return Err(Refusal::new(
+                Code::TooLarge,
+                format!("a request can transfer at most {BLOCKS_MOVED_MAX} blocks"),
+            ));
         }
         let (mut reply, mut body) = (Header::new(Kind::Reply, request), Vec::new());
         let mut add_size = |size: Option<u64>| body.extend_from_slice(&size.map_or(0, |size| size + 1).to_le_bytes());

@@ -23,7 +23,7 @@ impl Batch {
             return bad("a range is empty or wraps around; give each an offset and a length of at least one byte");
         }
         let Some(length) = total_bytes(ranges).filter(|_| ranges.len() <= RANGES_MAX as usize) else {
-            return bad("the ranges do not fit one frame; move them in several calls");
+            return bad("the ranges do not fit in one frame; split them across several calls");
         };
         if spans_bytes(spans) as u64 != length {
             return bad("the buffer and the ranges have different sizes; they must hold the same number of bytes");

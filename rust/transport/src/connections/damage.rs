@@ -20,7 +20,7 @@ pub(crate) struct ChecksumMismatch;
 
 impl fmt::Display for ChecksumMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a checksum shows that bytes were corrupted in transit; check the network cards and switches")
+        f.write_str("checksum mismatch: data was corrupted in transit; check the NICs and switches")
     }
 }
 

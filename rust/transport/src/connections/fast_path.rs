@@ -246,7 +246,7 @@ impl<P: FastPath> FastLane<P> {
         }
         if reply.bytes() != bytes {
             self.close();
-            let cause = WireError::Payload("the repeated answer has another size");
+            let cause = WireError::Payload("the repeated response has a different size");
             return Err(TransportError::Garbage { peer: self.peer().name.clone(), cause });
         }
         if self.begun.is_some() { self.fill_over_tcp(into, reply.filled, bytes, deadline) } else { Ok(bytes) }

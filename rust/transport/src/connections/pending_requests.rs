@@ -276,10 +276,10 @@ impl PendingRequests {
     pub fn answer(&self, head: &[u8; HEADER_BYTES]) -> Result<Body, WireError> {
         let header = Header::decode(head)?;
         let Some(front) = self.waiting.front() else {
-            return Err(WireError::Payload("an answer arrived without a request"));
+            return Err(WireError::Payload("a response arrived without a request"));
         };
         if front.request != header.request || self.outgoing.front().is_some_and(|unsent| unsent.id == front.id) {
-            return Err(WireError::Payload("the answer names a request that is not the oldest"));
+            return Err(WireError::Payload("the response is not for the oldest request"));
         }
         let total = usize::try_from(header.payload_bytes()).expect("a payload is at most 64 MiB");
         let sink = match (header.kind, front.recipient) {
@@ -308,7 +308,7 @@ impl PendingRequests {
             }
             _ => None,
         };
-        let sink = sink.ok_or(WireError::Payload("the answer does not fit the request"))?;
+        let sink = sink.ok_or(WireError::Payload("the response does not match the request"))?;
         Ok(Body { header, sink, total, done: 0 })
     }
 

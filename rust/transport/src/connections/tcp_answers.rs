@@ -133,7 +133,7 @@ impl TcpDriven {
         }
         let body = self.body.as_mut().expect("expected just now");
         if filled > body.total {
-            return Err(self.garbage(WireError::Payload("more data arrived than the answer announced")));
+            return Err(self.garbage(WireError::Payload("more data arrived than the response announced")));
         }
         match &mut body.sink {
             Sink::Spans => body.done = filled,

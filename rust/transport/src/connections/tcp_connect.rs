@@ -110,7 +110,7 @@ impl TcpLane {
         };
         let (head, payload) = self.call(hello_header(Hello::Client), &hello.encode(), deadline)?;
         if head.kind != Kind::Hello || head.tag != Hello::Server as u64 {
-            return Err(self.garbage(WireError::Payload("the answer to a hello is not a hello")));
+            return Err(self.garbage(WireError::Payload("the response to a hello is not a hello")));
         }
         let server = ServerHello::decode(&payload).map_err(|cause| self.garbage(cause))?;
         if !server.verifies(&identity.hello_key, &hello) {
@@ -132,7 +132,7 @@ impl TcpLane {
             Header { offset: features, handle: damage::take_unreported(&server.name), ..hello_header(Hello::Proof) };
         let (head, _) = self.call(last, &proof.proof, deadline)?;
         if head.kind != Kind::Reply {
-            return Err(self.garbage(WireError::Payload("the answer to a proof is not a reply")));
+            return Err(self.garbage(WireError::Payload("the response to a proof is not a reply")));
         }
         self.connection.peer = PeerIdentity { name: server.name, incarnation: server.incarnation };
         let agreed = head.offset & features;

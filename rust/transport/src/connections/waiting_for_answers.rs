@@ -87,7 +87,7 @@ impl<R: Receiver> BlockingLane<R> {
             }
             return Ok(());
         }
-        Err(self.broken(|peer| TransportError::TimedOut { peer, doing: "waiting for an answer" }))
+        Err(self.broken(|peer| TransportError::TimedOut { peer, doing: "waiting for a response" }))
     }
 
     pub(crate) fn take_outcome(&mut self) -> Option<Outcome> {

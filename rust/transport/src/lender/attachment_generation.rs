@@ -75,7 +75,7 @@ impl Gate {
         let lowest = self.generation();
         if lowest == u64::MAX {
             // The extent is being released; the answer is the same as it will be a moment later.
-            return Err(Refusal::new(Code::ExtentLost, format!("{} was taken back by its owner", self.region_id)));
+            return Err(Refusal::new(Code::ExtentLost, format!("{} was revoked by its owner", self.region_id)));
         }
         if generation < lowest {
             return Err(Refusal::new(

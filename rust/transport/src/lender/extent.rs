@@ -180,7 +180,7 @@ impl Extent {
             self.writers.lock_unpoisoned().set_alone(writer, epoch);
             return Ok(());
         }
-        Err(Refusal::new(Code::Busy, "bytes of an older connection are still landing; open again"))
+        Err(Refusal::new(Code::Busy, "writes from an older connection are still in flight; open again"))
     }
 
     /// Refuses bytes of a connection that its writer has replaced by a newer one. Call it inside the gate.

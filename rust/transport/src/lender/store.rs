@@ -88,7 +88,7 @@ impl Store {
 
     /// What has spilled.
     pub fn spill_report(&self) -> SpillReport {
-        let off = || Some(DiskTrouble { kind: "off", message: "that is turned off".to_owned() });
+        let off = || Some(DiskTrouble { kind: "off", message: "spilling is turned off".to_owned() });
         self.spiller.read_unpoisoned().as_ref().map(Spiller::report).unwrap_or_else(|| SpillReport {
             spilled_bytes: 0,
             error: self.disk.read_unpoisoned().as_ref().map_or_else(off, |disk| disk.trouble()),
@@ -169,7 +169,7 @@ impl Store {
             }
             return Err(Refusal::new(
                 Code::Busy,
-                format!("extent {index} of region {region_id} is reserved with another size; release it first"),
+                format!("extent {index} of region {region_id} is reserved with a different size; release it first"),
             ));
         }
         let no_memory = |error: std::io::Error| {
@@ -234,7 +234,7 @@ impl Store {
     fn insert(&self, region_id: &str, index: u32, generation: u64, memory: Memory) -> Result<(), Refusal> {
         let mut table = self.table.write_unpoisoned();
         if table.extent_count >= EXTENTS_MAX {
-            return Err(Refusal::new(Code::TooLarge, format!("{EXTENTS_MAX} extents are served already")));
+            return Err(Refusal::new(Code::TooLarge, format!("{EXTENTS_MAX} extents are already served")));
         }
         let Table { regions, extent_count } = &mut *table;
         let name = Arc::<str>::from(region_id);
@@ -245,7 +245,7 @@ impl Store {
         served.gate.admit_from(generation);
         match served.extents.entry(index) {
             btree_map::Entry::Occupied(_) => {
-                Err(Refusal::new(Code::Busy, format!("extent {index} of region {region_id} is served already")))
+                Err(Refusal::new(Code::Busy, format!("extent {index} of region {region_id} is already served")))
             }
             btree_map::Entry::Vacant(slot) => {
                 slot.insert(Arc::new(Extent::new(

@@ -86,8 +86,7 @@ impl UndoLogFile {
         if is_short && !kept.is_written_within(WRITE_MAX) {
             return Err(Refusal::new(
                 Code::NoMemory,
-                "the lender has no room left, in memory or on its disk, to keep what the region held before; flush() \
-                 frees what it keeps so far",
+                "the lender has no memory or disk space left for the region's undo log; flush() frees it",
             ));
         }
         Ok(kept)

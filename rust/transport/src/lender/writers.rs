@@ -44,7 +44,7 @@ impl Writers {
     /// Refuses a connection that its writer has replaced by a newer one.
     pub fn check(&self, writer: u64, epoch: u64) -> Result<(), Refusal> {
         if self.0.peek(&writer).is_some_and(|known| known.epoch > epoch) {
-            let detail = "this writer has opened a newer connection; what it sent over this one is dropped";
+            let detail = "this writer has opened a newer connection; its writes on this one are dropped";
             return Err(Refusal::new(Code::StaleGeneration, detail));
         }
         Ok(())

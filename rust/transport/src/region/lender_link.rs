@@ -193,7 +193,7 @@ impl Link {
         if let State::Connected(connection, _) = &self.state
             && self.silence(reactor.now()) > SILENCE_MAX
         {
-            let error = TransportError::TimedOut { peer: self.name().to_string(), doing: "waiting for an answer" };
+            let error = TransportError::TimedOut { peer: self.name().to_string(), doing: "waiting for a response" };
             if let Some(upgrade) = connection.upgrade.as_ref().filter(|_| connection.lane.transport() == "rdma") {
                 upgrade.note_stall(&error);
             }
@@ -272,7 +272,11 @@ impl Link {
             None => reactor.watch(descriptor, interest).map(|new| *watch = Some(new)),
         };
         watched.map_err(|cause| {
-            self.error(|peer| TransportError::Disconnected { peer, doing: "waiting for an answer", cause: Some(cause) })
+            self.error(|peer| TransportError::Disconnected {
+                peer,
+                doing: "waiting for a response",
+                cause: Some(cause),
+            })
         })
     }
 

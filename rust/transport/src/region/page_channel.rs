@@ -298,5 +298,5 @@ impl PageChannel for Channel {
 }
 
 fn timed_out(lender: &str) -> FetchError {
-    fetch_error(&TransportError::TimedOut { peer: lender.to_owned(), doing: "waiting for an answer" }, lender)
+    fetch_error(&TransportError::TimedOut { peer: lender.to_owned(), doing: "waiting for a response" }, lender)
 }

@@ -96,7 +96,7 @@ fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result
     lane.advance(&mut finished)?;
     while lane.outstanding() > 0 {
         if clock::now() >= deadline {
-            return Err(TransportError::TimedOut { peer: name.to_owned(), doing: "waiting for an answer" });
+            return Err(TransportError::TimedOut { peer: name.to_owned(), doing: "waiting for a response" });
         }
         clock::asleep(SLEEP_SLICE, || lane.advance_sleeping(&mut finished, SLEEP_SLICE))?;
     }

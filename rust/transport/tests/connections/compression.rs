@@ -86,7 +86,7 @@ fn compression_without_agreement_ends_the_connection() {
     let ping = Header { flags: Flags::COMPRESSED, ..Header::new(Kind::Message, 3) };
     let (head, detail) = client.ask(ping, &[]);
     assert_eq!(Header::decode(&head).expect("a head").kind, Kind::Refusal);
-    assert!(String::from_utf8_lossy(&detail).contains("compression was not agreed on"));
+    assert!(String::from_utf8_lossy(&detail).contains("compression was not negotiated"));
     assert_eq!(client.0.read(&mut [0]).expect("it closes in order"), 0);
     // Others are served on.
     peer(server.address()).ensure_lane(soon()).expect("the server lives");

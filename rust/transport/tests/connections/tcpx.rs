@@ -129,8 +129,8 @@ fn slot_returned_out_of_order_is_refused() {
     }
     let last = slots.len() - 1;
     let error = lane.give_back(slots[last]).unwrap_err();
-    assert!(error.to_string().contains("in the order they came"), "{error}");
-    assert!(lane.give_back(Slot::from_number(999)).unwrap_err().to_string().contains("never taken"));
+    assert!(error.to_string().contains("in the order they were acquired"), "{error}");
+    assert!(lane.give_back(Slot::from_number(999)).unwrap_err().to_string().contains("never acquired"));
     for slot in &slots {
         lane.give_back(*slot).unwrap();
     }
@@ -172,7 +172,7 @@ fn reads_do_not_overwrite_held_blocks() {
             Err(error) => break error,
         }
     };
-    assert!(full.to_string().contains("were not given back"), "{full}");
+    assert!(full.to_string().contains("release its blocks"), "{full}");
     let mut target = vec![0; bytes.len()];
     for (slot, block) in held {
         gather(&lane, &block, &mut target);

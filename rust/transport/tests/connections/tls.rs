@@ -153,7 +153,7 @@ fn tls_lender_explains_to_plain_peer() {
     let (code, sentence) = refusal(server.address(), &borrower());
     assert_eq!(code, "tls_mismatch");
     assert!(
-        sentence.contains("lender speaks TLS only; set WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY here"),
+        sentence.contains("lender accepts only TLS; set WEFT_TLS_CA, WEFT_TLS_CERT and WEFT_TLS_KEY here"),
         "{sentence}"
     );
     until(|| server.counters().list().contains(&("tls_refused".to_owned(), 1)));
@@ -175,7 +175,7 @@ fn lender_of_another_authority_is_refused() {
     let (code, sentence) = refusal(server.address(), &borrower_under_tls());
     assert_eq!(code, "certificate_refused");
     assert!(
-        sentence.starts_with("lender showed a certificate that is refused: another authority signed it"),
+        sentence.starts_with("lender presented a certificate that was rejected: a different CA signed it"),
         "{sentence}"
     );
     assert!(sentence.contains("WEFT_TLS_CA"), "{sentence}");
@@ -192,7 +192,7 @@ fn borrower_of_another_authority_is_refused() {
     let (code, sentence) = refusal(server.address(), &borrower_with(Some(Arc::new(tls.unwrap()))));
     assert_eq!(code, "certificate_refused");
     assert!(
-        sentence.starts_with("lender refused the certificate of this process: another authority signed it"),
+        sentence.starts_with("lender rejected the certificate of this process: a different CA signed it"),
         "{sentence}"
     );
     until(|| server.counters().list().contains(&("tls_refused".to_owned(), 1)));
@@ -205,13 +205,13 @@ fn expired_certificate_is_refused() {
     let server = lender_with(Some(old), config(0));
     let (code, sentence) = refusal(server.address(), &borrower_under_tls());
     assert_eq!(code, "certificate_refused");
-    assert!(sentence.starts_with("lender showed a certificate that is refused: it has expired"), "{sentence}");
+    assert!(sentence.starts_with("lender presented a certificate that was rejected: it has expired"), "{sentence}");
 
     let old = ours.tls_with(&ours.issue(&["borrower"], now_s() - 10 * DAY_S, DAY_S));
     let server = lender_under_tls();
     let (code, sentence) = refusal(server.address(), &borrower_with(Some(old)));
     assert_eq!(code, "certificate_refused");
-    assert!(sentence.starts_with("lender refused the certificate of this process: it has expired"), "{sentence}");
+    assert!(sentence.starts_with("lender rejected the certificate of this process: it has expired"), "{sentence}");
 }
 
 #[test]
@@ -250,12 +250,12 @@ fn name_must_match_certificate() {
     let server = Server::start(impostor("lender", "other"), config(0)).unwrap();
     let (code, sentence) = refusal(server.address(), &borrower_under_tls());
     assert_eq!(code, "certificate_refused");
-    assert!(sentence.contains("it is for other, but its holder calls itself lender"), "{sentence}");
+    assert!(sentence.contains("it is for other, but the peer identifies as lender"), "{sentence}");
 
     let server = lender_under_tls();
     let (code, sentence) = refusal(server.address(), &impostor("borrower", "borrow"));
     assert_eq!(code, "certificate_refused");
-    assert!(sentence.contains("it is for borrow, but its holder calls itself borrower"), "{sentence}");
+    assert!(sentence.contains("it is for borrow, but the peer identifies as borrower"), "{sentence}");
 }
 
 #[test]
@@ -299,9 +299,9 @@ fn mismatched_tls_files_name_the_variable() {
     assert_eq!(part(root, b"nothing", mine.key.as_bytes()).part, TlsPart::Certificate);
     assert_eq!(part(root, mine.certificate.as_bytes(), b"nothing").part, TlsPart::Key);
     let nameless = part(root, root, ours.root().key.as_bytes());
-    assert!(nameless.to_string().contains("without a node's name"), "{nameless}");
+    assert!(nameless.to_string().contains("without a node name"), "{nameless}");
     let foreign = part(theirs.root().certificate.as_bytes(), mine.certificate.as_bytes(), mine.key.as_bytes());
-    assert_eq!(foreign.to_string(), "WEFT_TLS_CERT was not signed by the authority in WEFT_TLS_CA");
+    assert_eq!(foreign.to_string(), "WEFT_TLS_CERT was not signed by the CA in WEFT_TLS_CA");
     let old = ours.issue(&["a"], now_s() - 10 * DAY_S, DAY_S);
     let expired = part(root, old.certificate.as_bytes(), old.key.as_bytes());
     assert!(expired.to_string().starts_with("WEFT_TLS_CERT has expired"), "{expired}");

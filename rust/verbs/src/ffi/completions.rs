@@ -46,17 +46,17 @@ impl CompletionQueue {
     /// The kernel's.
     pub fn new(device: &Arc<Device>, entries: u32) -> Result<Arc<Self>, VerbsError> {
         let table = &device.library.table;
-        let poller = Poller::new().map_err(|cause| VerbsError::Call { doing: "making a poller", cause })?;
+        let poller = Poller::new().map_err(|cause| VerbsError::Call { doing: "creating a poller", cause })?;
         // SAFETY: the context is open.
         let channel = unsafe { (table.create_comp_channel)(device.context) };
         if channel.is_null() {
-            return Err(VerbsError::last("making a completion channel"));
+            return Err(VerbsError::last("creating a completion channel"));
         }
         let entries = i32::try_from(entries).unwrap_or(i32::MAX);
         // SAFETY: context and channel are live; no context pointer is kept in it.
         let cq = unsafe { (table.create_cq)(device.context, entries, std::ptr::null_mut(), channel, 0) };
         if cq.is_null() {
-            let error = VerbsError::last("making a completion queue");
+            let error = VerbsError::last("creating a completion queue");
             // SAFETY: just created, and not used yet.
             unsafe { (table.destroy_comp_channel)(channel) };
             return Err(error);
@@ -108,7 +108,7 @@ impl CompletionQueue {
             let notify = (*(*self.cq).context).ops.req_notify_cq.expect("providers fill in req_notify_cq");
             notify(self.cq, 0)
         };
-        if rc == 0 { Ok(()) } else { Err(VerbsError::returned("asking to be told of completions", rc)) }
+        if rc == 0 { Ok(()) } else { Err(VerbsError::returned("requesting completion notifications", rc)) }
     }
 
     /// Sleeps until a completion is reported, or `timeout` has passed.

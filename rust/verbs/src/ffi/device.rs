@@ -72,7 +72,7 @@ impl Device {
         for device in list.devices() {
             let name = list.name(device);
             if wanted.is_some_and(|wanted| wanted != name) {
-                seen.push(format!("{name} was not asked for"));
+                seen.push(format!("{name} was not selected"));
                 continue;
             }
             // SAFETY: the device is from a list that is still held.
@@ -153,7 +153,7 @@ fn find_port(library: &Library, context: *mut ibv_context, name: &str) -> Result
     let mut attributes: ibv_device_attr = unsafe { std::mem::zeroed() };
     // SAFETY: the context is open and the structure live.
     if unsafe { (library.table.query_device)(context, &raw mut attributes) } != 0 {
-        return Err(format!("{name} does not say what it can do"));
+        return Err(format!("{name} does not report its capabilities"));
     }
     for number in 1..=attributes.phys_port_cnt.max(1) {
         let mut port = ibv_port_attr::default();
@@ -202,7 +202,7 @@ impl Domain {
         // SAFETY: the context is open.
         let pd = unsafe { (device.library.table.alloc_pd)(device.context) };
         if pd.is_null() {
-            return Err(VerbsError::last("making a protection domain"));
+            return Err(VerbsError::last("creating a protection domain"));
         }
         Ok(Arc::new(Self { device: Arc::clone(device), pd }))
     }

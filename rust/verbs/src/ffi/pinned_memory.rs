@@ -67,12 +67,12 @@ impl MemoryRegion {
             Ok(false) => {}
             Ok(true) => {
                 return Err(VerbsError::Memory(
-                    "the range belongs to a window whose pages a pager brings; pinning it would fetch all of them. Move \
-                     its bytes through memory of your own"
+                    "the range is in a demand-paged window, and pinning it would fetch every page. Copy the data \
+                     through your own buffer"
                         .to_owned(),
                 ));
             }
-            Err(cause) => return Err(VerbsError::Call { doing: "asking what a range of memory is", cause }),
+            Err(cause) => return Err(VerbsError::Call { doing: "querying a memory range", cause }),
         }
         Self::pin(domain, span, access, keep)
     }

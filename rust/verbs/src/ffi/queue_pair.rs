@@ -163,7 +163,7 @@ impl QueuePair {
             qp = unsafe { create(domain.pd, &raw mut wanted) };
         }
         if qp.is_null() {
-            return Err(VerbsError::last("making a queue pair"));
+            return Err(VerbsError::last("creating a queue pair"));
         }
         let mut made = Self {
             domain: Arc::clone(domain),
@@ -184,7 +184,7 @@ impl QueuePair {
             },
             ..ibv_qp_attr::default()
         };
-        made.modify(&mut attributes, MASK_INIT, "bringing a queue pair to init")?;
+        made.modify(&mut attributes, MASK_INIT, "moving a queue pair to init")?;
         made.state = QueuePairState::Init;
         Ok(made)
     }
@@ -237,7 +237,7 @@ impl QueuePair {
             ah_attr: address,
             ..ibv_qp_attr::default()
         };
-        self.modify(&mut attributes, MASK_RTR, "bringing a queue pair to ready-to-receive")?;
+        self.modify(&mut attributes, MASK_RTR, "moving a queue pair to ready-to-receive")?;
         self.state = QueuePairState::ReadyToReceive;
         let mut attributes = ibv_qp_attr {
             qp_state: IBV_QPS_RTS,
@@ -248,7 +248,7 @@ impl QueuePair {
             max_rd_atomic: self.reads_out_max(remote),
             ..ibv_qp_attr::default()
         };
-        self.modify(&mut attributes, MASK_RTS, "bringing a queue pair to ready-to-send")?;
+        self.modify(&mut attributes, MASK_RTS, "moving a queue pair to ready-to-send")?;
         self.state = QueuePairState::ReadyToSend;
         Ok(())
     }
@@ -307,7 +307,7 @@ impl QueuePair {
         if self.state != QueuePairState::Failed {
             let mut attributes = ibv_qp_attr { qp_state: IBV_QPS_ERR, ..ibv_qp_attr::default() };
             // If the device is gone, the call fails, and the queue pair has already ended.
-            let _ = self.modify(&mut attributes, IBV_QP_STATE, "ending a queue pair");
+            let _ = self.modify(&mut attributes, IBV_QP_STATE, "destroying a queue pair");
             self.state = QueuePairState::Failed;
         }
     }

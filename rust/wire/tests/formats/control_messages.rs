@@ -46,7 +46,7 @@ proptest! {
         let mut bytes = word.encode(1, 2);
         prop_assert!(ControlMessage::decode(word.topic(), &bytes[..at.index(bytes.len())]).is_err());
         bytes.push(0);
-        prop_assert!(sentence(&ControlMessage::decode(word.topic(), &bytes).unwrap_err()).contains("left over"));
+        prop_assert!(sentence(&ControlMessage::decode(word.topic(), &bytes).unwrap_err()).contains("trailing bytes"));
     }
 
     #[test]

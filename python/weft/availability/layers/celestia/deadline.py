@@ -25,7 +25,7 @@ class Deadline:
         left_ms = self.left_ms
         if left_ms == 0:
             raise LayerFailed(
-                f"the {self._layer} layer did not finish within {self._timeout_ms} ms; see DA_TIMEOUT_MS",
+                f"the {self._layer} layer timed out after {self._timeout_ms} ms; see DA_TIMEOUT_MS",
                 layer=self._layer,
             )
         return left_ms

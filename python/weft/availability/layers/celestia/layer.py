@@ -176,8 +176,8 @@ class CelestiaLayer:
             if after and not covered.holds(height, tail - 1):
                 first = max(height, covered.last + 1) if covered.first <= height else height
                 raise BlobPruned(
-                    f"the node has pruned everything below {tail}, and the blocks from {first} on were never read by "
-                    "this archive; rebuild from a snapshot or from another layer",
+                    f"the node has pruned everything below {tail}, and the blocks from {first} onward were never read "
+                    "by this archive; rebuild from a snapshot or from another layer",
                     layer=self.name,
                     height=first,
                     after=_spell(tail, 0),
@@ -234,7 +234,7 @@ class CelestiaLayer:
             return LayerHealth.DEGRADED
         if self._retry is None or self._retry.done():
             self._retry = asyncio.create_task(self._put_again(failed.blob), name="celestia trial")
-        raise LayerFailed(f"the node answers but accepts no blobs: {failed.reason}", layer=self.name)
+        raise LayerFailed(f"the node responds but accepts no blobs: {failed.reason}", layer=self.name)
 
     def _check_network(self) -> None:
         if self._network is None or (chain_id := self._node.chain_id) is None:
@@ -303,7 +303,7 @@ class CelestiaLayer:
             if read_to < first or deadline.left_ms > 0:
                 raise
             raise LayerFailed(
-                f"the chain was read up to height {read_to} of {head}, and the blob may come later; try again",
+                f"the chain was read up to height {read_to} of {head}, and the blob may be in a later block; try again",
                 layer=self.name,
                 reason=UNREAD,
             ) from error

@@ -87,7 +87,7 @@ class CelestiaNode:
                     raise value
                 value = None
             if not isinstance(value, list | None):
-                raise CallFailed(Meaning.UNKNOWN, "blob.GetAll gave no list")
+                raise CallFailed(Meaning.UNKNOWN, "blob.GetAll returned no list")
             lists.append(value or [])
         return await self._all(lists)
 
@@ -107,7 +107,7 @@ class CelestiaNode:
         """How far the node is synced."""
         value = await self._rpc.call("header.SyncState", [], timeout_ms)
         if not isinstance(value, dict):
-            raise CallFailed(Meaning.UNKNOWN, "header.SyncState gave no object")
+            raise CallFailed(Meaning.UNKNOWN, "header.SyncState returned no object")
         lower = {str(key).lower().replace("_", ""): value for key, value in value.items()}
         return SyncState(
             _height(lower.get("height"), "header.SyncState"), _height(lower.get("toheight"), "header.SyncState")
@@ -146,5 +146,5 @@ def _height(value: Any, method: str) -> int:
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 19:
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
-        raise CallFailed(Meaning.UNKNOWN, f"{method} gave no height")
+        raise CallFailed(Meaning.UNKNOWN, f"{method} returned no height")
     return value

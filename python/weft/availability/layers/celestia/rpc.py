@@ -58,7 +58,7 @@ class Rpc:
                 answer_bytes_max=CELESTIA_ANSWER_BYTES_MAX,
             )
         except Unreachable as error:
-            raise CallFailed(Meaning.NOTHING_HAPPENED, f"no Celestia node answers at {self._url}") from error
+            raise CallFailed(Meaning.NOTHING_HAPPENED, f"cannot reach the Celestia node at {self._url}") from error
         except (TimedOut, Disconnected) as error:
             raise CallFailed(Meaning.UNKNOWN, f"{method}: {error.message}") from error
         # A node answers invalid requests with 400 or 500 and a JSON error, and everything else with 200.
@@ -70,7 +70,7 @@ class Rpc:
         try:
             return msgspec.json.decode(body)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise CallFailed(Meaning.UNKNOWN, f"{method}: {self._url} answered with invalid JSON") from error
+            raise CallFailed(Meaning.UNKNOWN, f"{method}: {self._url} returned invalid JSON") from error
 
 
 def _request(number: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
@@ -79,7 +79,7 @@ def _request(number: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
 
 def _result(method: str, reply: Any) -> Any:
     if not isinstance(reply, dict):
-        raise CallFailed(Meaning.UNKNOWN, f"{method} was not answered")
+        raise CallFailed(Meaning.UNKNOWN, f"no response to {method}")
     if reply.get("error") is not None:
         raise failure_of(method, reply)
     return reply.get("result")

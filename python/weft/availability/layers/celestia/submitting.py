@@ -99,7 +99,7 @@ class Submitter:
 
     def _begin(self, commitment: Commitment, data: bytes, mark: bytes) -> Submission:
         if len(self._waiting) >= CELESTIA_WAITING_MAX:
-            raise LayerFailed(f"{CELESTIA_WAITING_MAX} blobs wait for a block already; try again", layer=LAYER)
+            raise LayerFailed(f"{CELESTIA_WAITING_MAX} blobs are already waiting for a block; try again", layer=LAYER)
         one = Submission(commitment, data, mark, asyncio.get_running_loop().create_future())
         one.future.add_done_callback(lambda future: self._end(mark, future))
         self._waiting.append(one)
@@ -248,7 +248,7 @@ class Submitter:
 def unknown(commitment: Commitment, why: str) -> LayerUnknown:
     """The error for a blob that may be on the chain, or may still land."""
     return LayerUnknown(
-        f"{why}, and blob {commitment} may still land; putting it again searches for it first",
+        f"{why}, and blob {commitment} may still be included; a repeated put searches for it first",
         layer=LAYER,
         commitment=commitment,
     )

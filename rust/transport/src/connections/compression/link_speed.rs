@@ -35,7 +35,7 @@ impl Compression {
             "" | "auto" => Ok(Self::Auto),
             "always" => Ok(Self::Always),
             "off" => Ok(Self::Off),
-            other => Err(format!("{} is one of auto, always, off, not {other:?}", Self::VARIABLE)),
+            other => Err(format!("{} must be one of auto, always, off, not {other:?}", Self::VARIABLE)),
         }
     }
 }

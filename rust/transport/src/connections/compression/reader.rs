@@ -117,7 +117,7 @@ impl RecordReader {
         if head.is_compressed() {
             let length = codecs::decompress(head.codec, stored, &mut self.surplus).map_err(|what| damaged(&what))?;
             if length != head.length {
-                return Err(damaged("a record has another length than its head says"));
+                return Err(damaged("a record's length does not match its header"));
             }
         } else {
             self.surplus.copy_from_slice(stored);

@@ -187,7 +187,7 @@ impl TcpxDriven {
         let tcp = TcpLane::connect(address, label, &identity, options)?.connection;
         if identity.speaks_tls() {
             return Err(TransportError::BadArgument(format!(
-                "tcpx cannot be used with TLS, which this process requires; unset {} or leave tcpx out",
+                "tcpx cannot be used with TLS, which this process requires; unset {} or do not use tcpx",
                 tls::VARIABLES
             )));
         }
@@ -257,8 +257,7 @@ impl Receiver for Unpacking {
         if !connection.receiver.bounce.has_room() {
             // The caller holds the slots of its blocks, and nothing more can be received until it gives them back.
             return Err(TransportError::BadArgument(
-                "the bounce buffer is full of blocks that were not given back; give them back before asking for more"
-                    .into(),
+                "the bounce buffer is full; release its blocks before requesting more".into(),
             ));
         }
         match connection.receiver.bounce.receive(&mut connection.stream, wait) {

@@ -61,7 +61,7 @@ impl Authority {
     /// # Errors
     /// A sentence, if a name is not ASCII text or the time is out of range.
     pub fn issue(&self, names: &[String], now_s: i64, lasts_s: i64) -> Result<Issued, String> {
-        let Some(first) = names.first() else { return Err("a certificate is for at least one name".to_owned()) };
+        let Some(first) = names.first() else { return Err("a certificate needs at least one name".to_owned()) };
         let key = KeyPair::generate().map_err(sentence)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -71,7 +71,7 @@ impl Authority {
             params.subject_alt_names.push(SanType::URI(uri));
         }
         let mut serial = [0; 16];
-        weft_sys::random::fill(&mut serial).map_err(|error| format!("no randomness: {error}"))?;
+        weft_sys::random::fill(&mut serial).map_err(|error| format!("cannot get random bytes: {error}"))?;
         serial[0] &= 0x7f;
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.is_ca = IsCa::ExplicitNoCa;

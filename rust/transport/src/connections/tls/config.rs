@@ -97,15 +97,15 @@ impl Tls {
         let key = clean_pem(key);
         let mut roots = RootCertStore::empty();
         for root in certificates(&authority).map_err(wrong(TlsPart::Authority))? {
-            roots.add(root).map_err(|error| wrong(TlsPart::Authority)(format!("holds no authority: {error}")))?;
+            roots.add(root).map_err(|error| wrong(TlsPart::Authority)(format!("holds no CA certificate: {error}")))?;
         }
         let chain = certificates(&certificate).map_err(wrong(TlsPart::Certificate))?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|error| wrong(TlsPart::Key)(format!("holds no private key in PEM: {error}")))?;
+            .map_err(|error| wrong(TlsPart::Key)(format!("holds no PEM private key: {error}")))?;
         let names = names(&chain[0]).map_err(|error| wrong(TlsPart::Certificate)(unusable(&error)))?;
         if names.is_empty() {
             return Err(wrong(TlsPart::Certificate)(
-                "holds a certificate without a node's name; make one with `weft tls issue`".to_owned(),
+                "holds a certificate without a node name; issue one with `weft tls issue`".to_owned(),
             ));
         }
         let roots = Arc::new(roots);
@@ -182,13 +182,13 @@ impl Tls {
         signed.check(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
             let what = match TlsFault::from(error) {
                 TlsFault::TheirCertificate(CertificateFault::UnknownAuthority) => {
-                    "was not signed by the authority in WEFT_TLS_CA".to_owned()
+                    "was not signed by the CA in WEFT_TLS_CA".to_owned()
                 }
                 TlsFault::TheirCertificate(CertificateFault::Expired) => {
                     "has expired; issue a new one with `weft tls issue`".to_owned()
                 }
-                TlsFault::TheirCertificate(fault) => format!("is not good: {fault}"),
-                other => format!("is not good: it {other}"),
+                TlsFault::TheirCertificate(fault) => format!("is invalid: {fault}"),
+                other => format!("is invalid: it {other}"),
             };
             TlsConfigError { part: TlsPart::Certificate, what }
         })
@@ -242,9 +242,9 @@ fn decode(content: &[u8]) -> String {
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| format!("holds no certificate in PEM: {error}"))?;
+        .map_err(|error| format!("holds no PEM certificate: {error}"))?;
     if found.is_empty() {
-        return Err("holds no certificate in PEM".to_owned());
+        return Err("holds no PEM certificate".to_owned());
     }
     Ok(found)
 }

@@ -448,7 +448,7 @@ impl TlsStream {
             let bytes = &self.input[self.start..self.end];
             let head: &[u8; HEADER_BYTES] = bytes[..HEADER_BYTES].try_into().expect("a head's worth came");
             let Ok(header) = Header::decode(head) else {
-                return TlsFault::Damaged("it speaks neither TLS nor Weft's wire".to_owned()).into_io();
+                return TlsFault::Damaged("it speaks neither TLS nor Weft's wire protocol".to_owned()).into_io();
             };
             let length = usize::try_from(header.length).unwrap_or(usize::MAX);
             if header.kind != Kind::Refusal || length > DETAIL_BYTES_MAX {

@@ -127,8 +127,8 @@ impl fmt::Display for TlsFault {
             Self::PeerIsTooOld => {
                 f.write_str("runs a version of Weft that cannot join an encrypted cluster; upgrade it")
             }
-            Self::TheirCertificate(fault) => write!(f, "showed a certificate that is refused: {fault}"),
-            Self::OurCertificate(fault) => write!(f, "refused the certificate of this process: {fault}"),
+            Self::TheirCertificate(fault) => write!(f, "presented a certificate that was rejected: {fault}"),
+            Self::OurCertificate(fault) => write!(f, "rejected the certificate of this process: {fault}"),
             Self::Damaged(what) => write!(f, "sent invalid TLS data: {what}"),
         }
     }
@@ -137,23 +137,19 @@ impl fmt::Display for TlsFault {
 impl fmt::Display for CertificateFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::UnknownAuthority => {
-                f.write_str("another authority signed it; give every machine the same WEFT_TLS_CA")
-            }
+            Self::UnknownAuthority => f.write_str("a different CA signed it; give every machine the same WEFT_TLS_CA"),
             Self::Expired => {
-                f.write_str("it has expired; issue a new one with `weft tls issue`, and look at both clocks")
+                f.write_str("it has expired; issue a new one with `weft tls issue`, and check both clocks")
             }
-            Self::NotYetValid => f.write_str("it is not valid yet; set both clocks by one time server"),
-            Self::Missing => f.write_str("there was none; set WEFT_TLS_CERT and WEFT_TLS_KEY"),
+            Self::NotYetValid => f.write_str("it is not valid yet; synchronize both clocks with NTP"),
+            Self::Missing => f.write_str("none was presented; set WEFT_TLS_CERT and WEFT_TLS_KEY"),
             Self::WrongName { claimed, held } if held.is_empty() => {
-                write!(
-                    f,
-                    "it holds no Weft name, but its holder calls itself {claimed}; issue it with `weft tls issue`"
-                )
+                write!(f, "it holds no Weft name, but the peer identifies as {claimed}; issue it with `weft tls issue`")
             }
             Self::WrongName { claimed, held } => write!(
                 f,
-                "it is for {}, but its holder calls itself {claimed}; set WEFT_TLS_CERT to one that was issued for that name",
+                "it is for {}, but the peer identifies as {claimed}; set WEFT_TLS_CERT to one that was issued for \
+                 that name",
                 held.join(", ")
             ),
             Self::Bad(what) => f.write_str(what),

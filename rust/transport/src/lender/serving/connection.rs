@@ -256,7 +256,7 @@ impl Connection {
                         self.start += HEADER_BYTES;
                         if header.flags.has(Flags::COMPRESSED) && !self.receive_records(&mut header) {
                             let refusal =
-                                Refusal::new(Code::BadFrame, "compression was not agreed on, or began before");
+                                Refusal::new(Code::BadFrame, "compression was not negotiated, or has already started");
                             self.answer(shared, header.request, Answer::RefuseAndClose(refusal));
                             return Ok(true);
                         }
@@ -619,12 +619,12 @@ impl Connection {
             Some(_) => Refusal::new(
                 Code::TlsMismatch,
                 format!(
-                    "{} speaks TLS only; set {} here as well, or unset them there",
+                    "{} accepts only TLS; set {} here as well, or unset them there",
                     shared.identity.name,
                     tls::VARIABLES
                 ),
             ),
-            None => Refusal::new(Code::BadFrame, "neither TLS nor Weft's wire"),
+            None => Refusal::new(Code::BadFrame, "neither TLS nor Weft's wire protocol"),
         };
         self.answer(shared, head.map_or(0, |header| header.request), Answer::RefuseAndClose(refusal));
         Ok(true)

@@ -90,7 +90,7 @@ impl Shared {
         // An earlier attempt may have raised the generation, and not waited until the older requests had left.
         let is_raised = !is_newer && extent.gate.is_raised() && !extent.has_older_writes(lowest);
         if !is_raised && !self.store.raise_briefly(&grant.region_id, lowest) {
-            return Err(Refusal::new(Code::Busy, "requests of an older generation are still under way; open again"));
+            return Err(Refusal::new(Code::Busy, "requests of an older generation are still in flight; open again"));
         }
         drop(extent.gate.enter(grant.generation)?);
         Ok((grant, extent))
@@ -116,7 +116,7 @@ impl Shared {
     /// Answers a request for the digest of a stripe; see [`weft_wire::STRIPE_DIGEST_TOPIC`].
     pub fn answer_digest(&self, payload: &[u8]) -> Result<Vec<u8>, Refusal> {
         let about = UnflushedExtents::decode(payload)?;
-        let too_many = || Refusal::new(Code::TooLarge, "a digest is for at most one stripe of one extent");
+        let too_many = || Refusal::new(Code::TooLarge, "a digest can cover at most one stripe of one extent");
         let [(index, stripes)] = &about.extents[..] else { return Err(too_many()) };
         let (grant, extent) = self.extent_of(u64::from(*index), about.incarnation, about.grant)?;
         match stripes[..] {
@@ -138,8 +138,8 @@ pub fn still_good(shared: &Shared, expires_at_ms: u64, region_id: &str) -> Resul
     Err(Refusal::new(
         Code::GrantExpired,
         format!(
-            "the clock of {} says that the grant for region {region_id} expired {late_s} s ago; renew the attachment, \
-             or attach the region again; if the grant is new, synchronise that clock with the coordinator's",
+            "by the clock of {}, the grant for region {region_id} expired {late_s} s ago; renew the attachment, or \
+             attach the region again; if the grant is new, synchronize that clock with the coordinator's",
             shared.identity.name
         ),
     ))
@@ -147,7 +147,7 @@ pub fn still_good(shared: &Shared, expires_at_ms: u64, region_id: &str) -> Resul
 
 /// The refusal for a write by an attachment that may only read.
 pub fn read_only(region_id: &str) -> Refusal {
-    let detail = format!("this attachment of region {region_id} may only read; attach it as exclusive to write");
+    let detail = format!("this attachment of region {region_id} is read-only; attach it as exclusive to write");
     Refusal::new(Code::ReadOnly, detail)
 }
 
@@ -156,8 +156,8 @@ pub fn lost(shared: &Shared, region_id: &str, index: u64) -> Refusal {
     Refusal::new(
         Code::ExtentLost,
         format!(
-            "{} does not hold extent {index} of region {region_id}: the node was restarted, or it released the extent; \
-             the content that it held is gone",
+            "{} does not hold extent {index} of region {region_id}: the node was restarted, or it released the \
+             extent; its data is lost",
             shared.identity.name
         ),
     )

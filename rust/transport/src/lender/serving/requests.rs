@@ -166,7 +166,7 @@ impl Session {
         if !self.is_known() && header.kind != Kind::Hello {
             return Intake::Answer(Answer::RefuseAndClose(Refusal::new(
                 Code::NotAuthenticated,
-                "the first frames of a connection are hellos; prove the cluster's secret first",
+                "a connection must start with a handshake; authenticate with the cluster's secret first",
             )));
         }
         match header.kind {
@@ -182,11 +182,11 @@ impl Session {
             Kind::Write => self.write(shared, header, ranges).map_or_else(Intake::Discard, Intake::Land),
             Kind::Credit | Kind::Cancel => Intake::Answer(Answer::Refuse(Refusal::new(
                 Code::NotSupported,
-                "this lane answers in order and needs no credits; there is nothing to cancel",
+                "this lane responds in order and needs no credits; there is nothing to cancel",
             ))),
             Kind::Reply | Kind::Refusal => Intake::Answer(Answer::RefuseAndClose(Refusal::new(
                 Code::BadFrame,
-                "an answer was sent to the side that answers",
+                "a response was sent to the server side",
             ))),
         }
     }
@@ -213,15 +213,15 @@ impl Session {
                     return Err(Refusal::new(
                         Code::WrongCluster,
                         format!(
-                            "{} serves another cluster, or holds another secret; check WEFT_COORDINATOR and WEFT_SECRET on \
-                             both machines",
+                            "{} serves another cluster, or has a different secret; check WEFT_COORDINATOR and \
+                             WEFT_SECRET on both machines",
                             identity.name
                         ),
                     ));
                 }
                 let mut nonce = [0u8; 32];
                 if let Err(error) = weft_sys::random::fill(&mut nonce) {
-                    return Err(Refusal::new(Code::Internal, format!("no randomness: {error}")));
+                    return Err(Refusal::new(Code::Internal, format!("cannot get random bytes: {error}")));
                 }
                 let server =
                     ServerHello::prove(&identity.hello_key, &client, nonce, identity.incarnation, &identity.name);
@@ -342,9 +342,7 @@ impl Session {
             .ok()
             .and_then(|number| number.checked_sub(1))
             .and_then(|index| self.handles.get(index))
-            .ok_or_else(|| {
-                Refusal::new(Code::UnknownHandle, format!("handle {} was not given out here", header.handle))
-            })?;
+            .ok_or_else(|| Refusal::new(Code::UnknownHandle, format!("handle {} is unknown", header.handle)))?;
         still_good(shared, handle.expires_at_ms, &handle.region_id)?;
         let extent = handle
             .extent
@@ -359,7 +357,7 @@ impl Session {
         let generation = handle.generation;
         drop(extent.gate.enter(generation)?);
         if extent.is_incomplete() {
-            let detail = format!("extent {} of region {} is not completely here", extent.index, extent.region_id);
+            let detail = format!("extent {} of region {} is incomplete on this node", extent.index, extent.region_id);
             return Err(Refusal::new(Code::ExtentLost, detail));
         }
         let mut reply = Header::new(Kind::Reply, header.request);
