@@ -1,4 +1,4 @@
-"""Weft pools the memory of ordinary machines.
+"""Weft pools the memory of ordinary machines: far memory and shared arrays over TCP.
 
     import weft
 

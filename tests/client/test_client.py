@@ -116,11 +116,11 @@ def test_operations_describe_themselves() -> None:
     made = Client("http://10.0.0.1:8080", token="secret")
     assert repr(made) == "<Client of the coordinator at http://10.0.0.1:8080>"
     assert {"get_endpoint", "show_endpoint"} <= set(dir(made))
-    assert list(inspect.signature(made.get_placement).parameters) == ["hash", "rf", "at_least", "patience_s"]
+    assert list(inspect.signature(made.get_placement).parameters) == ["hash", "rf", "at_least", "timeout", "patience_s"]
     assert "POST /nodes/{node_id}/endpoint" in pydoc.render_doc(made.register_endpoint)
     with pytest.raises(BadArgument, match=r"no parameter transport_typ; did you mean transport_type\?"):
         made.register_endpoint(0, transport_typ="tcp")
-    with pytest.raises(BadArgument, match=r"takes \(node_id\) by position"):
+    with pytest.raises(BadArgument, match=r"takes \(node_id\) positionally"):
         made.register_endpoint(0, "tcp")
     made.close()
 
@@ -277,7 +277,7 @@ def test_compacted_log_is_reported_with_oldest_position() -> None:
 
 def test_invalid_event_is_error() -> None:
     stream = EventStream()
-    with pytest.raises(Failed, match="not one this version"):
+    with pytest.raises(Failed, match="unknown to this version"):
         list(stream.feed(b"id: 1.0\ndata: {}\n\n"))
 
 

@@ -33,10 +33,10 @@ def test_memory_is_read_as_qemu_does(arguments: tuple[str, ...], size_mib: int) 
 @pytest.mark.parametrize(
     ("arguments", "answer"),
     [
-        (("-m", "1G,slots=2,maxmem=4G"), "write -m 1G"),
+        (("-m", "1G,slots=2,maxmem=4G"), "use -m 1G"),
         (("-m", "much"), "is not a size"),
-        (("-machine", "pc,memory-backend=mine"), "leave it out"),
-        (("-mem-path", "/dev/hugepages"), "leave it out"),
+        (("-machine", "pc,memory-backend=mine"), "remove it"),
+        (("-mem-path", "/dev/hugepages"), "remove it"),
         (("-m", "1G", "-daemonize"), "in the background instead"),
     ],
 )
@@ -52,7 +52,7 @@ def test_part_of_local_memory_is_for_pages_on_their_way() -> None:
 
 
 def test_name_of_running_guest_is_taken() -> None:
-    with ControlSocket("taken-by-a-test"), pytest.raises(BadArgument, match="runs on this machine already"):
+    with ControlSocket("taken-by-a-test"), pytest.raises(BadArgument, match="is already running on this machine"):
         ControlSocket("taken-by-a-test")
     with pytest.raises(Unreachable, match="no guest called 'taken-by-a-test' runs on this machine"):
         ask_guest("taken-by-a-test", GuestRequest(wanted="send"), 1.0)
@@ -60,7 +60,7 @@ def test_name_of_running_guest_is_taken() -> None:
 
 def test_request_is_not_carried_out_after_its_user_has_given_up() -> None:
     with ControlSocket("slow-in-a-test") as control:
-        with pytest.raises(Unreachable, match="did not answer"):
+        with pytest.raises(Unreachable, match="did not respond"):
             ask_guest("slow-in-a-test", GuestRequest(wanted="send"), 0.001)
         with control.receive() as received:
             assert received is None

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from tests.client.fakes import region_body
-from weft.api.regions import FaultsBody, RegionInfo
+from weft.api.regions import FaultsBody, FaultsTaken, RegionInfo
 from weft.client.regions.region_layout import LayoutFollower
 from weft.coordinator_client.coordinator_api import CoordinatorApi
 
@@ -27,7 +27,7 @@ class WaitingSession:
     def ask(self, flow: Any) -> Any:
         self.asked.set()
         self.answered.wait(DEADLINE_S)
-        return SimpleNamespace(layout_generation=1, takes_compressed=True)
+        return FaultsTaken(layout_generation=1, takes_compressed=True)
 
 
 def test_forked_child_follows_layout_while_parent_reports() -> None:

@@ -11,9 +11,25 @@ from weft.api.endpoints import EndpointInfo
 from weft.api.events import EventInfo, encode_event
 from weft.api.nodes import NodeMemoryInfo
 from weft.api.objects import ObjectInfo, ObjectList
-from weft.api.overview import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
+from weft.api.overview import (
+    ClusterOverview,
+    JobOverview,
+    LogLine,
+    NodeOverview,
+    OverviewPart,
+    ReceiptsOverview,
+    RegionOverview,
+)
 from weft.api.receipts import CommitteeInfo
-from weft.api.regions import AttachmentInfo, ExtentInfo, LayoutInfo, RegionInfo, RegionList
+from weft.api.regions import (
+    JOB_COMMAND_LENGTH_MAX,
+    AttachmentInfo,
+    ExtentInfo,
+    JobUse,
+    LayoutInfo,
+    RegionInfo,
+    RegionList,
+)
 from weft.client.cache import Cache
 from weft.client.cluster import Cluster, connect
 from weft.client.regions import attachment, region
@@ -26,6 +42,7 @@ from weft.coordinator_client import client
 from weft.coordinator_client.client import AsyncClient, Client
 
 __all__ = [
+    "JOB_COMMAND_LENGTH_MAX",
     "AsyncClient",
     "Attachment",
     "AttachmentInfo",
@@ -39,6 +56,8 @@ __all__ = [
     "EndpointInfo",
     "EventInfo",
     "ExtentInfo",
+    "JobOverview",
+    "JobUse",
     "LayoutInfo",
     "LogLine",
     "Member",

@@ -19,6 +19,7 @@ import msgspec
 from weft.client.cache_link import REFRESH_S, CacheLink
 from weft.client.session import Session
 from weft.model.cache import CacheCounts
+from weft.model.durations import seconds_of
 from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size
 from weft.runtime.closing import Closeable
@@ -41,15 +42,15 @@ class CacheStats(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cache(Closeable):
-    """One program's use of a cache. Made by `Cluster.cache`; threads and forked workers may share it.
+    """A key-value cache in lent memory, returned by `Cluster.cache`. Threads and forked workers may share it.
 
-    Keys are `str` or `bytes` of at most 512 bytes. Buffers are anything with contiguous memory, such as a `bytearray`
-    or a NumPy array; bytes move directly between them and the network.
+    Keys are `str` or `bytes` of at most 512 bytes. Buffers are any contiguous memory, such as a `bytearray` or a NumPy
+    array, and are sent and received without an intermediate copy.
     """
 
     def __init__(self, session: Session, name: str, size: int | str | None, patience_ms: int) -> None:
         if patience_ms < 1:
-            raise BadArgument(f"patience_ms must be at least 1, not {patience_ms}")
+            raise BadArgument(f"the timeout (or patience_ms) must be at least 1 ms, not {patience_ms} ms")
         self._session, self._patience_ms = session, patience_ms
         self._link = CacheLink(session, name, None if size is None else parse_size(size), patience_ms)
 
@@ -59,28 +60,30 @@ class Cache(Closeable):
         return self._link.name
 
     def exists(self, keys: Keys) -> list[bool]:
-        """Whether each block is there. That counts as a use, but a `get` afterwards may still miss."""
+        """Whether each key is cached. Counts as a use for LRU; a later `get` may still miss."""
         return self._link.call(lambda client: client.exists(keys))
 
     def touch(self, keys: Keys) -> None:
-        """Mark blocks as just used, the first one most recently, without counting hits or misses."""
+        """Mark blocks as recently used (the first most recently), without counting hits or misses."""
         self._link.call(lambda client: client.touch(keys))
 
     def get(self, keys: Keys, buffers: Sequence["Buffer"]) -> list[bool]:
-        """Fill each buffer whose block is there and has its size. The buffer of a miss may be overwritten too."""
+        """Read blocks into buffers of matching size, and return the hits. A miss may overwrite its buffer."""
         return self._link.call(lambda client: client.get(keys, buffers))
 
-    def put(self, keys: Keys, buffers: Sequence["Buffer"], *, lasts_s: float | None = None) -> list[bool]:
-        """Store the blocks that are not there, and keep the bytes of those that are; `write` replaces a value.
+    def put(
+        self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None
+    ) -> list[bool]:
+        """Store the blocks whose keys are absent. Existing blocks keep their content; `write` replaces a value.
 
-        Returns for each whether it is there now, or another writer is bringing it. A block of another size is replaced.
-        They expire after `lasts_s`. Of the blocks of one call, the last is evicted first.
+        Returns for each key whether it is stored or being stored by another writer. A block of a different size is
+        replaced. Blocks expire after `ttl` seconds. Within one call, the last block is evicted first.
         """
-        lasts_ms = _lifetime_ms(lasts_s)
+        lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
         return self._link.call(lambda client: client.put(keys, buffers, lasts_ms))
 
     def drop(self, keys: Keys) -> list[bool]:
-        """Remove blocks, and return whether each was there. A lender that cannot be reached keeps its own."""
+        """Remove blocks, and return whether each existed. An unreachable lender keeps its blocks."""
         attempts: list[list[bool]] = []
         self._link.call(lambda client: attempts.append(client.remove(keys)))
         return [any(results) for results in zip(*attempts, strict=True)]
@@ -93,13 +96,15 @@ class Cache(Closeable):
         block = bytearray(size_bytes)
         return block if self._link.call(lambda client: client.get([key], [block], is_strict=True))[0] else None
 
-    def write(self, key: str | bytes, data: "Buffer", *, lasts_s: float | None = None) -> bool:
-        """Set a key's value, which expires after `lasts_s`. Once this has returned True, no earlier value is read."""
-        lasts_ms = _lifetime_ms(lasts_s)
+    def write(
+        self, key: str | bytes, data: "Buffer", *, ttl: float | None = None, lasts_s: float | None = None
+    ) -> bool:
+        """Set a key's value, which expires after `ttl` seconds. After True, no earlier value is read."""
+        lasts_ms = _lifetime_ms(seconds_of(ttl, lasts_s, None, "ttl"))
         return self._link.call(lambda client: client.replace([key], [data], lasts_ms))[0]
 
     def stats(self) -> CacheStats:
-        """Ask each lender what it holds of this cache."""
+        """Fetch usage, hits and misses from each lender."""
         answers = self._link.call(lambda client: client.counts())
         lenders = {node: CacheCounts(*counts) for node, counts, trouble in answers if trouble is None}
         troubles = {node: trouble for node, _, trouble in answers if trouble is not None}
@@ -117,11 +122,11 @@ class Cache(Closeable):
         self.close()
 
     def close(self) -> None:
-        """Close the connections. From then on everything is a miss; the blocks stay for others."""
+        """Close the connections. Later calls miss; the blocks stay cached for other programs."""
         self._link.close()
 
     def inherit(self) -> None:
-        """Make the cache usable in a forked child, with connections of its own. `os.fork` does this by itself."""
+        """Make the cache usable in a forked child, with connections of its own. `os.fork` calls this automatically."""
         self._link.inherit()
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -133,5 +138,5 @@ class Cache(Closeable):
 
 def _lifetime_ms(lasts_s: float | None) -> int:
     if lasts_s is not None and not 0 < lasts_s < 2**40:
-        raise BadArgument(f"lasts_s must be a positive number of seconds or None, not {lasts_s}")
+        raise BadArgument(f"the TTL (ttl or lasts_s) must be a positive number of seconds or None, not {lasts_s}")
     return 0 if lasts_s is None else math.ceil(lasts_s * 1_000)

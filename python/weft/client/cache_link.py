@@ -60,7 +60,7 @@ class CacheLink:
         try:
             self._learn(_OPEN_S)
         except (Failed, ClusterNotFound) as error:
-            _log.warning("cache %r has only misses until its coordinator responds: %s", name, error)
+            _log.warning("cache %r returns only misses until the coordinator responds: %s", name, error)
         self._connect()
         self._start_refreshing()
         forked_children.remember(self)
@@ -188,7 +188,7 @@ class CacheLink:
         self._warned &= {"", *troubles}
         for node, (code, message) in troubles.items():
             if code not in _TRANSIENT or self._failures[node] >= _FAILURES_LOGGED:
-                self._warn_once(node, f"has only misses at lender {node}: {message}")
+                self._warn_once(node, f"returns only misses for lender {node}: {message}")
 
     def _warn_once(self, node: str, problem: str) -> None:
         """`node` is empty for the coordinator."""

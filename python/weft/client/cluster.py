@@ -30,6 +30,7 @@ from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.coordinator_client.http import SyncHttpxHttp
 from weft.coordinator_client.remembered_url import RememberedUrlHttp
 from weft.coordinator_client.token_source import TokenSource
+from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.grant import http_token
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
@@ -53,16 +54,18 @@ def connect(
     secret: str | bytes | None = None,
     token: str | None = None,
     holder: str | None = None,
-    patience_s: float = PATIENCE_S,
+    timeout: float | None = None,
+    patience_s: float | None = None,
 ) -> "Cluster":
-    """Return the cluster whose coordinator is at `url`. Sends nothing before the first request.
+    """Connect to the cluster whose coordinator is at `url`. No request is sent until the first call.
 
-    The URL defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. The
-    cluster's secret is needed only to attach regions; it defaults to WEFT_SECRET, then the file that the coordinator
-    created for this user. `holder` is the name others see for attachments made here, by default host and process id.
-    `patience_s` is the deadline of a request, long enough for a restart of the coordinator. With certificates in
-    WEFT_TLS_CERT and the related variables, memory is reached over TLS. Raises BadArgument for an empty secret.
+    `url` defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. `secret`
+    is needed to access memory; it defaults to WEFT_SECRET, then the secret file in the data directory. `holder`
+    identifies this process's attachments to others (default: host and PID). `timeout` is the limit in seconds for each
+    request, including retries (default 10, which covers a coordinator restart). With certificates in WEFT_TLS_CERT and
+    the related variables, memory traffic uses them. Raises BadArgument for an empty secret.
     """
+    patience_s = seconds_of(timeout, patience_s, PATIENCE_S, "timeout")
     raise_open_files_limit()
     config.clean_native_settings(os.environ)
     configure_tls(os.environ)
@@ -83,17 +86,14 @@ def connect(
 
 
 class Cluster(Session):
-    """A cluster, reached over HTTP. Threads may share it. As a context manager it closes its connections.
-
-    Made by `connect`; tests create one with their own ports.
-    """
+    """A connection to a cluster, returned by `connect`. Thread-safe, and a context manager."""
 
     _given: tuple[str | None, str | None, float] = (None, None, PATIENCE_S)
     """The holder, token and patience that the program passed to `connect`."""
 
     @cached_property
     def objects(self) -> Objects:
-        """The cluster's objects, with details of each put."""
+        """The object store API, whose `put` returns details of each upload."""
         return Objects(self)
 
     @cached_property
@@ -109,13 +109,13 @@ class Cluster(Session):
         replicas: int = 1,
         temporary: bool = False,
     ) -> "Array":
-        """Return the array of that name. With a shape, it is created and filled with zeros if it does not exist.
+        """Open a shared array, or create it filled with zeros if `shape` is given.
 
-        A new array is of float64 unless `dtype` says otherwise. With `replicas=2` it survives the loss of any one
+        The default `dtype` is float64. With `replicas=2` it survives the loss of any one
         machine. A `temporary` one is deleted with the last handle that this method has returned for it, in any process.
 
         Raises RegionNotFound without a shape, BadArgument (a ValueError) if the array exists with another shape or
-        dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool has no room.
+        dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool is full.
         """
         from weft.client.arrays.array import open_array
 
@@ -145,25 +145,27 @@ class Cluster(Session):
         return open_shared(self, name, local, copy=copy, allow_pickle=allow_pickle)
 
     def join(self, name: str, *, host: str | None = None, port: int = 0) -> Member:
-        """Make this process a node of the cluster, whose endpoint others find by this name.
+        """Register this process as a node, so that peers can find its endpoint by name.
 
         Others reach it at `host` and `port`. The default host is found as for `weft node`, and again when it changes;
-        the default port is any free one. Raises ClusterNotFound before the cluster is founded (`weft node` does that),
+        the default port is any free one. Raises ClusterNotFound before the cluster is created (`weft node` does that),
         and IncarnationRetired while another process runs under the name.
         """
         return join(self, name, host=host, port=port)
 
-    def cache(self, name: str, size: int | str | None = None, *, patience_ms: int = PATIENCE_MS) -> Cache:
-        """Return the cache of that name, which is created if there is none.
+    def cache(
+        self, name: str, size: int | str | None = None, *, timeout: float | None = None, patience_ms: int | None = None
+    ) -> Cache:
+        """Open a cache, creating it if needed.
 
-        `size` is the most that it may hold from now on. Without one, an existing cache keeps its size, and a new one
-        may use all lent memory that regions leave. A lender that takes more than `patience_ms` to begin an answer has
-        misses.
+        `size` sets its capacity. Without it, an existing cache keeps its capacity, and a new one may use all lent
+        memory that regions do not. If a lender takes more than `timeout` seconds (default 0.1) to start responding, the
+        lookup is a miss.
         """
-        return Cache(self, name, size, patience_ms)
+        return Cache(self, name, size, milliseconds_of(timeout, patience_ms, PATIENCE_MS, "timeout"))
 
     def caches(self) -> list[CacheSummary]:
-        """The caches, with the counts of their lenders' last heartbeats."""
+        """List the caches, with statistics as of each lender's last heartbeat."""
         return self.ask(self.coordinator.caches()).caches
 
     def region(
@@ -176,14 +178,14 @@ class Cluster(Session):
         temporary: bool = False,
         elsewhere: bool = False,
     ) -> Region:
-        """Return the region of that name.
+        """Open a region, or create it if `size` is given.
 
-        With a size, it is created if it does not exist, over at most `lenders` machines; an existing region of
-        another size raises BadArgument. Without a size, a missing region raises RegionNotFound. With `replicas=2`,
-        each part is on two machines, and the region survives the end of one; an existing region with another number
-        raises BadArgument. A `temporary` region is deleted when its last attachment ends, also when that program was
-        killed. With `elsewhere`, this machine itself lends only what does not fit on others: for memory that is to
-        become free here.
+        A new region is striped over at most `lenders` machines. With `replicas=2` it survives the failure of any one. A
+        `temporary` region is deleted when its last attachment closes, even if that program was killed. With
+        `elsewhere`, the local machine stores only what does not fit on others.
+
+        Raises RegionNotFound without a size, and BadArgument if the region exists with a different size or number of
+        replicas.
         """
         size_bytes = None if size is None else parse_size(size)
 
@@ -202,11 +204,11 @@ class Cluster(Session):
         return Region(self, with_room(self, find_or_plan))
 
     def regions(self) -> list[Region]:
-        """Every region."""
+        """List the regions."""
         return [Region(self, info) for info in self.ask(self.coordinator.regions()).regions]
 
     def capacity(self) -> RegionList:
-        """Every region as the coordinator describes it, with the total lent and free memory."""
+        """The cluster's lent and free memory, and a description of each region."""
         return self.ask(self.coordinator.regions())
 
     def put(
@@ -233,7 +235,7 @@ class Cluster(Session):
     def get(self, object_hash: str, into: "str | os.PathLike[str] | IO[bytes] | Buffer") -> int: ...
 
     def get(self, object_hash: str, into: "str | os.PathLike[str] | IO[bytes] | Buffer | None" = None) -> bytes | int:
-        """Fetch an object, by its name, its hash or a beginning of the hash, and verify it.
+        """Fetch an object, by its name, its hash or a hash prefix, and verify it.
 
         Returns its bytes, or writes them to a path, an open file or memory and returns their number. Raises
         ObjectNotFound when it was never put, and ObjectUnavailable when no copy can be read.
@@ -245,23 +247,23 @@ class Cluster(Session):
         return self.objects.open(name)
 
     def names(self, under: str = "") -> "Iterator[NameInfo]":
-        """The names of objects in a folder and below it, in order."""
+        """List the object names under a prefix, recursively and sorted."""
         return self.objects.names(under)
 
     def describe(self) -> ClusterInfo:
-        """The cluster and its members. Raises ClusterNotFound before the first node has founded it."""
+        """The cluster and its members. Raises ClusterNotFound before the first node has created it."""
         return self.ask(self.coordinator.cluster())
 
     def endpoints(self) -> EndpointList:
         """The endpoint record of every node."""
         return self.ask(self.coordinator.endpoints())
 
-    def health(self, patience_s: float | None = None) -> HealthBody:
+    def health(self, patience_s: float | None = None, *, timeout: float | None = None) -> HealthBody:
         """The coordinator's health."""
-        return self.ask(self.coordinator.health(patience_s))
+        return self.ask(self.coordinator.health(seconds_of(timeout, patience_s, None, "timeout")))
 
     def close(self) -> None:
-        """End open attachments as at the end of the program, and close the connections."""
+        """Flush and release open attachments, and close the connections."""
         vars(self).pop("_array_link", None)
         super().close()
 

@@ -46,7 +46,7 @@ _BEAT_S = 1.0
 
 
 class PagerHandle:
-    """A running pager. `stop` ends it, and so does leaving its `with` block."""
+    """A running pager. Stop it with `stop` or a `with` block."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class PagerHandle:
         return self._pager.get_owner(page)
 
     def set_owner(self, page: int, owner: PageOwner) -> None:
-        """Set the owner of a page that was not touched here yet."""
+        """Set the owner of a page that this process has not accessed yet."""
         self._pager.set_owner(page, owner)
 
     def claim_page(self, page: int) -> bool:
@@ -166,7 +166,7 @@ class PagerHandle:
     def _check_rdma(self) -> None:
         """Stop using a device that has failed, and now and then look for a new one."""
         if (trouble := self._lender.rdma_trouble) is not None:
-            _log.warning("node %d goes on over TCP: %s", self.node_id, trouble)
+            _log.warning("node %d falls back to TCP: %s", self.node_id, trouble)
             self._lender.drop_rdma()
             self._rdma, self._is_registered = None, False
         elif self._rdma is None and time.monotonic() - self._searched_s >= RDMA_CHECK_MS / 1_000:
@@ -241,7 +241,7 @@ class _Memory:
             address = ctypes.addressof(ctypes.c_char.from_buffer(self._view))
         except (TypeError, ValueError) as error:
             raise BadArgument(
-                f"base must be an address, or writable memory in one piece such as an mmap: {error}"
+                f"base must be an address, or contiguous writable memory such as an mmap: {error}"
             ) from error
         if not 0 < size_bytes <= len(self._view):
             raise BadArgument(f"size_bytes is {size_bytes}, and the memory has {len(self._view)} bytes")

@@ -6,7 +6,7 @@
     for event in client.events(since=17): ...
 
 The arguments of a method are the fields of the route's path, query and body; it returns the reply. Refusals are raised
-as the exception class of their code. Temporary failures are retried until `patience_s` has passed, under the same
+as the exception class of their code. Temporary failures are retried for `timeout` seconds, under the same
 request id if the first attempt may have arrived.
 """
 
@@ -27,6 +27,7 @@ from weft.coordinator_client.operations import AsyncOperations, Operations
 from weft.coordinator_client.retry import perform
 from weft.coordinator_client.system_clock import AsyncSystemClock, SyncSystemClock, system_chance
 from weft.coordinator_client.token_source import TokenSource
+from weft.model.durations import seconds_of
 from weft.model.errors import WeftError
 from weft.runtime.closing import Closeable
 
@@ -42,13 +43,14 @@ class Client(Operations, Closeable):
         url: str | None = None,
         *,
         token: str | None = None,
+        timeout: float | None = None,
         patience_s: float | None = None,
         http: StreamingHttp | None = None,
         clock: SyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
+        self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
         self._url = url if http else _base_url(url)
         self._http = http or SyncHttpxHttp(_base_url(url))
         self._clock = clock or SyncSystemClock()
@@ -57,17 +59,25 @@ class Client(Operations, Closeable):
     def __repr__(self) -> str:
         return _describe(self, self._url)
 
-    def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
+    def call(
+        self,
+        operation: str,
+        /,
+        *,
+        body: Any = None,
+        timeout: float | None = None,
+        patience_s: float | None = None,
+        **values: Any,
+    ) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
-        flow = _call_flow(
-            operation, values, body, self._token.current(), self._patience_s if patience_s is None else patience_s
-        )
+        patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
+        flow = _call_flow(operation, values, body, self._token.current(), patience_s)
         return run(flow, self._http, self._clock, self._chance)
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
         """Yield every event after a position in the log; with `follow`, also new events for as long as it is iterated.
 
-        Reconnects when a connection ends. Raises errors that last longer than the patience, and PositionCompacted when
+        Reconnects when a connection ends. Raises errors that last longer than the timeout, and PositionCompacted when
         the log no longer reaches back that far.
         """
         stream = EventStream(since, follow=follow, token=self._token.current())
@@ -100,13 +110,14 @@ class AsyncClient(AsyncOperations):
         url: str | None = None,
         *,
         token: str | None = None,
+        timeout: float | None = None,
         patience_s: float | None = None,
         http: AsyncStreamingHttp | None = None,
         clock: AsyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._token = TokenSource(token)
-        self._patience_s = coordinator_api.PATIENCE_S if patience_s is None else patience_s
+        self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
         self._url = url if http else _base_url(url)
         self._http = http or AsyncHttpxHttp(_base_url(url))
         self._clock = clock or AsyncSystemClock()
@@ -115,11 +126,19 @@ class AsyncClient(AsyncOperations):
     def __repr__(self) -> str:
         return _describe(self, self._url)
 
-    async def call(self, operation: str, /, *, body: Any = None, patience_s: float | None = None, **values: Any) -> Any:
+    async def call(
+        self,
+        operation: str,
+        /,
+        *,
+        body: Any = None,
+        timeout: float | None = None,  # noqa: ASYNC109 - it bounds the retries, as in `Client`.
+        patience_s: float | None = None,
+        **values: Any,
+    ) -> Any:
         """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
-        flow = _call_flow(
-            operation, values, body, self._token.current(), self._patience_s if patience_s is None else patience_s
-        )
+        patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
+        flow = _call_flow(operation, values, body, self._token.current(), patience_s)
         return await run_async(flow, self._http, self._clock, self._chance)
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:

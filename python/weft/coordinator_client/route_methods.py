@@ -53,7 +53,9 @@ def signature_of(route: Route) -> inspect.Signature:
         parameters.append(kind(field.name, kind.KEYWORD_ONLY, default=default, annotation=field.type))
     if route.method == "GET":
         parameters.append(kind("at_least", kind.KEYWORD_ONLY, default=None, annotation=int | None))
-    parameters.append(kind("patience_s", kind.KEYWORD_ONLY, default=None, annotation=float | None))
+    parameters += [
+        kind(name, kind.KEYWORD_ONLY, default=None, annotation=float | None) for name in ("timeout", "patience_s")
+    ]
     return inspect.Signature(parameters, return_annotation=route.reply)
 
 
@@ -69,7 +71,9 @@ class _Operation:
         def method(self: Any, *path: str | int, **values: Any) -> Any:
             by_position = dict(zip(in_path, path, strict=False))
             if len(path) > len(in_path) or by_position.keys() & values.keys():
-                raise BadArgument(f"{name} takes ({', '.join(in_path)}) by position, and all else by name, once")
+                raise BadArgument(
+                    f"{name} takes ({', '.join(in_path)}) positionally and all other arguments by keyword, each once"
+                )
             return self.call(route.operation, **by_position, **values)
 
         method.__name__, method.__qualname__ = name, f"{self._kind.__name__}.{name}"

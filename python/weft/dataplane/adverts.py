@@ -6,6 +6,7 @@ from typing import Any, Final, Self
 
 from weft import _native
 from weft._native import Advert
+from weft.model.durations import milliseconds_of
 from weft.model.errors import BadArgument
 from weft.model.sizes import format_size
 
@@ -26,18 +27,29 @@ class Registration:
         return f"<Registration {self.number}, {'released' if self._released else format_size(self.size_bytes)}>"
 
     def advertise(
-        self, offset: int = 0, size_bytes: int | None = None, *, writable: bool = True, lasts_ms: int = ADVERT_MS
+        self,
+        offset: int = 0,
+        size_bytes: int | None = None,
+        *,
+        writable: bool = True,
+        ttl: float | None = None,
+        lasts_ms: int | None = None,
     ) -> Advert:
-        """Create the right to access a part of the memory, by default all of it. Raises `OutOfRange`."""
+        """Grant access to a range of the memory, by default all of it, for `ttl` seconds (one hour by default).
+
+        Raises `OutOfRange`.
+        """
         # An offset beyond the end leaves no rest. A size of 1 makes the engine report the range and the size of the
         # memory.
         offset = whole("offset", offset)
         size = max(self.size_bytes - offset, 1) if size_bytes is None else whole("size_bytes", size_bytes)
         if offset < 0 or size <= 0:
             raise BadArgument(
-                f"{size} bytes at {offset} are not a valid part; offset must be at least 0, and size_bytes at least 1"
+                f"{size} bytes at {offset} are not a valid range; offset must be at least 0, and size_bytes at least 1"
             )
-        return self._endpoint.advertise(self.number, offset, size, writable, lasts_ms)
+        return self._endpoint.advertise(
+            self.number, offset, size, writable, milliseconds_of(ttl, lasts_ms, ADVERT_MS, "ttl")
+        )
 
     def withdraw(self, advert: Advert) -> None:
         """Revoke an advert. When this returns, no peer uses it any more."""
@@ -65,4 +77,4 @@ def whole(field: str, value: Any) -> int:
     try:
         return operator.index(value)
     except TypeError:
-        raise BadArgument(f"{field} must be a whole number of bytes, not {value!r}") from None
+        raise BadArgument(f"{field} must be an integer byte count, not {value!r}") from None

@@ -4,7 +4,7 @@
         advert = memory.advertise()
 
 docs/transfers.md describes the guarantees. Methods that end in `_now` block and are the fastest; the others return a
-`Transfer` at once. Times are milliseconds; a timeout of None is the default deadline of a transfer.
+`Transfer` at once. A `timeout` is in seconds; None is the default deadline of a transfer.
 """
 
 import hashlib
@@ -28,6 +28,7 @@ from weft.dataplane.peer import Item, Peer, proximity_of
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transport_selection import Proximity
 from weft.model.constants import CONNECT_MS_MAX
+from weft.model.durations import milliseconds_of, required_timeout_in_ms, timeout_in_ms
 from weft.model.errors import BadArgument, BadFrame, WeftError
 from weft.runtime.closing import Closeable
 
@@ -99,7 +100,7 @@ class EndpointStatus(Struct, frozen=True, kw_only=True):
 
 
 class Endpoint(Closeable):
-    """One process's side of transfers. Made by `Endpoint.listen`; as a context manager it closes itself."""
+    """A process's endpoint for transfers. Created by `weft.Endpoint()` or `Endpoint.listen`; a context manager."""
 
     def __init__(
         self, native: _native.Endpoint, *, name: str, incarnation: int, cluster_id: bytes, gpu: int | None = None
@@ -127,7 +128,8 @@ class Endpoint(Closeable):
         port: int = 0,
         cluster_id: bytes | None = None,
         congestion: str | None = None,
-        connect_timeout_ms: int = CONNECT_MS_MAX,
+        connect_timeout: float | None = None,
+        connect_timeout_ms: int | None = None,
         transport: str | None = None,
         gpu: int | None = None,
     ) -> Self:
@@ -153,7 +155,7 @@ class Endpoint(Closeable):
             incarnation=incarnation,
             congestion=congestion,
             spin_us=TRANSFER_SPIN_US_MAX,
-            connect_timeout_ms=connect_timeout_ms,
+            connect_timeout_ms=milliseconds_of(connect_timeout, connect_timeout_ms, CONNECT_MS_MAX, "connect_timeout"),
             transport=_checked(transport),
         )
         return cls(native, name=name, incarnation=incarnation, cluster_id=cluster, gpu=gpu)
@@ -212,7 +214,7 @@ class Endpoint(Closeable):
         return memoryview(self._native.allocate(size_bytes))  # type: ignore[arg-type]  # It is a buffer.
 
     def register(self, thing: Any) -> Registration:
-        """Register a buffer, an array or a tensor, so that it can be advertised. It stays in place until it is
+        """Register a buffer, an array or a tensor, so that it can be advertised. It is pinned until
         released.
         """
         number, size_bytes = self._native.register(thing)
@@ -222,24 +224,34 @@ class Endpoint(Closeable):
         """Register memory by its address; the caller keeps it in place."""
         return Registration(self._native, self._native.register_address(base, size_bytes), size_bytes)
 
-    def connect(self, where: bytes | tuple[str, int], *, timeout_ms: int | None = None, plainly: bool = False) -> Peer:
+    def connect(
+        self,
+        where: bytes | tuple[str, int],
+        *,
+        timeout: float | None = None,
+        timeout_ms: int | None = None,
+        plainly: bool = False,
+    ) -> Peer:
         """Connect to another endpoint, by its metadata or its address.
 
         Uses the best transport that works. With `plainly` it uses TCP until `Peer.switch_transport` is called.
         """
         host, port, gpu = _address(where)
+        timeout_ms = timeout_in_ms(timeout, timeout_ms)
         native = self._native.connect(host, port, timeout_ms, plain=plainly)
         if gpu:
             self._compare_gpus(native, gpu, timeout_ms)
         return Peer(native) if plainly else self._log_transport(native)
 
-    def accept(self, timeout_ms: int, *, plainly: bool = False) -> Peer | None:
-        """The next endpoint that connected; None after the timeout. `plainly` works as in `connect`.
+    def accept(
+        self, timeout_ms: int | None = None, *, timeout: float | None = None, plainly: bool = False
+    ) -> Peer | None:
+        """Wait for a peer; returns None after `timeout` seconds. `plainly` works as in `connect`.
 
         Raises `Unreachable` for one that is already gone, or whose address cannot be reached from here. The next call
         returns the next one.
         """
-        native = self._native.accept(timeout_ms, plain=plainly)
+        native = self._native.accept(required_timeout_in_ms(timeout, timeout_ms), plain=plainly)
         if native is None:
             return None
         return Peer(native) if plainly else self._log_transport(native)
@@ -255,9 +267,7 @@ class Endpoint(Closeable):
         return RdmaRecord(queue_pair=queue_pair, lid=lid, gid=gid, packet_sequence=packet_sequence)
 
     def drop_rdma(self) -> bool:
-        """Stop using the device: queue pairs end, and transfers continue over TCP. Returns whether there was a
-        device.
-        """
+        """Stop using RDMA; transfers continue over TCP. Returns whether there was a device."""
         return self._native.drop_rdma()
 
     @property
@@ -265,25 +275,31 @@ class Endpoint(Closeable):
         """Why the device no longer works; None while it works, or without a device."""
         return self._native.rdma_trouble()
 
-    def measure(self, host: str, port: int, timeout_ms: int = CONNECT_MS_MAX) -> tuple[float, str]:
+    def measure(
+        self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
+    ) -> tuple[float, str]:
         """The best of several round trips over a separate connection, in microseconds, and its distance tier."""
-        rtt_us, tier, _ = self.survey(host, port, timeout_ms)
+        rtt_us, tier, _ = self.survey(host, port, timeout_ms, timeout=timeout)
         return rtt_us, tier
 
-    def survey(self, host: str, port: int, timeout_ms: int = CONNECT_MS_MAX) -> tuple[float, str, Proximity]:
-        """Like `measure`, and also what the two processes learned about each other when they connected."""
-        rtt_us, tier, facts = self._native.measure(host, port, timeout_ms)
+    def survey(
+        self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
+    ) -> tuple[float, str, Proximity]:
+        """Like `measure`, and also whether the peer shares this machine and user."""
+        rtt_us, tier, facts = self._native.measure(
+            host, port, milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout")
+        )
         return rtt_us, tier, proximity_of(facts)
 
-    def notifications(self, timeout_ms: int = 0) -> list[Notification]:
-        """All notifications that have arrived, oldest first. Waits at most `timeout_ms` for one."""
+    def notifications(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> list[Notification]:
+        """All notifications that have arrived, oldest first. Waits up to `timeout` seconds (default 0)."""
         return [
             Notification(sender=sender, name=name, content=content)
-            for sender, name, content in self._native.notifications(timeout_ms)
+            for sender, name, content in self._native.notifications(milliseconds_of(timeout, timeout_ms, 0, "timeout"))
         ]
 
     def status(self) -> EndpointStatus:
-        """Counts of the endpoint, and the transport of each peer."""
+        """Endpoint statistics, and the transport of each peer."""
         report: dict[str, Any] = self._native.status()
         peers = tuple(
             PeerStatus(
@@ -300,7 +316,7 @@ class Endpoint(Closeable):
         return EndpointStatus(peers=peers, **report)
 
     def counters(self) -> dict[str, int]:
-        """What its server counted: connections, bytes, refusals by code."""
+        """Server counters: connections, bytes, and rejected requests by code."""
         return self._native.counters()
 
     def close(self) -> None:
@@ -335,10 +351,10 @@ def _address(where: bytes | tuple[str, int]) -> tuple[str, int, str]:
     match where:
         case (str() as host, int() as port):
             return host, port, ""
-    raise BadArgument(f"an endpoint is given by its metadata or by (host, port), not by {where!r}")
+    raise BadArgument(f"an endpoint must be given as metadata or (host, port), not {where!r}")
 
 
 def _checked(transport: str | None) -> str | None:
     if transport not in (None, *TRANSPORTS):
-        raise BadArgument(f"transport is one of {', '.join(TRANSPORTS)}, not {transport!r}")
+        raise BadArgument(f"transport must be one of {', '.join(TRANSPORTS)}, not {transport!r}")
     return transport

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from weft._native import BounceConnection, UnpackBlock
 from weft.model.constants import transfer_ms_max
+from weft.model.durations import milliseconds_of
 from weft.model.errors import BadArgument, NotSupported, TimedOut
 from weft.runtime.closing import Closeable
 
@@ -71,9 +72,9 @@ class Gathering:
         """Fragments that the kernel found outside its memory, known once it is done. Checked blocks have none."""
         return int.from_bytes(self._counter, "little")
 
-    def wait(self, timeout_ms: int | None = None) -> None:
+    def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> None:
         """Wait until it is done. Raises `TimedOut`, and `BadArgument` if fragments were refused."""
-        timeout_ms = transfer_ms_max(0) if timeout_ms is None else timeout_ms
+        timeout_ms = milliseconds_of(timeout, timeout_ms, transfer_ms_max(0), "timeout")
         deadline = time.monotonic() + timeout_ms / 1000
         while not self.done:
             if time.monotonic() > deadline:
@@ -184,12 +185,14 @@ class GpuReader(Closeable):
         self._abandoned: list[Gathering] = []
         self._open = True
 
-    def read(self, handle: int, offset: int, target: object, timeout_ms: int | None = None) -> int:
+    def read(
+        self, handle: int, offset: int, target: object, timeout_ms: int | None = None, *, timeout: float | None = None
+    ) -> int:
         """Fill `target` (`__cuda_array_interface__`, or address and size). Returns its size in bytes."""
         address, size = device_memory(target)
         # Without this, an earlier kernel that still writes to the tensor could overwrite the gathered bytes.
         self._unpack.follow(stream_of(target))
-        timeout_ms = transfer_ms_max(size) if timeout_ms is None else timeout_ms
+        timeout_ms = milliseconds_of(timeout, timeout_ms, transfer_ms_max(size), "timeout")
         deadline = time.monotonic() + timeout_ms / 1000
 
         def rest_ms() -> int:

@@ -11,6 +11,7 @@ from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.transfer import Transfer
 from weft.dataplane.transport_selection import Proximity
 from weft.model.constants import CONNECT_MS_MAX
+from weft.model.durations import milliseconds_of, timeout_in_ms
 from weft.runtime.closing import Closeable
 
 Item = tuple[Advert, int, Any]
@@ -28,11 +29,12 @@ class Peer(Closeable):
         self.write_now: Final = native.write_now
         """Writes `data` at `offset` of the advertised memory. The owner has the bytes when this returns."""
         self.readv_now: Final = native.readv_now
-        """Many reads in one. Parts of one advert travel together. After a failure, the buffers hold the bytes that had
-        arrived.
+        """Vectored read of `(advert, offset, buffer)` items. Items of one advert share a request.
+
+        After a failure, the buffers hold the bytes that had arrived.
         """
         self.writev_now: Final = native.writev_now
-        """Many writes in one. Nothing is written unless the owner accepts the adverts of all parts."""
+        """Vectored write. Nothing is written unless the owner accepts the adverts of all parts."""
 
     def __repr__(self) -> str:
         return f"<Peer {self.name!r}, {'closed' if self.is_closed else f'by {self.transport}'}>"
@@ -44,7 +46,7 @@ class Peer(Closeable):
 
     @property
     def incarnation(self) -> int:
-        """The number that identifies this run of the peer's process."""
+        """The ID of this run of the peer's process."""
         return self._native.incarnation
 
     @property
@@ -54,17 +56,17 @@ class Peer(Closeable):
 
     @property
     def transport(self) -> str:
-        """The transport of its newest data lane."""
+        """The transport of its newest data connection."""
         return self._native.transport
 
     @property
     def wanted(self) -> str:
-        """The transport that should be used; TCP replaces it wherever it does not work."""
+        """The preferred transport; TCP is the fallback."""
         return self._native.wanted
 
     @property
     def trouble(self) -> str | None:
-        """Why the last lane of a faster transport failed; None while it works."""
+        """Why the preferred transport last failed; None while it works."""
         return self._native.trouble
 
     @property
@@ -74,7 +76,7 @@ class Peer(Closeable):
 
     @property
     def meeting(self) -> Proximity:
-        """What the two processes learned about each other when they connected."""
+        """Whether the peer is on the same machine and runs as the same user, from the handshake."""
         return proximity_of(self._native.facts())
 
     @property
@@ -83,7 +85,12 @@ class Peer(Closeable):
         return self._native.is_closed
 
     def switch_transport(
-        self, transport: str, *, expected: RdmaRecord | None = None, timeout_ms: int = CONNECT_MS_MAX
+        self,
+        transport: str,
+        *,
+        expected: RdmaRecord | None = None,
+        timeout: float | None = None,
+        timeout_ms: int | None = None,
     ) -> None:
         """Switch new transfers to this transport. Running ones finish on the old transport, and none fails.
 
@@ -91,50 +98,58 @@ class Peer(Closeable):
         answer.
         """
         record = None if expected is None else astuple(expected)
-        self._native.take_way(transport, timeout_ms, expected=record)
+        self._native.take_way(
+            transport, milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout"), expected=record
+        )
 
-    def retry_transport(self, timeout_ms: int = CONNECT_MS_MAX) -> bool:
-        """Retry a wanted transport that did not work. Returns whether it is used now."""
-        return self._native.retry_way(timeout_ms)
+    def retry_transport(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> bool:
+        """Retry the preferred transport after a failure. Returns whether it is used now."""
+        return self._native.retry_way(milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout"))
 
     # Programs written for commit 6c64263 may call these by their earlier names.
     take_way = switch_transport
     retry_way = retry_transport
 
-    def read(self, advert: Advert, into: Any, *, offset: int = 0, timeout_ms: int | None = None) -> Transfer:
-        """Like `read_now`, in the background."""
-        return Transfer(self._native.post(advert, into, offset, timeout_ms, writes=False))
+    def read(
+        self, advert: Advert, into: Any, *, offset: int = 0, timeout: float | None = None, timeout_ms: int | None = None
+    ) -> Transfer:
+        """Asynchronous `read_now`."""
+        return Transfer(self._native.post(advert, into, offset, timeout_in_ms(timeout, timeout_ms), writes=False))
 
-    def write(self, advert: Advert, data: Any, *, offset: int = 0, timeout_ms: int | None = None) -> Transfer:
-        """Like `write_now`, in the background. `data` must not change until the transfer has ended."""
-        return Transfer(self._native.post(advert, data, offset, timeout_ms, writes=True))
+    def write(
+        self, advert: Advert, data: Any, *, offset: int = 0, timeout: float | None = None, timeout_ms: int | None = None
+    ) -> Transfer:
+        """Asynchronous `write_now`. `data` must not change until the transfer completes."""
+        return Transfer(self._native.post(advert, data, offset, timeout_in_ms(timeout, timeout_ms), writes=True))
 
-    def readv(self, items: Iterable[Item], *, timeout_ms: int | None = None) -> Transfer:
-        """Like `readv_now`, in the background."""
-        return Transfer(self._native.post_vector(items, timeout_ms, writes=False))
+    def readv(self, items: Iterable[Item], *, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+        """Asynchronous `readv_now`."""
+        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=False))
 
-    def writev(self, items: Iterable[Item], *, timeout_ms: int | None = None) -> Transfer:
-        """Like `writev_now`, in the background."""
-        return Transfer(self._native.post_vector(items, timeout_ms, writes=True))
+    def writev(self, items: Iterable[Item], *, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
+        """Asynchronous `writev_now`."""
+        return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=True))
 
-    def send(self, data: Any, *, tag: int = 0, timeout_ms: int | None = None) -> Transfer:
+    def send(self, data: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
         """Send to the peer's next receive with this `tag`; done once the peer has the bytes."""
-        return Transfer(self._native.send(tag, data, timeout_ms))
+        return Transfer(self._native.send(tag, data, timeout_in_ms(timeout, timeout_ms)))
 
-    def recv(self, into: Any, *, tag: int = 0, timeout_ms: int | None = None) -> Transfer:
+    def recv(self, into: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
         """Receive the peer's next send with this `tag`; the result is the number of bytes."""
-        return Transfer(self._native.receive(tag, into, timeout_ms))
+        return Transfer(self._native.receive(tag, into, timeout_in_ms(timeout, timeout_ms)))
 
-    def ask(self, topic: int, question: Any, *, timeout_ms: int | None = None) -> bytes:
-        """Send a message and wait for the answer. It is sent once and never repeated.
+    def ask(self, topic: int, question: Any, *, timeout: float | None = None, timeout_ms: int | None = None) -> bytes:
+        """Send a request and wait for the response. It is never retried.
 
         Raises the peer's refusal, and connection errors.
         """
-        return self._native.ask(topic, question, timeout_ms)
+        return self._native.ask(topic, question, timeout_in_ms(timeout, timeout_ms))
 
-    def notify(self, name: bytes, content: Any = b"", *, timeout_ms: int | None = None) -> Transfer:
+    def notify(
+        self, name: bytes, content: Any = b"", *, timeout: float | None = None, timeout_ms: int | None = None
+    ) -> Transfer:
         """Send a notification. It is done once the peer has it, and arrives after every write that was done before."""
-        return Transfer(self._native.notify(name, content, timeout_ms))
+        return Transfer(self._native.notify(name, content, timeout_in_ms(timeout, timeout_ms)))
 
     def close(self) -> None:
         """Close the connection; its running transfers fail with `Closed`."""

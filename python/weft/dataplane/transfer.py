@@ -10,6 +10,7 @@ from collections.abc import Generator
 from typing import Final, Literal, cast
 
 from weft import _native
+from weft.model.durations import timeout_in_ms
 
 State = Literal["queued", "in_flight", "done", "failed", "cancelled"]
 
@@ -55,7 +56,7 @@ def _notifier_of(loop: asyncio.AbstractEventLoop) -> _LoopNotifier:
 
 
 class Transfer:
-    """One movement of bytes. Its buffers stay in place until it has ended."""
+    """An asynchronous transfer. Its buffers are pinned until it completes."""
 
     __slots__ = ("_native",)
 
@@ -68,22 +69,22 @@ class Transfer:
         return cast("State", self._native.poll()[0])
 
     def poll(self) -> bool:
-        """Whether it has ended; `result` then says how."""
+        """Whether it has completed; `result` then gives the outcome."""
         return self._native.poll()[0] in _TERMINAL
 
-    def wait(self, timeout_ms: int | None = None) -> int:
-        """Wait for the end and return the number of bytes moved.
+    def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> int:
+        """Wait for completion and return the number of bytes moved.
 
-        Raises the transfer's error, `Cancelled`, or `Busy` when it has not ended after `timeout_ms`.
+        Raises the transfer's error, `Cancelled`, or `Busy` when it is still running after `timeout` seconds.
         """
-        return self._native.wait(timeout_ms)
+        return self._native.wait(timeout_in_ms(timeout, timeout_ms))
 
     def result(self) -> int:
         """The number of bytes moved. Raises the transfer's error, `Cancelled`, or `Busy` while it is running."""
         return self._native.result()
 
     def cancel(self) -> None:
-        """Cancel it. It ends as cancelled once its buffers are free, unless it ends otherwise first."""
+        """Request cancellation. It takes effect once the buffers are free, unless the transfer completes first."""
         self._native.cancel()
 
     def __await__(self) -> Generator[object, None, int]:

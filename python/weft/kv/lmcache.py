@@ -15,7 +15,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
-from weft.client.cache import PATIENCE_MS
 from weft.client.cluster import connect
 from weft.kv.prompts import RecentPrompts
 
@@ -26,7 +25,7 @@ Completion = tuple[int, bool, str, list[bool] | None]
 class Blocks:
     """The arguments are LMCache's `adapter_params`.
 
-    `name` is put in front of every key. LMCache's keys do not say how an engine stores its numbers, so engines with
+    `name` is a prefix for every key. LMCache's keys do not encode the KV format, so engines with
     different data types or attention layouts need different names, or different caches.
     """
 
@@ -38,10 +37,11 @@ class Blocks:
         size: int | str | None = None,
         coordinator: str | None = None,
         workers: int = 4,
-        patience_ms: int = PATIENCE_MS,
+        timeout: float | None = None,
+        patience_ms: int | None = None,
     ) -> None:
         self._cluster = connect(coordinator)
-        self._cache = self._cluster.cache(cache, size, patience_ms=patience_ms)
+        self._cache = self._cluster.cache(cache, size, timeout=timeout, patience_ms=patience_ms)
         self._prefix = f"{name}/" if name else ""
         self._prompts = RecentPrompts()
         # A look-up delays a request, so it does not wait behind bytes that are moved.

@@ -4,7 +4,7 @@
       '{"backend_name": "weft", "module_path": "weft.kv.sglang", "class_name": "HiCache", "interface_v1": 1,
         "cache": "chat"}'
 
-The configuration also takes `name`, `size`, `coordinator` and `patience_ms`, as `weft.kv.Blocks` does.
+The configuration also takes `name`, `size`, `coordinator` and `timeout`, as `weft.kv.Blocks` does.
 """
 
 import ctypes
@@ -13,7 +13,6 @@ from typing import Any, NoReturn
 
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorage
 
-from weft.client.cache import PATIENCE_MS
 from weft.client.cluster import connect
 from weft.model.errors import BadArgument, NotSupported
 
@@ -29,8 +28,9 @@ class HiCache(HiCacheStorage):  # type: ignore[misc]
         if getattr(config, "unified_suffixes", None) is not None or getattr(config, "unified_pool_plans", None):
             raise NotSupported("Weft's store keys pages by rank; start SGLang without its unified key scheme")
         self._cluster = connect(extra.get("coordinator"))
-        patience_ms = extra.get("patience_ms", PATIENCE_MS)
-        self._cache = self._cluster.cache(extra["cache"], extra.get("size"), patience_ms=patience_ms)
+        self._cache = self._cluster.cache(
+            extra["cache"], extra.get("size"), timeout=extra.get("timeout"), patience_ms=extra.get("patience_ms")
+        )
         self._model = f"{extra.get('name', '')}/{config.model_name}/{_shard(config)}"
         self._prefix = self._model
         self._part_count = 1

@@ -7,6 +7,9 @@ use weft_sys::clock;
 
 use crate::errors;
 
+/// Thousands of years, and still far from overflowing an `Instant`.
+const SECONDS_MAX: f64 = 1e12;
+
 /// The argument `timeout_ms`.
 #[derive(Clone, Copy)]
 pub struct Timeout(pub Duration);
@@ -15,6 +18,19 @@ impl Timeout {
     /// When it ends, if it begins now.
     pub fn end(self) -> Instant {
         clock::now() + self.0
+    }
+
+    /// The arguments `timeout`, in seconds, and `timeout_ms`, of which at most one may be given.
+    pub fn either(seconds: Option<&Bound<'_, PyAny>>, older: Option<Self>) -> PyResult<Option<Self>> {
+        let Some(seconds) = seconds else { return Ok(older) };
+        if older.is_some() {
+            return Err(errors::argument("timeout was also given under its older name; pass only timeout="));
+        }
+        let number = seconds.extract::<f64>().ok().filter(|number| (0.0..SECONDS_MAX).contains(number));
+        let number = number.ok_or_else(|| {
+            errors::argument(&format!("timeout must be a finite, non-negative number of seconds, not {seconds:?}"))
+        })?;
+        Ok(Some(Self(Duration::from_secs_f64(number))))
     }
 }
 

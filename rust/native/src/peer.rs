@@ -26,7 +26,7 @@ pub fn py_facts(facts: Facts) -> PyFacts {
     (facts.same_machine, facts.same_user, facts.answers_here, facts.answers_there)
 }
 
-/// The right to access one range of another process's buffer, which can be passed on as bytes.
+/// A capability for one range of another process's buffer. `encode` serializes it.
 #[pyclass(frozen, module = "weft._native")]
 pub struct Advert {
     pub right: Arc<Right>,
@@ -199,38 +199,52 @@ impl Peer {
         self.handle.link.transport()
     }
 
-    #[pyo3(signature = (advert, into, *, offset=0, timeout_ms=None))]
+    #[pyo3(signature = (advert, into, *, offset=0, timeout=None, timeout_ms=None))]
     fn read_now(
         &self,
         py: Python<'_>,
         advert: &Advert,
         into: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
+        timeout: Option<&Bound<'_, PyAny>>,
         timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
-        self.one_now(py, Direction::Read, advert, offset, into, timeout_ms)
+        self.one_now(py, Direction::Read, advert, offset, into, Timeout::either(timeout, timeout_ms)?)
     }
 
-    #[pyo3(signature = (advert, data, *, offset=0, timeout_ms=None))]
+    #[pyo3(signature = (advert, data, *, offset=0, timeout=None, timeout_ms=None))]
     fn write_now(
         &self,
         py: Python<'_>,
         advert: &Advert,
         data: &Bound<'_, PyAny>,
         #[pyo3(from_py_with = number::offset)] offset: u64,
+        timeout: Option<&Bound<'_, PyAny>>,
         timeout_ms: Option<Timeout>,
     ) -> PyResult<u64> {
-        self.one_now(py, Direction::Write, advert, offset, data, timeout_ms)
+        self.one_now(py, Direction::Write, advert, offset, data, Timeout::either(timeout, timeout_ms)?)
     }
 
-    #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn readv_now(&self, py: Python<'_>, items: &Bound<'_, PyAny>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
-        self.many_now(py, Direction::Read, items, timeout_ms)
+    #[pyo3(signature = (items, *, timeout=None, timeout_ms=None))]
+    fn readv_now(
+        &self,
+        py: Python<'_>,
+        items: &Bound<'_, PyAny>,
+        timeout: Option<&Bound<'_, PyAny>>,
+        timeout_ms: Option<Timeout>,
+    ) -> PyResult<u64> {
+        self.many_now(py, Direction::Read, items, Timeout::either(timeout, timeout_ms)?)
     }
 
-    #[pyo3(signature = (items, *, timeout_ms=None))]
-    fn writev_now(&self, py: Python<'_>, items: &Bound<'_, PyAny>, timeout_ms: Option<Timeout>) -> PyResult<u64> {
-        self.many_now(py, Direction::Write, items, timeout_ms)
+    #[pyo3(signature = (items, *, timeout=None, timeout_ms=None))]
+    fn writev_now(
+        &self,
+        py: Python<'_>,
+        items: &Bound<'_, PyAny>,
+        timeout: Option<&Bound<'_, PyAny>>,
+        timeout_ms: Option<Timeout>,
+    ) -> PyResult<u64> {
+        self.many_now(py, Direction::Write, items, Timeout::either(timeout, timeout_ms)?)
     }
 
     /// Begins a read or a write.

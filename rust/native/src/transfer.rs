@@ -133,7 +133,7 @@ impl Transfer {
             Status::Failed(failure) => Err(errors::failure(failure)),
             Status::Cancelled => Err(errors::raise("cancelled", "the transfer was cancelled", &[])),
             Status::Queued | Status::InFlight => {
-                Err(errors::raise("busy", "the transfer is still under way; wait for it or poll it", &[]))
+                Err(errors::raise("busy", "the transfer is still in progress; wait for it or poll it", &[]))
             }
         }
     }

@@ -29,7 +29,7 @@ _ITERATED_BYTES: Final = 4 << 20
 
 
 class Array:
-    """An array in the cluster's memory, indexed like a NumPy array. Made by `Cluster.array`.
+    """An array in the cluster's memory, indexed like a NumPy array. Returned by `Cluster.array`.
 
     `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads
     and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
@@ -79,7 +79,7 @@ class Array:
         session = self._link.session
         info = session.ask(session.coordinator.region(self.name))
         if RegionKey.of(info) != self._link.key:
-            raise RegionNotFound(f"array {self.name!r} was deleted, and another one has its name", region=self.name)
+            raise RegionNotFound(f"array {self.name!r} was deleted, and its name was reused", region=self.name)
         return Region(session, info)
 
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
@@ -97,7 +97,7 @@ class Array:
         return result[()] if selection.is_scalar and out is None else result
 
     def seal(self) -> Self:
-        """End writing: later assignments raise RegionSealed. When it returns, all replicas are equal."""
+        """Make it read-only: later assignments raise RegionSealed. Reconciles the replicas."""
         self.region.seal()
         return self
 
@@ -115,7 +115,7 @@ class Array:
         return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
 
     def delete(self, *, force: bool = False) -> None:
-        """Return the memory to the lenders. Raises RegionInUse while a program has the array mapped, unless forced."""
+        """Delete the array. Raises RegionInUse while a program has it mapped, unless forced."""
         self.region.delete(force=force)
 
     def __getitem__(self, index: Any) -> Any:

@@ -33,7 +33,7 @@ def local_view(
         return copy.view(dtype).reshape(shape)
     if RegionKey.of(region.info) != key:
         attachment.detach()
-        raise RegionNotFound(f"array {key.name!r} was deleted, and another one has its name", region=key.name)
+        raise RegionNotFound(f"array {key.name!r} was deleted, and its name was reused", region=key.name)
     attachment._has_arrays = True  # noqa: SLF001 - so that closing the cluster leaves it open, as after `arrays()`.
     return attachment.numpy(dtype, shape, region.size_bytes - size_bytes)
 

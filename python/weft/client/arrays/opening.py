@@ -24,7 +24,7 @@ def descr_of(dtype: np.dtype[Any]) -> str:
     """A dtype as a Python literal. Raises TypeError unless its elements are plain bytes that `.npy` can describe."""
     if dtype.hasobject:
         raise TypeError(
-            f"dtype {dtype} holds references to Python objects, which mean nothing in another process; use a "
+            f"dtype {dtype} holds references to Python objects, which are invalid in other processes; use a "
             "fixed-size dtype such as 'U32'"
         )
     if not dtype.itemsize:

@@ -57,7 +57,7 @@ class ControlSocket(Closeable):
                 if time.monotonic() >= ends_at:
                     self._listener.close()
                     raise BadArgument(
-                        f"a guest called {name!r} runs on this machine already, perhaps another user's; choose "
+                        f"a guest called {name!r} is already running on this machine, possibly as another user; choose "
                         "another name"
                     ) from None
                 time.sleep(_PAUSE_S)
@@ -111,7 +111,7 @@ def ask_guest(name: str, request: GuestRequest, timeout_s: float) -> GuestAnswer
         try:
             connection.connect(_PREFIX + name)
             if not _is_trusted(connection):
-                raise Unreachable(f"another user's program pretends to serve the guest {name!r}")
+                raise Unreachable(f"another user's program is impersonating guest {name!r}")
             connection.sendall(msgspec.json.encode(request) + b"\n")
             return msgspec.json.decode(_read_line(connection), type=GuestAnswer)
         except ConnectionRefusedError:
@@ -119,7 +119,7 @@ def ask_guest(name: str, request: GuestRequest, timeout_s: float) -> GuestAnswer
                 f"no guest called {name!r} runs on this machine; `weft guest list` shows where each runs"
             ) from None
         except (OSError, msgspec.DecodeError) as error:
-            raise Unreachable(f"the process that serves the guest {name!r} did not answer: {error}") from error
+            raise Unreachable(f"the process that serves the guest {name!r} did not respond: {error}") from error
 
 
 def _is_trusted(connection: socket.socket) -> bool:

@@ -68,11 +68,11 @@ class VmmMemory(msgspec.Struct, frozen=True, kw_only=True):
             )
         if len(descriptors) == 1 and _is_memfd(descriptors[0]):
             raise BadArgument(
-                "the VMM sent only a memfd, as at boot, and then nobody can serve its faults: take a snapshot, and "
+                "the VMM sent only a memfd, as at boot, so its page faults cannot be handled: take a snapshot, and "
                 "restore that with this socket"
             )
         if any(part.page_size != _PAGE_BYTES for part in parts):
-            raise BadArgument("the guest has huge pages, which cannot be moved one by one; turn off `huge_pages`")
+            raise BadArgument("the guest has huge pages, which cannot be paged; turn off `huge_pages`")
         return cls(
             uffd=descriptors[0],
             memfd=descriptors[1] if len(descriptors) == 2 else None,

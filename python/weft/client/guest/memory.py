@@ -26,7 +26,7 @@ def passing_bytes(local_bytes: int) -> int:
     """How much of the local memory is for pages on their way between the guest and its region."""
     if local_bytes < GUEST_LOCAL_BYTES_MIN:
         raise BadArgument(
-            f"{format_size(local_bytes)} of local memory are too little for a guest: give at least "
+            f"{format_size(local_bytes)} of local memory is too little for a guest; use at least "
             f"{format_size(GUEST_LOCAL_BYTES_MIN)}"
         )
     return min(max(LOCAL_BYTES_MIN, local_bytes // _PASSING_PART), _PASSING_BYTES_MAX)

@@ -81,7 +81,7 @@ class Qemu:
             memory = VmmMemory.receive(self._memory_socket, _ANSWER_S)
         except BadArgument:
             # It has nothing else to say on this socket, so it has ended.
-            raise NotSupported("QEMU has ended; its own message above says why") from None
+            raise NotSupported("QEMU exited; see its message above") from None
         # The library is loaded.
         self._folder.cleanup()
         return memory
@@ -98,7 +98,7 @@ class Qemu:
         while True:
             answer = json.loads(self._read_line())
             if "error" in answer:
-                raise NotSupported(f"QEMU refuses `{command}`: {answer['error'].get('desc', answer)}")
+                raise NotSupported(f"QEMU rejected `{command}`: {answer['error'].get('desc', answer)}")
             if "return" in answer:
                 return answer["return"]
 
@@ -161,10 +161,10 @@ class Qemu:
         while (status := self.ask("query-migrate").get("status")) != "completed":
             if status in ("failed", "cancelled"):
                 raise NotSupported(
-                    "QEMU could not move the state of its devices; both sides need the same arguments and version"
+                    "QEMU could not migrate its device state; both sides need the same arguments and version"
                 )
             if time.monotonic() > ends_at:
-                raise TimedOut(f"QEMU did not move the state of its devices within {_STATE_S:.0f} s")
+                raise TimedOut(f"QEMU did not migrate its device state within {_STATE_S:.0f} s")
             time.sleep(_STATE_PAUSE_S)
 
     def _read_line(self) -> bytes:
@@ -174,11 +174,11 @@ class Qemu:
             try:
                 part = self._monitor.recv(_PART_BYTES)
             except TimeoutError:
-                raise TimedOut(f"QEMU did not answer within {_ANSWER_S:.0f} s") from None
+                raise TimedOut(f"QEMU did not respond within {_ANSWER_S:.0f} s") from None
             except ConnectionError:
                 part = b""
             if not part:
-                raise NotSupported("QEMU has ended; its own message above says why")
+                raise NotSupported("QEMU exited; see its message above")
             self._received += part
         line, _, self._received = self._received.partition(b"\n")
         return line

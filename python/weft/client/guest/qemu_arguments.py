@@ -18,17 +18,17 @@ def memory_bytes(arguments: Sequence[str]) -> int:
         if option in ("-m", "--m", "-memory"):
             asked = value
         if option in ("-mem-path", "-mem-prealloc", "-numa") or "memory-backend=" in value:
-            raise BadArgument(f"QEMU's {option} decides where the guest's memory is, and so does Weft; leave it out")
+            raise BadArgument(f"QEMU's {option} conflicts with Weft's memory backend; remove it")
         if option in ("-daemonize", "--daemonize"):
             raise BadArgument(
-                f"QEMU's {option} leaves the process that serves the guest's memory; leave it out, and start "
+                f"QEMU's {option} detaches from the process that serves the guest's memory; remove it, and start "
                 "`weft guest qemu` in the background instead, with `&` or as a service"
             )
     if asked is None:
         return _MEMORY_BYTES
     first, *more = asked.split(",")
     if more:
-        raise BadArgument(f"memory that is added later cannot be served; write -m {first.removeprefix('size=')}")
+        raise BadArgument(f"memory hotplug is not supported; use -m {first.removeprefix('size=')}")
     size = first.removeprefix("size=")
     # QEMU takes a bare number as MiB.
     return parse_size(f"{size}MiB" if size.isdigit() else size)

@@ -156,7 +156,7 @@ class QemuGuest:
     def _state_in(self, attachment: Attachment) -> bytes:
         if (state := find_state(attachment)) is None:
             raise RegionNotReady(
-                f"{attachment.region} has no saved guest: {self._name!r} ended without being sent or saved",
+                f"{attachment.region} has no saved guest: {self._name!r} exited without being migrated or saved",
                 region=attachment.region,
             )
         return state

@@ -33,7 +33,7 @@ def new_region(cluster: Cluster, name: str, size_bytes: int, replicas: int) -> R
             runs = f", which {holders[0]} runs"
             remedy = f"if that process was killed, `weft region delete --force {region.name}` frees its memory"
         raise RegionInUse(
-            f"there is a guest {name!r} already{runs}: choose another name. --again continues a saved one; {remedy}",
+            f"there is a guest {name!r} already{runs}: choose another name. --again resumes a saved one; {remedy}",
             region=region.name,
         )
     return cluster.region(region_of(name), size_bytes, replicas=replicas, elsewhere=True).wait_ready()
@@ -57,8 +57,8 @@ def waiting_for(cluster: Cluster, name: str) -> Iterator[None]:
     sign = _sign_of(name, machine_of(cluster.holder))
     if others := [other for other in _waiting(cluster, name) if other != sign]:
         raise RegionInUse(
-            f"{others[0].rpartition('/')[2]} waits for the guest {name!r} already. If it does not any more, "
-            f"`weft region delete {others[0]}` says so",
+            f"{others[0].rpartition('/')[2]} waits for the guest {name!r} already. If it no longer does, run "
+            f"`weft region delete {others[0]}`",
             region=others[0],
         )
     cluster.region(sign, _SIGN_BYTES)
@@ -108,7 +108,7 @@ def processes_here(region: Region, machine: str) -> list[int]:
 
 
 def await_end(region: Region, gives_up: Callable[[], bool]) -> None:
-    """Return when no machine runs the guest any more, or when `gives_up` says so."""
+    """Return when no machine runs the guest any more, or when `gives_up`."""
     while _holders(region.refresh()) and not gives_up():
         time.sleep(_LOOKED_S)
 
@@ -119,8 +119,8 @@ def await_begin(region: Region, timeout_s: float) -> str:
     while not (holders := _holders(region.refresh())):
         if time.monotonic() > ends_at:
             raise TimedOut(
-                f"no machine has gone on with {region.name} within {timeout_s:.0f} s. It is saved there, and "
-                "`weft guest qemu --again` continues it on any machine",
+                f"no machine resumed {region.name} within {timeout_s:.0f} s. It is saved there, and "
+                "`weft guest qemu --again` resumes it on any machine",
                 region=region.name,
             )
         time.sleep(_LOOKED_S)

@@ -41,7 +41,7 @@ class RunningGuest:
                 maintain_at_s = time.monotonic() + _MAINTAINED_S
             if (trouble := self._memory.trouble) is not None and not self._ends_now():
                 self._vmm.kill()
-                raise BadArgument(f"the guest {self._name!r} cannot go on: {trouble}")
+                raise BadArgument(f"the guest {self._name!r} cannot continue: {trouble}")
             if not select.select([self._control], [], [], _LOOKED_S)[0]:
                 continue
             with self._control.receive() as received:
@@ -65,7 +65,7 @@ class RunningGuest:
         if request.wanted == "reclaim":
             self._memory.reclaim(request.local_bytes)
             here = self._memory.stats().resident_bytes
-            return GuestAnswer(text=f"{format_size(here)} of the guest {self._name!r} are here now")
+            return GuestAnswer(text=f"{format_size(here)} of the guest {self._name!r} is now local")
         if request.wanted == "send":
             return self._hand_over.send(request.node, lambda: received.is_given_up)
         raise BadArgument(f"a guest cannot {request.wanted!r}")

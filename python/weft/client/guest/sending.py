@@ -75,13 +75,15 @@ class HandOver:
         """
         attachment = self._memory.attachment
         if attachment.mode != "exclusive":
-            raise BadArgument(f"{self._name!r} is a copy whose changes are only here, so it cannot be sent")
+            raise BadArgument(f"{self._name!r} is a copy whose changes are only local, so it cannot be migrated")
         if node is not None:
             check_successor(self._cluster, self._name, node)
         steps = Steps()
         sent_bytes = self._send_ahead(is_given_up)
         if is_given_up():
-            return GuestAnswer(error=f"the guest {self._name!r} stays here, because the command was ended")
+            return GuestAnswer(
+                error=f"the guest {self._name!r} stays on this machine because the command was interrupted"
+            )
         steps.done("sent ahead")
         self._vmm.stop()
         steps.begin()
@@ -103,14 +105,14 @@ class HandOver:
         self.was_sent = True
         attachment.detach(flush=False)
         steps.done("region released")
-        sent = f"{format_size(sent_bytes)} went ahead, {format_size(rest_bytes)} while it stood still"
+        sent = f"{format_size(sent_bytes)} pre-copied, {format_size(rest_bytes)} while paused"
         try:
             if node is None:
                 text = f"the guest {self._name!r} is saved in {region_of(self._name)}; {sent}"
             else:
                 # QEMU's copy of the memory is needed no more, whoever takes the region.
                 holder = await_begin(self._cluster.region(region_of(self._name)), _TAKEN_S)
-                text = f"the guest {self._name!r} goes on at {machine_of(holder)}; {sent}"
+                text = f"the guest {self._name!r} resumed on {machine_of(holder)}; {sent}"
                 steps.done("region taken")
         finally:
             self._vmm.kill()

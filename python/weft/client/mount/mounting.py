@@ -112,7 +112,7 @@ class ClusterFolder:
         """Rename a file or folder. Between regions and objects `mv` copies."""
         (folder, old), (other, new) = self._find_for_change(source), self._find_for_change(target)
         if folder is not other:
-            raise OSError(errno.EXDEV, "regions and objects are kept apart", source)
+            raise OSError(errno.EXDEV, "cannot move between regions and objects", source)
         if not (old and new):
             raise OSError(errno.EBUSY, "this folder belongs to the mount", source)
         folder.rename(old, new, keeps_existing)
@@ -149,7 +149,7 @@ class ClusterFolder:
         try:
             return self._find(path)
         except FileNotFoundError:
-            raise PermissionError(errno.EPERM, f"files belong into {' or '.join(self._folders)}", path) from None
+            raise PermissionError(errno.EPERM, f"files must be created in {' or '.join(self._folders)}", path) from None
 
     def _find(self, path: str) -> tuple[Folder, str]:
         """The folder that is responsible for a path, and the rest of the path."""

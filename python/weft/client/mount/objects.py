@@ -99,7 +99,7 @@ class ObjectsFolder:
             opened.close()
             if isinstance(error, FileNotFoundError):
                 # The kernel looks the name up again.
-                raise OSError(errno.ESTALE, "the file was replaced at this moment", path) from error
+                raise OSError(errno.ESTALE, "the file was replaced concurrently", path) from error
             raise
         return opened
 
@@ -345,7 +345,7 @@ class ObjectsFolder:
         """Raise OSError for a path that no file can have."""
         self._names.name(path)
         if self._is_own(path):
-            raise PermissionError(errno.EPERM, f"the name {OWN_FOLDER} belongs to Weft", path)
+            raise PermissionError(errno.EPERM, f"the name {OWN_FOLDER} is reserved by Weft", path)
 
     def _is_own(self, path: str) -> bool:
         return not self._under and path.strip("/").split("/")[0] == OWN_FOLDER

@@ -136,15 +136,15 @@ class RegionsFolder:
     def rename(self, source: str, target: str, _keeps_existing: bool) -> None:
         """Rename a file that is still being written. Regions keep their names: `mv` then copies."""
         if self._files.rename(source, target) is None:
-            raise OSError(errno.EXDEV, "a region has one name", source)
+            raise OSError(errno.EXDEV, "regions cannot have hard links", source)
 
     def make_node(self, path: str, _mode: int, _user: int, _group: int) -> None:
-        """Refuse: folders come with their regions, and a region is memory."""
-        raise PermissionError(errno.EPERM, "folders come with their regions", path)
+        """Refuse: folders are created implicitly with their regions, and a region is memory."""
+        raise PermissionError(errno.EPERM, "folders are created implicitly with their regions", path)
 
     def remove_folder(self, path: str) -> None:
-        """Refuse: folders go with their regions."""
-        raise OSError(errno.ENOTEMPTY, "folders go with their regions", path)
+        """Refuse: folders are removed implicitly with their regions."""
+        raise OSError(errno.ENOTEMPTY, "folders are removed implicitly with their regions", path)
 
     def make_link(self, path: str, _target: str, _user: int, _group: int) -> None:
         """Refuse: a region is memory."""

@@ -153,7 +153,7 @@ class Objects:
             why = "; ".join(f"{node_id}: {reason}" for node_id, reason in reasons.items())
             raise ObjectNotStored(
                 f"object {object_hash} is on {len(stored)} of {registered.rf} nodes: "
-                f"{why or 'no node keeps objects here'}; mend that and put it again, or remove "
+                f"{why or 'no node keeps objects here'}; fix that and put it again, or remove "
                 "it with `weft object remove`",
                 hash=object_hash,
                 nodes=stored,

@@ -239,9 +239,7 @@ class ArrayLink:
         body = ArrayGrantBody(holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs)
         granted = session.ask(session.coordinator.grant_array(name, body))
         if RegionKey.of(granted.region) != self.key:
-            raise RegionNotFound(
-                f"array {name!r} was deleted, and another one has its name; open it again", region=name
-            )
+            raise RegionNotFound(f"array {name!r} was deleted, and its name was reused; open it again", region=name)
         if self._repairs:
             first = granted if self._access is None else self._access.granted
             if not granted.region.sealed or granted.generation != first.generation:

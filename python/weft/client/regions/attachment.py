@@ -24,6 +24,7 @@ from weft.client.regions.undetached_attachments import (
     release_lease,
 )
 from weft.dataplane import FaultStats, RegionMemory
+from weft.model.durations import timeout_in_ms
 from weft.model.errors import BadArgument, WeftError
 from weft.model.sizes import parse_size
 
@@ -38,10 +39,10 @@ kept_by_arrays: weakref.WeakValueDictionary[str, "Attachment"] = weakref.WeakVal
 
 
 class Attachment:
-    """One mapping of a region, held under a lease. Made by `Region.attach`; ends with `detach` or its `with` block.
+    """A mapping of a region under a lease, returned by `Region.attach`. Close it with `detach` or a `with` block.
 
-    `buffer` and `numpy` give direct access to the memory: a page that is unavailable ends the process with SIGBUS,
-    after a line with the reason. `read`, `write` and `prefetch` raise PageUnavailable instead.
+    `buffer` and `numpy` access the memory directly: an unavailable page prints the reason and kills the process with
+    SIGBUS. `read`, `write` and `prefetch` raise PageUnavailable instead. Timeouts are in seconds.
     """
 
     def __init__(
@@ -67,17 +68,17 @@ class Attachment:
 
     @property
     def has_arrays(self) -> bool:
-        """Whether arrays that were made in a block of `arrays` still exist."""
+        """Whether any array allocated under `arrays()` still exists."""
         return self._has_arrays and not self.detached and self._memory.exports > 0
 
     @property
     def attachment_id(self) -> str:
-        """The id that the coordinator gave this attachment."""
+        """The ID assigned by the coordinator."""
         return self._attachment_id
 
     @property
     def generation(self) -> int:
-        """Its generation. Lenders refuse it once they know that a newer attachment has replaced it."""
+        """The fencing generation. Lenders reject it once a newer attachment has replaced it."""
         return self._generation
 
     @property
@@ -125,20 +126,20 @@ class Attachment:
         return self._memory.numpy(dtype, shape, offset)
 
     def arrays(self) -> AbstractContextManager[None]:
-        """Make NumPy keep the data of new arrays in this memory, also for code that knows nothing of Weft.
+        """Allocate new NumPy arrays in this region, including those created by unmodified libraries.
 
             with memory.arrays():
                 frame = pandas.read_parquet("sales.parquet")
 
-        This concerns arrays of 128 KiB and more that this thread makes in the block, with all that pandas and others
-        build on them. Other threads, and libraries with allocators of their own such as pyarrow, go on as before. An
-        array stays here after the block, and keeps the attachment open until it is deleted, also after the `with` block
-        of the attachment. Attaching the region again in this process then gives the same attachment. Raises MemoryError
-        when the region is full. The attachment must be `exclusive`, and have no other buffers: any part of it may be
-        used. What arrays leave in the region has no meaning for a later program.
+        This applies to arrays of at least 128 KiB that this thread creates inside the block. Other threads, and
+        libraries with their own allocator such as pyarrow, are unaffected. An array stays in the region after the
+        block, and keeps the attachment open until it is deleted, even after the attachment's own `with` block;
+        attaching again in this process returns the same attachment. The attachment must be `exclusive` and have no
+        other buffers. The region's content is meaningless to later programs. Raises MemoryError when the region is
+        full.
 
-        Without access to /dev/userfaultfd, `numpy.load` and `numpy.fromfile` read through a temporary copy in ordinary
-        memory. Other system calls, such as that of `numpy.save`, raise OSError on pages that are not local.
+        Without access to /dev/userfaultfd, `numpy.load` and `numpy.fromfile` read through a temporary copy, and other
+        system calls, such as that of `numpy.save`, raise OSError on remote pages.
         """
         if self.mode != "exclusive":
             raise BadArgument(f"arrays need an attachment in mode 'exclusive', not {self.mode!r}")
@@ -146,32 +147,43 @@ class Attachment:
         # The first writer of a region finds zeros in it.
         return self._memory.arrays(is_new=self._generation == 1)
 
-    def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
+    def read(
+        self, offset: int, size_bytes: int, *, timeout: float | None = None, timeout_ms: int | None = None
+    ) -> bytes:
         """Read a range. Raises PageUnavailable instead of a signal."""
-        return self._memory.read(offset, size_bytes, timeout_ms=timeout_ms)
+        return self._memory.read(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
-    def read_into(self, offset: int, buffer: "Buffer", *, timeout_ms: int | None = None) -> int:
+    def read_into(
+        self, offset: int, buffer: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None
+    ) -> int:
         """Read a range into a buffer; returns the number of bytes."""
-        return self._memory.read_into(offset, buffer, timeout_ms=timeout_ms)
+        return self._memory.read_into(offset, buffer, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
-    def write(self, offset: int, data: "Buffer", *, timeout_ms: int | None = None) -> int:
+    def write(self, offset: int, data: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
         """Write bytes into the mapping; returns their number. The next `flush` sends them to the lenders."""
-        return self._memory.write(offset, data, timeout_ms=timeout_ms)
+        return self._memory.write(offset, data, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
-    def prefetch(self, offset: int = 0, size_bytes: int | None = None, *, timeout_ms: int | None = None) -> int:
-        """Fetch a range now; returns the number of bytes that are here. Raises PageUnavailable."""
-        return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_ms)
+    def prefetch(
+        self,
+        offset: int = 0,
+        size_bytes: int | None = None,
+        *,
+        timeout: float | None = None,
+        timeout_ms: int | None = None,
+    ) -> int:
+        """Fetch a range now; returns the number of resident bytes. Raises PageUnavailable."""
+        return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
-    def flush(self, *, timeout_ms: int | None = None) -> int:
+    def flush(self, *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
         """Send every dirty page to its lender and return the number of bytes. They then survive this process."""
-        return flush_with_failover(self._memory, self._lease, timeout_ms)
+        return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
-        """Give the memory of a range back to this machine; returns the number of bytes. Nothing written is lost."""
+        """Evict a range from local memory; returns the number of bytes. No writes are lost."""
         return self._memory.forget(offset, size_bytes)
 
     def set_local(self, local: int | str | None) -> None:
-        """Change how much of the region may be in this machine's memory, as `local` of `Region.attach` does."""
+        """Change the resident size limit (`local` of `Region.attach`)."""
         self._memory.set_local(None if local is None else parse_size(local))
 
     def touch_order(self) -> bytes:
@@ -180,16 +192,16 @@ class Attachment:
 
     @property
     def interrupted_flush(self) -> bool:
-        """Whether an earlier program was stopped in the middle of a flush, and not all of its extents flushed since."""
+        """Whether an earlier writer died during a flush, and some affected extents have not been flushed since."""
         return self._memory.interrupted_flush
 
     def stats(self) -> FaultStats:
-        """Fault statistics, and how much of the region is in this machine's memory."""
+        """Fault statistics, and the region's local, compressed and remote size."""
         return self._memory.stats()
 
     @property
     def detached(self) -> bool:
-        """Whether the attachment has ended."""
+        """Whether it has been detached."""
         return not self._finish.alive
 
     def detach(self, *, flush: bool = True) -> None:
@@ -198,7 +210,7 @@ class Attachment:
         With `flush=False`, unflushed writes are discarded. Raises StillExported while arrays or buffers of the memory
         exist, and the error of `flush` when a lender does not accept its pages; in both cases the attachment stays
         open. An error of the coordinator comes last, when the bytes are safe and the memory is unmapped; the lease then
-        expires by itself, or ends when another program on this machine wants the region.
+        expires by itself, or is broken when another local program attaches the region.
         """
         if self.detached:
             return
@@ -212,7 +224,7 @@ class Attachment:
         self._release(None)
 
     def finish(self) -> None:
-        """End the attachment as at the end of the program: writes are flushed and the lease is released.
+        """Flush and release the lease, as at program exit, even if arrays still exist.
 
         Existing arrays of an `exclusive` attachment become read-only. Those of a `private` one stay writable, because
         its writes are never sent.
@@ -247,7 +259,7 @@ class Attachment:
             self._memory.make_read_only()
             warnings.warn(
                 f"{self._memory.exports} arrays or buffers outlive the attachment of region {self.region!r}: they are "
-                "now read-only, so writing to them may end the program, and so may touching a page that is not in this "
+                "now read-only, so writing to them may crash the program, as may accessing a page that is not in this "
                 "machine's memory; copy what you need and delete them before the block ends",
                 RuntimeWarning,
                 stacklevel=2,
@@ -268,7 +280,7 @@ class Attachment:
             flush_and_refuse_writes(self._memory, self._lease)
         except WeftError as unflushed:
             unflushed.add_note(
-                f"region {self.region!r} is still attached and its dirty pages are still here: flush again, or "
+                f"region {self.region!r} is still attached and its dirty pages are still local: flush again, or "
                 "discard them with detach(flush=False)"
             )
             raise
@@ -305,7 +317,7 @@ def _warn_of_discarded_writes(memory: RegionMemory, kind: type[BaseException]) -
     dirty_bytes = memory.dirty_bytes()
     if dirty_bytes:
         _log.warning(
-            "region %r: %d unflushed bytes are discarded, because the block ended by %s; "
+            "region %r: %d unflushed bytes are discarded, because the block exited with %s; "
             "call flush() earlier to keep them",
             memory.region,
             dirty_bytes,

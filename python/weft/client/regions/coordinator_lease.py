@@ -59,7 +59,7 @@ class CoordinatorLease:
             self._session.ask(flow)
 
     def follow_layout(self, memory: FollowedMemory) -> bool:
-        """Take the region's newest layout, and report the one in use. Returns whether extents are moving."""
+        """Take the region's newest layout, and report the one in use. Returns whether to do so again soon."""
         moving = self._layout.drop_refusing_lenders(memory)
         return self._layout.report(memory, self.faults()) or moving
 

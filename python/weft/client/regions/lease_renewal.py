@@ -46,7 +46,7 @@ class Lease(Protocol):
         """A number that grows whenever `peers` finds that a lender of the region has another address."""
 
     def follow_layout(self, memory: FollowedMemory) -> bool:
-        """Take the region's newest layout, and report the one in use. Returns whether extents are moving."""
+        """Take the region's newest layout, and report the one in use. Returns whether to do so again soon."""
 
     def drop_refusing_lenders(self, memory: FollowedMemory) -> bool:
         """Stop using lenders that refused pages, if others have their extents; returns whether there were any."""
@@ -132,7 +132,7 @@ def start_renewal(memory: FollowedMemory, lease: Lease, peers: list[Lender]) -> 
             live.renew_grant(lease.renew())
             pause_s = LEASE_RENEW_MS / 1000
         except AttachmentNotFound as ended:
-            _log.warning("the attachment of region %r was ended by the coordinator: %s", live.region, ended)
+            _log.warning("the attachment of region %r was revoked by the coordinator: %s", live.region, ended)
             return None
         except WeftError as failure:
             _log.info("the lease of region %r could not be renewed yet: %s", live.region, failure)

@@ -11,6 +11,6 @@ def describe_lack(session: Session) -> str | None:
     if any(member.lend_bytes and member.hostname != socket.gethostname() for member in members):
         return None
     return (
-        "no other machine lends memory, so what leaves the program stays on this one; `weft up` on another machine, "
-        "with the line that it shows here, changes that"
+        "no other machine lends memory, so evicted pages stay on this one; "
+        "add one with the command that `weft up` prints"
     )

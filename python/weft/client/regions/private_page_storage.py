@@ -40,7 +40,7 @@ def _serve(region: str, pages: PrivatePages, make_place: Callable[[int], Attachm
         except Exception as refusal:  # Whatever went wrong, the pager waits for an answer.
             pages.refuse_place(str(refusal))
             _log.warning(
-                "region %r: what this program changes stays in this machine's memory, which may exceed its budget: %s",
+                "region %r: modified pages stay in local memory, which may exceed its budget: %s",
                 region,
                 refusal,
             )

@@ -28,6 +28,7 @@ from weft.coordinator_client.flow import Flow
 from weft.dataplane import RegionMemory
 from weft.dataplane.region_errors import name_region
 from weft.model.attachment import LOCAL_BYTES_MIN
+from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.errors import (
     AttachmentConflict,
     AttachmentNotFound,
@@ -55,9 +56,9 @@ class _Mapping(Struct, frozen=True, kw_only=True):
 
 
 class Region:
-    """A named range of bytes on the machines that lend memory. Made by `Cluster.region`.
+    """A named range of bytes stored in the lenders' memory, returned by `Cluster.region`.
 
-    Properties show the state when it was last fetched; `refresh` fetches it again.
+    Properties are cached; `refresh` reloads them.
     """
 
     def __init__(self, session: Session, info: RegionInfo) -> None:
@@ -86,24 +87,25 @@ class Region:
 
     @property
     def layout(self) -> LayoutInfo:
-        """Which lender holds which part."""
+        """Which lender stores each extent."""
         return self._info.layout
 
     @property
     def info(self) -> RegionInfo:
-        """The coordinator's last description of the region."""
+        """The cached description from the coordinator."""
         return self._info
 
     def refresh(self) -> Self:
-        """Fetch the state again and return the region itself. Raises RegionNotFound when it was deleted."""
+        """Reload the state and return `self`. Raises RegionNotFound when it was deleted."""
         self._info = self._session.ask(self._session.coordinator.region(self.name))
         return self
 
-    def wait_ready(self, timeout_s: float | None = None) -> Self:
-        """Return once the lenders have reserved its memory. The default timeout grows with the region's size.
+    def wait_ready(self, timeout_s: float | None = None, *, timeout: float | None = None) -> Self:
+        """Wait until the lenders have reserved its memory. The default `timeout` grows with the region's size.
 
         Raises RegionNotReady with the reason when they could not, and TimedOut.
         """
+        timeout_s = seconds_of(timeout, timeout_s, None, "timeout")
         self._info = self._session.ask(self._session.coordinator.ready_region(self.name, timeout_s))
         return self
 
@@ -117,34 +119,34 @@ class Region:
         touch_order: bytes | None = None,
         inline_faults: bool = False,
         reuse_pages: bool = False,
+        fault_timeout: float | None = None,
         fault_timeout_ms: int | None = None,
         congestion: str | None = None,
     ) -> Attachment:
-        """Map the region into this process, after waiting until it is ready.
+        """Map the region into this process, waiting until it is ready.
 
-        The region may be larger than this machine's memory. `local` is how much of it may be here at a time, such as
-        "2GiB"; without it, half of what is free. Pages beyond that go to their lenders and come back when touched. When
-        the program, its container or the machine needs the memory, more pages leave; `Attachment.set_local` changes it.
-        With the `touch_order()` of an earlier attachment, pages are fetched ahead in that order, however random it is.
-        With `inline_faults`, the thread that touches a page of a `read` attachment fetches it, and waits for no other
-        thread. A system call such as `write(2)` from a page that is not here then fails with EFAULT: only for arrays
-        that this program itself reads.
+        The region may be larger than local memory. `local` limits its resident size, such as "2GiB" (default: half of
+        the free memory). Pages over the limit are evicted to lenders and faulted back in on access. Under memory
+        pressure on the program, its cgroup or the machine, more pages are evicted. `Attachment.set_local` changes the
+        limit. `fault_timeout` is how many seconds a fault may wait for a lender.
 
-        `reuse_pages` makes work on a region larger than `local` up to 1.5 times as fast, by receiving pages into the
-        memory of those that have left. Only for programs that never hand this memory to the kernel without a copy: with
-        `vmsplice`, MSG_ZEROCOPY or a zero-copy send of io_uring, the receiver could get other pages' content.
+        `exclusive` is read-write and allows no other attachment. `read` and `private` need a sealed region and allow
+        any number. `private` is copy-on-write, and evicts modified pages to temporary regions. An exclusive holder that
+        died on this machine is detached automatically; `takeover` fences any other. `salvage` attaches a damaged
+        region: accessing a lost page raises SIGBUS, or an exception from `read`. A re-run notebook cell gets the
+        exclusive attachment that an earlier cell left open.
 
-        `exclusive` reads and writes, with no other attachment. `read` and `private` need a sealed region and allow any
-        number of attachments; private keeps writes to itself, in temporary regions if they do not fit here. If the
-        exclusive holder died on this machine, it is detached; `takeover` fences off any other, for when that program is
-        gone. `salvage` attaches a region although part of it is lost: touching that part is a SIGBUS, and `read`
-        raises. A notebook cell that runs again gets the exclusive attachment that an earlier cell left open.
+        `touch_order` takes the `touch_order()` of an earlier attachment and prefetches in that order. `inline_faults`
+        (`read` only) fetches each page on the faulting thread; system calls such as `write(2)` then fail with EFAULT on
+        remote pages. `reuse_pages` receives pages into the frames of evicted ones, which is up to 1.5 times as fast. Do
+        not combine it with `vmsplice`, MSG_ZEROCOPY or io_uring zero-copy sends: the receiver could get another page's
+        content.
 
-        Raises AttachmentConflict naming the holder, RegionSealed, RegionNotSealed, NoPrivilege, RegionNotReady for a
-        damaged region, and the errors of lenders. So problems that are known now do not appear at a later touch.
+        Raises AttachmentConflict (naming the holder), RegionSealed, RegionNotSealed, NoPrivilege, RegionNotReady for a
+        damaged region, and lender errors, so known problems surface here and not at a later page fault.
         """
         if mode not in get_args(Mode):
-            raise BadArgument(f"a region is attached to read, exclusive or private, not {mode!r}")
+            raise BadArgument(f"mode must be read, exclusive or private, not {mode!r}")
         if inline_faults and mode != "read":
             raise BadArgument(f"inline_faults is only for attachments in mode 'read', not {mode!r}")
         mapping = _Mapping(
@@ -152,7 +154,7 @@ class Region:
             touch_order=touch_order,
             inline_faults=inline_faults,
             reuse_pages=reuse_pages,
-            fault_timeout_ms=fault_timeout_ms,
+            fault_timeout_ms=milliseconds_of(fault_timeout, fault_timeout_ms, None, "fault_timeout"),
             congestion=congestion,
         )
         attachment = self._attach(mode, mapping, takeover=takeover, salvage=salvage)
@@ -226,7 +228,7 @@ class Region:
         return attachment
 
     def seal(self) -> Self:
-        """End writing, so that any number of programs may read. Raises RegionInUse while a program may write.
+        """Make the region read-only, so that many programs can attach it. Raises RegionInUse while a program may write.
 
         The writers of an array are fenced instead, and its replicas are made equal.
         """
@@ -241,7 +243,7 @@ class Region:
         return self
 
     def delete(self, *, force: bool = False) -> None:
-        """Give the memory back to the lenders, and return once the name is free again.
+        """Free the memory, and wait until the name can be reused.
 
         Raises RegionInUse while attached, unless forced; TimedOut when a running lender does not release the memory.
         """
@@ -284,7 +286,7 @@ class Region:
                 raise
         for held in dead:
             _log.warning(
-                "region %r: %s ended without detaching; what it had not flushed is lost", self.name, held.holder
+                "region %r: %s exited without detaching; its unflushed writes are lost", self.name, held.holder
             )
             with contextlib.suppress(AttachmentNotFound):
                 self._session.ask(self._session.coordinator.detach(self.name, held.attachment_id))

@@ -10,7 +10,16 @@ from collections.abc import Sequence
 
 import msgspec
 
-from weft.api.regions import EXTENT_READS_MAX, ExtentInfo, ExtentReads, FaultsBody, LayoutInfo, RegionInfo, ReplicaInfo
+from weft.api.regions import (
+    EXTENT_READS_MAX,
+    ExtentInfo,
+    ExtentReads,
+    FaultsBody,
+    FaultsTaken,
+    LayoutInfo,
+    RegionInfo,
+    ReplicaInfo,
+)
 from weft.client.regions import forked_children
 from weft.client.regions.leased_memory import Bands, Extents, FollowedMemory
 from weft.client.regions.region_transports import LenderTransports
@@ -61,7 +70,8 @@ class LayoutFollower:
         self._transports = transports
         self._settled_generation = first_settled_generation(region.layout)
         self._reported: Sequence[tuple[int, int, int]] = []
-        self._takes_compressed = False
+        self._taken = FaultsTaken()
+        """Which fields the coordinator accepts."""
         self._lock = threading.Lock()
         self.refusing: frozenset[str] = frozenset()
         """The lenders that refused pages, or did not answer, when that was last asked."""
@@ -72,7 +82,7 @@ class LayoutFollower:
         self._lock = threading.Lock()
 
     def report(self, memory: FollowedMemory, faults: FaultsBody) -> bool:
-        """Report the layout in use and the fault counts, and take a newer layout. Returns whether extents move."""
+        """Report the layout in use and the fault counts, and take a newer layout. Returns whether to report soon."""
         with self._lock:
             return self._report(memory, faults)
 
@@ -99,15 +109,18 @@ class LayoutFollower:
         extents = self._most_read(memory.reads())
         body = msgspec.structs.replace(faults, layout_generation=self._settled_generation, extents=extents)
         # After an error, the next report may reach an earlier version of the coordinator.
-        took_compressed, self._takes_compressed = self._takes_compressed, False
-        if not took_compressed:
+        taken, self._taken = self._taken, FaultsTaken()
+        if not taken.takes_compressed:
             body = msgspec.structs.replace(body, compressed=msgspec.UNSET)
+        if not taken.takes_job:
+            body = msgspec.structs.replace(body, job=msgspec.UNSET)
         answer = self._session.ask(self._session.coordinator.tell_faults(self._name, self._attachment_id, body))
-        self._takes_compressed = answer.takes_compressed
+        self._taken = answer
         if answer.layout_generation > self._layout.generation:
             self._use(memory, self._session.ask(self._session.coordinator.region(self._name)).layout)
             return True
-        return self._settled_generation < self._layout.generation or self._is_moving()
+        is_job_due = answer.takes_job and body.job != faults.job
+        return is_job_due or self._settled_generation < self._layout.generation or self._is_moving()
 
     def _is_moving(self) -> bool:
         return is_moving(self._layout, self._replicas)

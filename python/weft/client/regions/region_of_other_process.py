@@ -11,8 +11,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from weft import config
-from weft.api.regions import AttachmentOpenedBody, CompressedUse, FaultsBody, RegionInfo
+from weft.api.regions import AttachmentOpenedBody, CompressedUse, FaultsBody, JobUse, RegionInfo
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions.coordinator_lease import CoordinatorLease
 from weft.client.regions.holder_lock import HolderLock, region_key
@@ -39,8 +41,21 @@ _RELEASE_PATIENCE_S: Final = 5.0
 class RemotePlace:
     """The region's memory, as this process sees it: it passes on what the lease's thread learns."""
 
-    def __init__(self, session: Session, name: str, size_bytes: int, *, replicas: int, number: int, say: Say) -> None:
-        """Make the region. `number` tells the places of a process apart. Raises as `Region.attach` does."""
+    def __init__(
+        self,
+        session: Session,
+        name: str,
+        size_bytes: int,
+        *,
+        replicas: int,
+        number: int,
+        say: Say,
+        job: Callable[[], JobUse] | None = None,
+    ) -> None:
+        """Make the region. Raises as `Region.attach` does.
+
+        `number` tells the places of a process apart. The result of `job` is sent with each report.
+        """
         self.region = name
         self.closed = False
         self._sent_layouts = self._settled_layouts = 0
@@ -52,7 +67,7 @@ class RemotePlace:
         opened, self._lock = _make_region(session, name, size_bytes, replicas)
         self.size_bytes = opened.region.size_bytes
         self._lease = CoordinatorLease(session, opened, transport_settings()[1])
-        self._lease.faults = lambda: self._faults
+        self._lease.faults = lambda: msgspec.structs.replace(self._faults, job=job() if job else msgspec.UNSET)
         lenders = self._lease.transports.lenders(prefer_loopback(endpoint_records(opened.endpoints)))
         cluster_id = session.ask(session.coordinator.cluster_id())
         tls = config.read_tls(os.environ)

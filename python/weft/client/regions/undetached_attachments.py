@@ -84,7 +84,7 @@ def _flush(memory: RegionMemory, lease: Lease) -> None:
         for lender in (*memory.take_refusing(), *lease.lenders_waited_for()[1]):
             _silent_since_s[lease.coordinator_url, lender] = time.monotonic()
         print(  # noqa: T201  (the program may have taken logging down already)
-            f"weft: region {memory.region!r} was never detached, and what was written to it is lost: {error}",
+            f"weft: region {memory.region!r} was never detached, and its unflushed writes are lost: {error}",
             file=sys.stderr,
             flush=True,
         )

@@ -37,6 +37,7 @@ from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.dataplane.tls import uses_tls
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS, RegisteredEndpoint
 from weft.model.constants import ERROR_LENGTH_MAX
+from weft.model.durations import required_timeout_in_ms, timeout_in_ms
 from weft.model.errors import (
     ClusterNotFound,
     IncarnationRetired,
@@ -61,7 +62,7 @@ _STOP_S: Final = 1.0
 
 
 class Member(Closeable):
-    """This process as a node of the cluster. Made by `Cluster.join`; as a context manager it leaves at the end."""
+    """This process as a node of the cluster. Returned by `Cluster.join`; a context manager that deregisters."""
 
     def __init__(
         self,
@@ -104,18 +105,18 @@ class Member(Closeable):
         """The name of this process in the cluster."""
         return self.endpoint.name
 
-    def peer(self, name: str, *, timeout_ms: int | None = None) -> Peer:
+    def peer(self, name: str, *, timeout: float | None = None, timeout_ms: int | None = None) -> Peer:
         """Return the connection to another node's endpoint. It always uses the best transport available.
 
         Raises EndpointNotFound when no such node registered an endpoint, and connection errors.
         """
         if not self._transports.knows(name):
             self._refresh_records()
-        return self._transports.peer(name, timeout_ms=timeout_ms)
+        return self._transports.peer(name, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
-    def accept(self, timeout_ms: int) -> Peer | None:
-        """Return the next node that connected, by the best transport; None after the timeout."""
-        return self._transports.accept(timeout_ms)
+    def accept(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> Peer | None:
+        """Wait for a node to connect; returns None after `timeout` seconds."""
+        return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
 
     def transports(self) -> list[TransportReport]:
         """The transport to each peer, the bytes moved, and why no better transport is used."""
@@ -139,8 +140,8 @@ class Member(Closeable):
             self._publish()
             return record
 
-    def drop_rdma(self, why: str = "it was asked to") -> None:
-        """Stop using RDMA and register TCP, so that peers switch back. The member does not resume RDMA by itself."""
+    def drop_rdma(self, why: str = "requested by the program") -> None:
+        """Stop using RDMA and register TCP, so that peers switch back. RDMA is not resumed automatically."""
         self._rdma_choice = OFF
         self._disable_rdma(why)
 

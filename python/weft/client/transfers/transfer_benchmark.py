@@ -122,7 +122,7 @@ class TransferBenchmark:
     def _check(self, seen: bytearray, place: int) -> None:
         # A bytearray is compared as a whole. Two memoryviews are compared item by item, which takes ten times as long.
         if seen != self._part(len(seen), place):
-            raise ObjectCorrupt(f"{len(seen)} bytes at place {place} differ from what was written there")
+            raise ObjectCorrupt(f"{len(seen)} bytes at offset {place} differ from what was written there")
 
 
 def measure_transfers(cluster: Cluster, node_id: str) -> Iterator[Measurement]:
@@ -184,6 +184,6 @@ def _check_there(cluster: Cluster, node_id: str) -> None:
         cluster.caller().measure(host, port, CONNECT_MS_MAX)
     except WeftError as error:
         raise NodeUnavailable(
-            f"node {node_id} does not answer at {host}:{port} (its status is {members[node_id]}): {error}",
+            f"node {node_id} does not respond at {host}:{port} (its status is {members[node_id]}): {error}",
             node_id=node_id,
         ) from error

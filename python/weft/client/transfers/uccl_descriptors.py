@@ -49,7 +49,7 @@ def deserialize(data: bytes) -> list[XferDesc]:
     except (msgspec.MsgspecError, TypeError) as error:
         raise BadArgument(f"these are not descriptors: {error}; pass the result of get_serialized_descs") from error
     if len(found) > DESCRIPTORS_MAX:
-        raise BadArgument(f"{len(found)} descriptors are more than the {DESCRIPTORS_MAX} that travel at once")
+        raise BadArgument(f"{len(found)} descriptors are more than the {DESCRIPTORS_MAX} allowed per transfer")
     return found
 
 
