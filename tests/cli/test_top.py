@@ -8,9 +8,18 @@ from rich.console import Console, RenderableType
 
 from weft.api.cluster import ClusterInfo, MemberBody
 from weft.api.endpoints import EndpointInfo
-from weft.api.overview import ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
+from weft.api.overview import (
+    ClusterOverview,
+    JobOverview,
+    LogLine,
+    NodeOverview,
+    OverviewPart,
+    ReceiptsOverview,
+    RegionOverview,
+)
 from weft.api.receipts import CommitteeInfo, CommitteeMemberInfo
 from weft.api.regions import RegionList
+from weft.cli.run.job_use import command_line
 from weft.cli.state_words import given_back
 from weft.cli.status import Status, _node_table
 from weft.cli.top import draw
@@ -85,7 +94,7 @@ def test_top_fits_terminal() -> None:
     assert len(lines) <= 24
     assert max(map(len, lines)) <= 80
     assert lines[0].startswith("[red]lab[/red]: 99 of 100 machines online"), "a name was interpreted as markup"
-    assert lines[2].startswith("9 of 12 receipts signed, faulty: http://coordinator-3:8080, no answer from http")
+    assert lines[2].startswith("9 of 12 receipts signed, faulty: http://coordinator-3:8080, no response from ht…")
     assert {"machine-0", "region-0"} <= {part for line in lines for part in line.split()}
 
 
@@ -102,13 +111,11 @@ def test_top_shows_memory_given_back() -> None:
     nodes = [structs.replace(node, given_back_bytes=999 * GIB) for node in shown.nodes]
     nodes[1] = structs.replace(nodes[1], lent_bytes=0)
     lines = printed(draw(structs.replace(shown, nodes=nodes), lines=24))
-    [lending, busy] = [line for line in lines if "gave back 999.0 GiB" in line]
+    [lending, busy] = [line for line in lines if "reclaimed 999.0 GiB" in line]
     assert "512.0 MiB of 1.0 GiB" in lending
     assert "lends nothing" in busy
     nodes[0] = structs.replace(nodes[0], lend_bytes_max=4 * GIB)
-    assert "machine-0 could lend 4.0 GiB, lends 1.0 GiB, gave back 999.0 GiB" in printed(
-        draw(structs.replace(shown, nodes=nodes), lines=24)
-    )
+    assert "machine-0 lends 1.0 GiB (limit 4.0 GiB)" in printed(draw(structs.replace(shown, nodes=nodes), lines=24))
 
 
 def cluster_of(*members: MemberBody) -> ClusterInfo:
@@ -142,13 +149,13 @@ def test_status_says_which_machine_needs_its_memory() -> None:
     busy = structs.replace(member, lend_bytes_max=2 * GIB, given_back_bytes=GIB)
     # A node of an earlier version says neither.
     cluster = cluster_of(member, busy)
-    assert given_back(cluster) == ["desk could lend 2.0 GiB, lends nothing, gave back 1.0 GiB"]
+    assert given_back(cluster) == ["desk lends nothing (limit 2.0 GiB), reclaimed 1.0 GiB"]
     at_ms = round(time.mktime((2025, 3, 4, 9, 30, 0, 0, 0, -1))) * 1_000
-    laptop = structs.replace(busy, lend_bytes=GIB, lends_since_ms=at_ms, spilled_bytes=GIB, on_battery=True)
+    laptop = structs.replace(busy, lend_bytes=GIB // 2, lends_since_ms=at_ms, spilled_bytes=GIB, on_battery=True)
     assert given_back(cluster_of(laptop)) == [
         (
-            "desk could lend 2.0 GiB, lends 1.0 GiB since 2025-03-04 09:30, gave back 1.0 GiB, "
-            "has 1.0 GiB on its disk, runs on its battery"
+            "desk lends 512.0 MiB since 2025-03-04 09:30 (limit 2.0 GiB), reclaimed 1.0 GiB, "
+            "spilled 1.0 GiB to disk, runs on battery"
         )
     ]
 
@@ -189,7 +196,7 @@ def test_top_names_running_guests() -> None:
     holders = {"guest/web": ["ada:7"], "guest/saved": []}
     guests = [structs.replace(shown.regions[0], name=name, holders=held) for name, held in holders.items()]
     lines = printed(draw(structs.replace(shown, regions=[*guests, *shown.regions]), lines=24))
-    assert "1 guest: web on ada:7" in lines
+    assert "1 VM: web on ada:7" in lines
     assert len(lines) <= 24
 
 
@@ -201,3 +208,28 @@ def test_top_says_that_region_is_unreachable() -> None:
         changed = structs.replace(region, silent=silent, replicas=replicas)
         lines = printed(draw(structs.replace(shown, regions=[changed]), lines=24))
         assert any(line.startswith(f"region-0  {state}") for line in lines)
+
+
+def test_top_does_not_mention_an_offer_near_its_limit():
+    shown = overview(1)
+    usual = structs.replace(shown.nodes[0], lend_bytes_max=GIB * 5 // 4, lends_since_ms=1)
+    assert printed(draw(structs.replace(shown, nodes=[usual]), lines=24)) == printed(draw(shown, lines=24))
+
+
+def test_job_replaces_its_healthy_regions_and_fits_the_terminal():
+    shown = overview(100)
+    sizes = dict.fromkeys(("budget_bytes", "local_bytes", "compressed_bytes", "remote_bytes"), 1023 << 20)
+    jobs = [JobOverview(name=f"run/{n}", command="sort " * 40, holder="ada:7", stalled=1.0, **sizes) for n in range(9)]
+    own = [structs.replace(shown.regions[0], name=f"run/0/{n}", holders=[]) for n in range(3)]
+    own[2] = structs.replace(own[2], state="damaged")
+    lines = printed(draw(structs.replace(shown, jobs=jobs, regions=[*own, *shown.regions]), lines=24))
+    assert len(lines) <= 24
+    row = next(line for line in lines if line.startswith("sort sort"))
+    assert row.split("…")[1].split() == [*["1023.0", "MiB"] * 4, "100%"]
+    assert [line.split()[0] for line in lines if line.startswith("run/")] == ["run/0/2"]
+
+
+def test_command_line_is_printable_and_bounded():
+    assert command_line(["/bin/sh", "-c", "a\n\x1b[2J\udcff"]) == "sh -c 'a  [2J '"
+    assert command_line(["x" * 200]) == "x" * 200
+    assert command_line(["x" * 201]) == "x" * 199 + "…"

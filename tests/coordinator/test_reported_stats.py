@@ -92,3 +92,15 @@ async def test_compressed_memory_is_shown_apart_from_the_report_that_earlier_cli
     [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
     assert (attachment["compressed"], attachment["reported"]["resident_bytes"]) == (use, 7)
     assert "compressed" not in attachment["reported"]
+
+
+async def test_job_is_in_the_overview_until_it_stops_reporting(client, lender):
+    path = await attach(client, lender)
+    job = {"name": "run/sort", "command": "sort big", "budget_bytes": 8, "remote_bytes": 5, "stalled": 0.25}
+    assert (await client.ok("POST", f"{path}/faults", {"job": job}))["takes_job"]
+    [attachment] = (await client.ok("GET", "/regions/r"))["attachments"]
+    assert "job" not in attachment["reported"], "released clients refuse unknown fields there"
+    [row] = (await client.ok("GET", "/overview"))["jobs"]
+    assert row == {**job, "local_bytes": 0, "compressed_bytes": 0, "holder": attachment["holder"]}
+    client.clock.advance(31_000)
+    assert (await client.ok("GET", "/overview"))["jobs"] == []

@@ -84,7 +84,7 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
             assert page.evaluate("document.getElementById('name').textContent") == MARKUP
             assert page.evaluate("document.querySelectorAll('img, b').length") == 0, "a name was interpreted as markup"
             assert page.evaluate("document.querySelector('#log li').textContent").endswith("region planned scratch")
-            page.wait_for("document.getElementById('machine-rows').textContent.includes('processors 75 %')")
+            page.wait_for("document.getElementById('machine-rows').textContent.includes('CPU 75%')")
             picture(page, "live")
 
             page.evaluate("document.querySelector('#region-rows button').click()")
@@ -92,7 +92,7 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
             assert page.evaluate("document.getElementById('detail-log').textContent").endswith("region planned scratch")
             picture(page, "region")
             page.evaluate("document.querySelector('#machine-rows button').click()")
-            page.wait_for("document.getElementById('detail-text').textContent.startsWith('Holds 1 extent, 342 MiB')")
+            page.wait_for("document.getElementById('detail-text').textContent.startsWith('Stores 1 extent, 342 MiB')")
             page.evaluate("document.getElementById('close').click()")
 
             # With the keyboard alone: focus the search field and use it.
@@ -109,7 +109,7 @@ def test_page_follows_cluster(page: BrowserPage) -> None:
         picture(page, "phone")
         page.resize(1100, 1000, dark=True)
         picture(page, "dark")
-    page.wait_for("document.getElementById('state').textContent.includes('trying again')")
+    page.wait_for("document.getElementById('state').textContent.includes('retrying')")
     picture(page, "lost")
     assert [entry for entry in page.log_entries if "401" not in entry and "ERR_" not in entry] == []
 
@@ -126,6 +126,34 @@ def test_page_shows_dtype_and_shape(page: BrowserPage, monkeypatch: pytest.Monke
             page.open(f"{url}/ui#token={http_token(secret.encode())}")
             page.wait_for("document.getElementById('region-rows').innerText.includes('float32[1000, 8]')")
             picture(page, "array")
+
+
+def test_page_shows_a_job_in_place_of_its_regions_and_graphs_with_axes(page):
+    secret = "a-secret-of-the-tests-that-is-long-enough"
+    with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
+        url, token = start_coordinator(crew), http_token(secret.encode())
+        start_node(crew, "ada", url, 16 << 20)
+        with Client(url, token=token) as client:
+            client.plan_region(name="run/sort/1", size_bytes=4 << 20)
+            client.show_region("run/sort/1", wait_ms=10_000)
+            opened = client.open_attachment("run/sort/1", mode="exclusive", holder="ada:7")
+            job = {"name": "run/sort", "command": MARKUP, "budget_bytes": 1 << 30, "stalled": 0.5}
+            client.tell_faults("run/sort/1", opened.attachment_id, job=job)
+        page.resize(390, 844)
+        page.open(f"{url}/ui#token={token}")
+        page.wait_for("document.getElementById('regions-count').textContent === '1 used by jobs'")
+        cells = page.evaluate("[...document.querySelectorAll('#job-rows td span')].map((cell) => cell.textContent)")
+        assert cells == [MARKUP, "1.0 GiB", "0 B", "0 B", "0 B", "50%"]
+        assert page.evaluate("document.querySelectorAll('#region-rows tr, img').length") == 0
+        history = "{step_ms: 60000, faults_per_s: [0, 150, 300], bytes_per_s: [], held_bytes: [0]}"
+        faults = "document.querySelectorAll('figure')[1]"
+        labels, points = page.evaluate(
+            f"showHistory({history}); [[...{faults}.querySelectorAll('span')].map((one) => one.textContent),"
+            f"{faults}.querySelector('polyline').getAttribute('points')]"
+        )
+        assert labels == ["400", "200", "0", "2 min ago", "1 min ago", "now"]
+        assert points == "0.00,100.00 50.00,62.50 100.00,25.00"
+        assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is wider than a phone"
 
 
 def test_page_shows_committee_and_receipts(page: BrowserPage) -> None:
@@ -157,10 +185,10 @@ def test_page_shows_committee_and_receipts(page: BrowserPage) -> None:
             coordinators[2].kill()
             client.request_receipt(workload="second", rf=1)
         page.wait_for("document.getElementById('receipts-count').textContent === '2 requested, 1 signed'")
-        page.wait_for("document.getElementById('committee-rows').textContent.includes('at fault')")
-        page.wait_for("document.getElementById('committee-rows').textContent.includes('does not answer')")
+        page.wait_for("document.getElementById('committee-rows').textContent.includes('faulty')")
+        page.wait_for("document.getElementById('committee-rows').textContent.includes('unreachable')")
         faulty = (
-            "[...document.querySelectorAll('#committee-rows tr')].find((row) => row.textContent.includes('at fault'))"
+            "[...document.querySelectorAll('#committee-rows tr')].find((row) => row.textContent.includes('faulty'))"
         )
         assert urls[3] in page.evaluate(f"{faulty}.textContent")
         assert page.evaluate("[...document.querySelectorAll('#receipt-rows tr')].map((row) => row.dataset.key)") == [

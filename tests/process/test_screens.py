@@ -1,30 +1,33 @@
 """Screens that are drawn again and again, in a real terminal."""
 
 import os
+import re
 import secrets
 import shlex
 import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from tests.process.conftest import Pool
+from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR
+from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = pytest.mark.skipif(shutil.which("tmux") is None, reason="no tmux here: apt-get install tmux")
 
 
 class Terminal:
-    """A terminal of 100 columns and 30 lines."""
+    """A terminal of 80 columns and 30 lines."""
 
     def __init__(self, command: str, **environment: str) -> None:
         self._name = f"weft-{secrets.token_hex(4)}"
         env = {name: text for name, text in os.environ.items() if not name.startswith("TMUX")}
         self._env = {**env, **environment, "TERM": "xterm-256color", "LC_ALL": "C.UTF-8"}
-        self._run("new-session", "-d", "-x", "100", "-y", "30", command)
+        self._run("new-session", "-d", "-x", "80", "-y", "30", command)
 
     @property
     def lines(self) -> list[str]:
@@ -56,3 +59,18 @@ def test_top_draws_one_readable_screen(pool: Pool, top: Terminal) -> None:
     assert "machines online" in lines[0]
     assert sum("machines online" in line for line in lines) == 1
     assert not any(code in line for line in lines for code in ("[0m", "[1m", "[?25l", "[32m"))
+
+
+@pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"no weft run: {obstacle}")
+def test_top_shows_a_job_of_two_processes_as_one_row(pool, top):
+    pool.lend("large", 512)
+    both = '"$@" & "$@"; wait'
+    program = ("sh", "-c", both, "-", "python3", str(PROGRAMS / "growing.py"), "40", "hold")
+    job = pool.run_module("weft.cli", "run", "--library", "--local", "32MiB", "--", *program)
+    job.line_with("again whole", 2 * DEADLINE_S)
+    wait_until(lambda: len(pool.cluster.regions()) > 1, deadline_s=DEADLINE_S)
+    row = re.compile(r"sh -c .*… +32\.0 MiB +[\d.]+ MiB +[\d.]+ \w+ +[\d.]+ MiB +[1-9]\d*%")
+    wait_until(lambda: any(map(row.fullmatch, map(str.rstrip, top.lines))), deadline_s=DEADLINE_S)
+    assert [line.split()[0] for line in top.lines if line.startswith(("sh ", "run/"))] == ["sh"]
+    job.end()
+    wait_until(lambda: not any(line.startswith("sh ") for line in top.lines), deadline_s=DEADLINE_S)

@@ -7,6 +7,7 @@ import msgspec
 from weft.api.caches import CacheSummary
 from weft.api.ledger import LedgerInfo
 from weft.api.receipts import CommitteeInfo, ReceiptLine
+from weft.api.regions import JobUse
 from weft.api.route import Route
 from weft.model import errors
 
@@ -105,6 +106,12 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     array: str | None = None
 
 
+class JobOverview(JobUse, frozen=True, kw_only=True):
+    """A program under `weft run` that has remote memory. `holder` is the host and process id of `weft run`."""
+
+    holder: str
+
+
 class LogLine(msgspec.Struct, frozen=True, kw_only=True):
     """An event of the log: its kind in words, and the name of what it is about."""
 
@@ -137,6 +144,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     busy: list[BusyNode] | None = None
     loads: list[NodeLoad] | None = None
     history: History | None = None
+    jobs: list[JobOverview] | None = None
     regions: list[RegionOverview] | None = None
     caches: list[CacheSummary] | None = None
     log: list[LogLine] | None = None
@@ -159,7 +167,7 @@ OVERVIEW: Final[tuple[Route, ...]] = (
         operation="show_ui",
         method="GET",
         path="/ui",
-        summary="The page that shows the overview in a browser. It has no data itself.",
+        summary="The dashboard page. It contains no data itself.",
         media="text/html",
         open_to_all=True,
     ),

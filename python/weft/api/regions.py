@@ -29,6 +29,8 @@ from weft.model.stripes import REGION_LENDERS_MAX, STRIPE_BYTES
 
 EXTENT_READS_MAX: Final = 64
 """Extents whose reads a program reports: those it reads most. The others are not worth moving."""
+JOB_COMMAND_LENGTH_MAX: Final = 200
+"""Enough to recognize a command line. Every report repeats it."""
 ATTACH_MS_MAX: Final = 5_000
 """How long opening an attachment waits for the lenders. A live lender always has a heartbeat waiting, so it learns of
 the attachment at once."""
@@ -40,7 +42,7 @@ class RegionBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     """A region to plan.
 
     `lenders` is the largest number of machines to spread it over, and `replicas` on how many of them each part is. A
-    `temporary` region is deleted when its last attachment ends. `borrower` is the host name of a machine that the
+    `temporary` region is deleted when its last attachment closes. `borrower` is the host name of a machine that the
     region is to relieve: its own lenders take only what does not fit elsewhere. With `array`, it holds an array or a
     shared value.
     """
@@ -86,10 +88,10 @@ class ExtentReads(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class CompressedUse(msgspec.Struct, frozen=True, kw_only=True):
-    """Where a program's pages are, besides those that it has plain.
+    """Where a program's pages are, other than its uncompressed ones.
 
-    `size_bytes` are in its own memory, compressed into `memory_bytes` of what is resident. `away_bytes` are in its
-    memory in neither form. `faults` found their page compressed, and did not wait for a lender.
+    `size_bytes` are in its own memory, compressed into `memory_bytes` of what is resident. `away_bytes` are remote.
+    `faults` found their page compressed, and did not wait for a lender.
     """
 
     size_bytes: Count = 0
@@ -98,12 +100,28 @@ class CompressedUse(msgspec.Struct, frozen=True, kw_only=True):
     faults: Count = 0
 
 
+class JobUse(msgspec.Struct, frozen=True, kw_only=True):
+    """The memory of all processes of one `weft run`. The names of its regions begin with `name` and a slash.
+
+    `local_bytes` count against `budget_bytes`, and include the memory that holds `compressed_bytes`. `stalled` is the
+    fraction of the last seconds in which its most affected process waited for memory.
+    """
+
+    name: RegionNameText
+    command: Annotated[str, Meta(max_length=JOB_COMMAND_LENGTH_MAX)]
+    budget_bytes: Count = 0
+    local_bytes: Count = 0
+    compressed_bytes: Count = 0
+    remote_bytes: Count = 0
+    stalled: Annotated[float, Meta(ge=0, le=1)] = 0.0
+
+
 class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
     """The fault counts as a request body.
 
     The body also says how much of the region is in the program's own memory, which generation of the layout it uses,
     and which extents it reads most. `compressed` is only for a coordinator that has answered `takes_compressed`:
-    earlier ones refuse it.
+    earlier ones refuse it. Likewise `job` and `takes_job`.
     """
 
     budget_bytes: Count = 0
@@ -112,6 +130,7 @@ class FaultsBody(FaultCounts, frozen=True, forbid_unknown_fields=True):
     layout_generation: Count = 0
     extents: Annotated[list[ExtentReads], Meta(max_length=EXTENT_READS_MAX)] = []
     compressed: CompressedUse | msgspec.UnsetType = msgspec.UNSET
+    job: JobUse | msgspec.UnsetType = msgspec.UNSET
 
 
 class FaultsTaken(msgspec.Struct, frozen=True, kw_only=True):
@@ -120,10 +139,11 @@ class FaultsTaken(msgspec.Struct, frozen=True, kw_only=True):
     ok: Literal[True] = True
     layout_generation: int = 0
     takes_compressed: bool = False
+    takes_job: bool = False
 
 
 class RefusalsBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Nodes that did not take pages of an exclusive attachment."""
+    """Nodes that did not accept pages of an exclusive attachment."""
 
     node_ids: Annotated[list[NodeIdText], Meta(min_length=1, max_length=REGION_LENDERS_MAX)]
 
@@ -197,7 +217,7 @@ class AttachmentInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A region. `size_bytes` is the requested size, `reserved_bytes` the memory that lenders reserve.
 
-    `silent` are lenders that do not answer now. Their part of the region cannot be read until they do. `alias` is the
+    `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
     name of a shared value, by which its region is found too.
     """
 
@@ -318,7 +338,7 @@ def _attachment_info(attachment: Attachment, reported: FaultsBody | None) -> Att
         holder=attachment.holder,
         generation=attachment.generation,
         # Earlier clients refuse a report with a field that they do not know.
-        reported=reported and msgspec.structs.replace(reported, compressed=msgspec.UNSET),
+        reported=reported and msgspec.structs.replace(reported, compressed=msgspec.UNSET, job=msgspec.UNSET),
         compressed=(reported and reported.compressed) or None,
     )
 
@@ -364,7 +384,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         operation="seal_region",
         method="POST",
         path="/regions/{name}/seal",
-        summary="End writing to a region, so that any number of programs may read it.",
+        summary="Make a region read-only, so that any number of programs can read it.",
         body=EmptyBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, errors.LenderSilent, *WRITE_ERRORS),
@@ -373,7 +393,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         operation="unseal_region",
         method="POST",
         path="/regions/{name}/unseal",
-        summary="Allow writing to a sealed region again. No program may have it attached.",
+        summary="Make a sealed region writable again. It must have no attachments.",
         body=EmptyBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.RegionNotReady, errors.RegionInUse, *WRITE_ERRORS),
@@ -382,7 +402,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         operation="open_attachment",
         method="POST",
         path="/regions/{name}/attachments",
-        summary="Attach a region. The answer has a grant, and comes once every lender knows the new generation.",
+        summary="Attach a region. Returns a grant once every lender knows the new generation.",
         status=201,
         body=AttachmentBody,
         reply=AttachmentOpenedBody,
@@ -419,7 +439,7 @@ REGIONS: Final[tuple[Route, ...]] = (
         operation="tell_refusals",
         method="POST",
         path="/regions/{name}/attachments/{attachment_id}/refusals",
-        summary="Report lenders that do not take an attachment's pages; returns the region without their replicas.",
+        summary="Report lenders that do not accept an attachment's pages; returns the region without their replicas.",
         body=RefusalsBody,
         reply=RegionInfo,
         errors=(*REGION_ERRORS, errors.AttachmentNotFound, *WRITE_ERRORS),

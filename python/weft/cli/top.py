@@ -1,10 +1,11 @@
-"""`weft top`: machines, regions, traffic and the log, live in the terminal. The page at /ui shows the same."""
+"""`weft top`: machines, jobs, regions, traffic and the log, live in the terminal. The page at /ui shows the same."""
 
 import shutil
 import time
 from typing import Final
 
 import click
+from msgspec.structs import replace
 from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.table import Table
@@ -12,8 +13,18 @@ from rich.text import Text
 
 from weft.cli.connection import PATIENCE_S, json_option, with_client
 from weft.cli.output import console, format_count, print_json
+from weft.cli.run.stalls import STALLED_PART_MIN
 from weft.cli.state_words import lending_words, overview_state
-from weft.client import Client, ClusterOverview, LogLine, NodeOverview, OverviewPart, ReceiptsOverview, RegionOverview
+from weft.client import (
+    Client,
+    ClusterOverview,
+    JobOverview,
+    LogLine,
+    NodeOverview,
+    OverviewPart,
+    ReceiptsOverview,
+    RegionOverview,
+)
 from weft.model.errors import WeftError
 from weft.model.region import GUEST_PREFIX
 from weft.model.sizes import format_size
@@ -31,6 +42,11 @@ _COLOURS: Final = {
 }
 _BAR: Final = 12
 _HOLDERS_WIDTH: Final = 28
+_JOB_NUMBERS_WIDTH: Final = 60
+"""The columns of a job other than its host and command."""
+_HOST_COLUMNS_MIN: Final = 100
+"""A narrower terminal has no space for both the host and the command."""
+_HOST_WIDTH: Final = 20
 _TROUBLES_MAX: Final = 2
 _LENDING_PART: Final = 5
 """The part of the screen for machines that lend less than they may."""
@@ -42,19 +58,20 @@ _HEADINGS: Final = 8
 @with_client
 @json_option
 def top(client: Client, as_json: bool) -> None:
-    """Show the cluster live: machines, regions, traffic and the log. Ctrl-C ends it."""
+    """Monitor machines, jobs, regions and traffic. Press Ctrl-C to exit."""
     shown: OverviewPart = client.call("show_overview", patience_s=PATIENCE_S)
     if as_json:
         print_json(shown)
         return
     out = console()
     if not out.is_terminal:
-        out.print(draw(shown, lines=10_000))
+        out.print(draw(shown, lines=10_000, columns=out.width))
         return
     trouble = ""
     with Live(console=out, screen=True, auto_refresh=False) as live:
         while True:
-            live.update(draw(shown, lines=shutil.get_terminal_size().lines, trouble=trouble), refresh=True)
+            columns, lines = shutil.get_terminal_size()
+            live.update(draw(shown, lines=lines, columns=columns, trouble=trouble), refresh=True)
             try:
                 time.sleep(_EVERY_S)
                 shown, trouble = client.call("show_overview", patience_s=PATIENCE_S), ""
@@ -66,14 +83,17 @@ def top(client: Client, as_json: bool) -> None:
                 trouble = str(error)
 
 
-def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableType:
+def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "") -> RenderableType:
     """The whole screen, as many lines high. Names of users are text here, never markup."""
-    cluster, nodes, regions = shown.cluster, shown.nodes or [], shown.regions or []
+    cluster, nodes, jobs = shown.cluster, shown.nodes or [], shown.jobs or []
+    regions = _without_those_of_jobs(shown.regions or [], jobs)
     assert cluster is not None, "the whole summary has the totals"
     guests, compressed = _guests(regions), _compressed(regions)
     room = max(3, lines - _HEADINGS - (guests is not None) - (compressed is not None))
     lending = _lending(nodes)[: room // _LENDING_PART]
     room -= len(lending)
+    job_lines = min(len(jobs), max(1, room // 3))
+    room -= job_lines + bool(jobs)
     region_lines = min(len(regions), room // 3)
     log_lines = min(len(shown.log or []), room // 3)
     node_lines = max(1, room - region_lines - log_lines)
@@ -89,6 +109,8 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
     parts += lending
     troubles = [node.trouble for node in nodes if node.trouble]
     parts += [Text(one, style="red") for one in troubles[:_TROUBLES_MAX]]
+    if jobs:
+        parts.append(_jobs(jobs[:job_lines], columns))
     if regions:
         parts.append(_regions(regions[:region_lines]))
     if compressed is not None:
@@ -101,10 +123,10 @@ def draw(shown: OverviewPart, *, lines: int, trouble: str = "") -> RenderableTyp
 def _totals(cluster: ClusterOverview) -> Text:
     return Text(
         f"{cluster.name or 'no cluster yet'}: {cluster.nodes_online} of {cluster.nodes} machines online, "
-        f"{format_size(cluster.held_bytes)} of {format_size(cluster.lent_bytes)} held\n"
+        f"{format_size(cluster.held_bytes)} of {format_size(cluster.lent_bytes)} used\n"
         f"{cluster.faults_per_s:,.0f} faults/s, {cluster.transfers_per_s:,.0f} transfers/s, "
         f"{format_size(round(cluster.bytes_per_s))}/s, {cluster.objects:,} objects"
-        + (f", {cluster.objects_short:,} short of copies" if cluster.objects_short else "")
+        + (f", {cluster.objects_short:,} under-replicated" if cluster.objects_short else "")
     )
 
 
@@ -117,7 +139,7 @@ def _guests(regions: list[RegionOverview]) -> Text | None:
     ]
     if not running:
         return None
-    return Text(f"{format_count(len(running), 'guest')}: {'; '.join(running)}", overflow="ellipsis", no_wrap=True)
+    return Text(f"{format_count(len(running), 'VM')}: {'; '.join(running)}", overflow="ellipsis", no_wrap=True)
 
 
 def _receipts(receipts: ReceiptsOverview) -> Text:
@@ -127,14 +149,14 @@ def _receipts(receipts: ReceiptsOverview) -> Text:
     return Text(
         f"{receipts.signed:,} of {receipts.requested:,} receipts signed"
         + (f", faulty: {' '.join(faulty)}" if faulty else "")
-        + (f", no answer from {' '.join(silent)}" if silent else ""),
+        + (f", no response from {' '.join(silent)}" if silent else ""),
         overflow="ellipsis",
         no_wrap=True,
     )
 
 
 def _nodes(nodes: list[NodeOverview], traffic: dict[str, float]) -> Table:
-    table = _table("machine", "state", "held of lent memory", ">traffic")
+    table = _table("machine", "state", "used / lent memory", ">traffic")
     for node in nodes:
         share = node.held_bytes / node.lent_bytes if node.lent_bytes else 0.0
         filled = round(min(1.0, share) * _BAR)
@@ -151,17 +173,42 @@ def _nodes(nodes: list[NodeOverview], traffic: dict[str, float]) -> Table:
 
 
 def _lending(nodes: list[NodeOverview]) -> list[Text]:
-    """A line for each machine that lends less than it may, or did so before. The latest change comes first."""
+    """A line for each machine that lends much less than usual, latest change first. Its row has what it reclaimed."""
     return [
         Text(f"{node.id} {words}", style="dim", overflow="ellipsis", no_wrap=True)
         for node in sorted(nodes, key=lambda node: -node.lends_since_ms)
-        if node.lend_bytes_max and (words := lending_words(node, node.lent_bytes))
+        if (words := lending_words(replace(node, given_back_bytes=0), node.lent_bytes))
     ]
 
 
 def _given_back(node: NodeOverview) -> str:
     """What the machine's own programs had back so far, if anything."""
-    return f", gave back {format_size(node.given_back_bytes)}" if node.given_back_bytes else ""
+    return f", reclaimed {format_size(node.given_back_bytes)}" if node.given_back_bytes else ""
+
+
+def _without_those_of_jobs(regions: list[RegionOverview], jobs: list[JobOverview]) -> list[RegionOverview]:
+    """A job's row stands for its regions, unless one of them has a problem."""
+    names = {job.name for job in jobs}
+    return [
+        region
+        for region in regions
+        if region.name.rpartition("/")[0] not in names or region.silent or region.state in ("damaged", "failed")
+    ]
+
+
+def _jobs(jobs: list[JobOverview], columns: int) -> Table:
+    has_host = columns >= _HOST_COLUMNS_MIN
+    table = _table("job", *["host"] * has_host, ">budget", ">local", ">compressed", ">remote", ">stalled")
+    command_width = max(len("job"), columns - _JOB_NUMBERS_WIDTH - (_HOST_WIDTH + 2) * has_host)
+    for job in jobs:
+        sizes = (job.budget_bytes, job.local_bytes, job.compressed_bytes, job.remote_bytes)
+        table.add_row(
+            _shortened(job.command, command_width),
+            *[_shortened(job.holder, _HOST_WIDTH)] * has_host,
+            *(Text(format_size(size_bytes)) for size_bytes in sizes),
+            Text(f"{job.stalled:.0%}", style="yellow" if job.stalled >= STALLED_PART_MIN else ""),
+        )
+    return table
 
 
 def _regions(regions: list[RegionOverview]) -> Table:
@@ -171,7 +218,7 @@ def _regions(regions: list[RegionOverview]) -> Table:
             Text(f"{region.name} {region.array}" if region.array else region.name),
             _state(overview_state(region)),
             Text(format_size(region.size_bytes)),
-            _shortened(", ".join(region.holders) or "-"),
+            _shortened(", ".join(region.holders) or "-", _HOLDERS_WIDTH),
             Text(f"{region.faults_per_s:,.0f}"),
         )
     return table
@@ -185,9 +232,9 @@ def _compressed(regions: list[RegionOverview]) -> Text | None:
     memory_bytes = sum(region.compressed_memory_bytes for region in regions)
     plain_bytes = max(0, sum(region.local_bytes for region in regions) - memory_bytes)
     return Text(
-        f"programs: {format_size(plain_bytes)} plain, {format_size(compressed_bytes)} compressed "
+        f"attached: {format_size(plain_bytes)} uncompressed, {format_size(compressed_bytes)} compressed "
         f"(saves {format_size(max(0, compressed_bytes - memory_bytes))}), "
-        f"{format_size(sum(region.away_bytes for region in regions))} away",
+        f"{format_size(sum(region.away_bytes for region in regions))} remote",
         overflow="ellipsis",
         no_wrap=True,
     )
@@ -201,10 +248,10 @@ def _log(lines: list[LogLine]) -> Table:
     return table
 
 
-def _shortened(text: str) -> Text:
+def _shortened(text: str, width: int) -> Text:
     """A text that leaves room for the names beside it."""
     shortened = Text(text)
-    shortened.truncate(_HOLDERS_WIDTH, overflow="ellipsis")
+    shortened.truncate(width, overflow="ellipsis")
     return shortened
 
 

@@ -37,8 +37,8 @@ _ALONE: Final = (
     help="Remote memory limit; by default half of what the lenders have free. With 0, no cluster is needed.",
 )
 @replicas_option
-@click.option("--library", "way", flag_value="library", help="Use the LD_PRELOAD library, or fail.")
-@click.option("--swap", "way", flag_value="swap", help="Use kernel swap, or fail. Needs root.")
+@click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
+@click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
 @click.option("-v", "--verbose", is_flag=True, help="Print which mode is used and why, and a memory summary on exit.")
 @coordinator_option
 def run(

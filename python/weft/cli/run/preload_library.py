@@ -35,7 +35,7 @@ def run_by_library(
         failures_as_sentences(),
         _loadable() as library,
         connect(coordinator) if coordinator is not None else nullcontext() as cluster,
-        Supervisor(cluster, region, sizes, is_verbose=is_verbose) as supervisor,
+        Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
     ):
         space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (_COMPRESSED_TIMES * sizes.local_bytes + sizes.remote_bytes))
         environment = {
@@ -46,7 +46,9 @@ def run_by_library(
         }
         status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
     if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
-        click.echo("weft: `weft run --replicas 2` keeps each page on two machines, so that one may end", err=True)
+        click.echo(
+            "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True
+        )
     return status
 
 

@@ -7,6 +7,8 @@ from weft.model.sizes import format_size
 WINDOW_S: Final = 30.0
 """How long a process may be stalled most of the time before `weft run` says so."""
 STALLED_PART_MIN: Final = 0.5
+_RECENT_S: Final = 5.0
+"""The window of `weft top`, which is updated that often."""
 _MIB: Final = 1 << 20
 # Paging begins a little below the limit, and a program that runs faster holds more of what it has just freed.
 _HEADROOM_PART: Final = 4
@@ -17,12 +19,17 @@ class Stalls:
     """The stalls of one process. Times are in seconds, from any monotonic clock."""
 
     def __init__(self, began_s: float) -> None:
-        self._began_s = self._window_s = began_s
-        self._stalled_s = self._window_stalled_s = 0.0
+        self._began_s = self._window_s = self._recent_s = began_s
+        self._stalled_s = self._window_stalled_s = self._recent_stalled_s = 0.0
+        self.recent = 0.0
+        """The stalled fraction of the last few seconds."""
 
     def note(self, stalled_s: float, now_s: float) -> float:
         """Take how long it was stalled since it began. Returns the stalled part of a window that ends now, else 0."""
         self._stalled_s = stalled_s
+        if now_s - self._recent_s >= _RECENT_S:
+            self.recent = min(1.0, max(0.0, (stalled_s - self._recent_stalled_s) / (now_s - self._recent_s)))
+            self._recent_s, self._recent_stalled_s = now_s, stalled_s
         length_s = now_s - self._window_s
         if length_s < WINDOW_S:
             return 0.0

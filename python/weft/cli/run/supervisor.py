@@ -13,7 +13,7 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -21,12 +21,13 @@ from typing import Any, Final, Self
 import click
 import msgspec
 
+from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.shares import share_out
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
 from weft.cli.run.unserved_memory import find_unserved
-from weft.client import Cluster
+from weft.client import Cluster, JobUse
 from weft.client.regions.region_of_other_process import RemotePlace
 from weft.dataplane import end_child, measure_memory
 from weft.model.attachment import LOCAL_BYTES_MIN
@@ -49,7 +50,9 @@ _LOOK_S: Final = 2.0
 class Supervisor:
     """Serves the processes of one program, in threads. Ends with its `with` block."""
 
-    def __init__(self, cluster: Cluster | None, region: str, sizes: Sizes, *, is_verbose: bool = False) -> None:
+    def __init__(
+        self, cluster: Cluster | None, region: str, command: Sequence[str], sizes: Sizes, *, is_verbose: bool = False
+    ) -> None:
         """`region` begins the names of the places. Without a cluster there are none."""
         self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
         self.token = secrets.token_hex(16)
@@ -60,6 +63,7 @@ class Supervisor:
         """The most that all processes have used together."""
         self._cluster = cluster
         self._region = region
+        self._command = command_line(command)
         self._sizes = sizes
         self._numbers = itertools.count(1)
         self._processes: list[_Process] = []
@@ -97,12 +101,14 @@ class Supervisor:
         """Make a place for a process, or a smaller one if there is not enough. Raises CapacityExceeded."""
         if self._cluster is None:
             raise CapacityExceeded(
-                "it does not fit into --local even compressed; give it more, or start a cluster with `weft up`"
+                "it does not fit in --local even when compressed; raise --local, or start a cluster with `weft up`"
             )
         with self._lock:
             left_bytes = self._sizes.remote_bytes - sum(each.remote_bytes for each in self._processes)
         if left_bytes < _PLACE_BYTES_MIN:
-            raise CapacityExceeded(f"the program has all of its {format_size(self._sizes.remote_bytes)} (--remote)")
+            raise CapacityExceeded(
+                f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
+            )
         name = f"{self._region}/{next(self._numbers)}"
         for wanted_bytes in (min(size_bytes, left_bytes), self._cluster.capacity().free_bytes // 2):
             with contextlib.suppress(CapacityExceeded):
@@ -113,6 +119,7 @@ class Supervisor:
                     replicas=self._sizes.replicas,
                     number=number,
                     say=process.say,
+                    job=self._job_use,
                 )
         raise CapacityExceeded("the other machines are full; `weft up` on another machine lends more")
 
@@ -126,6 +133,12 @@ class Supervisor:
                 shares = share_out(self._sizes.local_bytes, uses, _SHARE_BYTES_MIN)
                 for process, share_bytes in zip(processes, shares, strict=True):
                     process.set_share(share_bytes)
+
+    def _job_use(self) -> JobUse:
+        with self._lock:
+            processes = [process for process in self._processes if process.is_connected]
+        stalled = max((process.stalls.recent for process in processes), default=0.0)
+        return job_use(self._region, self._command, self._sizes.local_bytes, [one.use for one in processes], stalled)
 
     def _warn_of_unserved(self) -> None:
         """Say once that a process has memory here that the library does not serve."""
@@ -195,11 +208,11 @@ class _Process:
         self._places: list[RemotePlace] = []
         self._maker: threading.Thread | None = None
         self._children: dict[int, tuple[int, int, int]] = {}
-        self._use: Mapping[str, int] = {}
+        self.use: Mapping[str, int] = {}
         self._peak_use: Mapping[str, int] = {}
         self._share_bytes = 0
         self._has_warned_of_stalls = False
-        self._stalls = Stalls(_start_of(number))
+        self.stalls = Stalls(_start_of(number))
         self._name = _name_of(number)
         self.is_connected = True
         self.has_given_up = False
@@ -213,17 +226,17 @@ class _Process:
     @property
     def here_bytes(self) -> int:
         """How much of its memory the library has on this machine."""
-        return self._use.get("here_bytes", 0)
+        return self.use.get("here_bytes", 0)
 
     @property
     def wanted_bytes(self) -> int:
         """What it would use if all of it could be here, and an eighth more to grow."""
-        return self._use.get("whole_bytes", 0) * 9 // 8
+        return self.use.get("whole_bytes", 0) * 9 // 8
 
     @property
     def peak_bytes(self) -> int:
         """The most that it used between its last two reports: local, compressed and remote."""
-        return self._use.get("peak_bytes", 0)
+        return self.use.get("peak_bytes", 0)
 
     def say(self, name: str, message: Mapping[str, Any]) -> None:
         """Send it a message. Does nothing if it has ended."""
@@ -263,7 +276,7 @@ class _Process:
     def _heed(self, name: str, message: dict[str, Any], descriptors: list[int]) -> None:
         match name:
             case "use":
-                self._use = message
+                self.use = message
                 self._peak_use = max(self._peak_use, message, key=_moved_bytes)
                 self._report()
                 self._supervisor.share_out()
@@ -298,7 +311,7 @@ class _Process:
 
     def _warn_of_stalls(self) -> None:
         """Say once that it is stalled most of the time."""
-        part = self._stalls.note(self._use["stalled_us"] / 1e6, time.monotonic())
+        part = self.stalls.note(self.use["stalled_us"] / 1e6, time.monotonic())
         if part >= STALLED_PART_MIN and not self._has_warned_of_stalls:
             self._has_warned_of_stalls = True
             self._advise(part, f"the last {WINDOW_S:.0f} s")
@@ -325,18 +338,20 @@ class _Process:
     def _report(self) -> None:
         """Have `weft top` show the process with its first place."""
         for place in self._places[:1]:
-            place.report(self._use, self._share_bytes)
+            place.report(self.use, self._share_bytes)
 
     def _end(self) -> None:
         """Free what was kept for it. The missing pages of its children are lost with it, and must not read as zeros."""
         for descriptor, address, size_bytes in self._children.values():
-            click.echo("weft: a process was killed, and with it the memory that its children had from it", err=True)
+            click.echo(
+                "weft: a process was killed, and the memory that its children inherited from it is lost", err=True
+            )
             end_child(descriptor, address, size_bytes)
             os.close(descriptor)
-        wall_s, part = self._stalls.whole(time.monotonic())
+        wall_s, part = self.stalls.whole(time.monotonic())
         is_verbose = self._supervisor.is_verbose and _moved_bytes(self._peak_use) > 0
         if is_verbose:
-            click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self._use)}", err=True)
+            click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self.use)}", err=True)
         if is_verbose or (part >= STALLED_PART_MIN and wall_s >= WINDOW_S):
             self._advise(part, f"its {wall_s:.1f} s")
         self._await_place()

@@ -97,7 +97,7 @@ class AttachmentHandlers:
         """POST /regions/{name}/attachments/{attachment_id}/faults."""
         region, attachment = existing_attachment(self._writer.state, *_names(call))
         self._faults.see(attachment.attachment_id, call.body)
-        return FaultsTaken(layout_generation=region.layout.generation, takes_compressed=True)
+        return FaultsTaken(layout_generation=region.layout.generation, takes_compressed=True, takes_job=True)
 
     async def tell_refusals(self, call: Call) -> RegionInfo:
         """POST /regions/{name}/attachments/{attachment_id}/refusals."""
@@ -144,8 +144,8 @@ class AttachmentHandlers:
         with contextlib.suppress(Rejected):
             await self._writer.submit(command, internal_cause("unconfirmed"))
         raise LenderSilent(
-            f"{', '.join(missing)} did not confirm the attachment in {self._attach_ms_max} ms; try again, "
-            "or remove the node if it is gone for good",
+            f"{', '.join(missing)} did not confirm the attachment within {self._attach_ms_max} ms; try again, or "
+            "remove the node if it is permanently down",
             nodes=list(missing),
         )
 

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from weft.api.heartbeat import Lending
-from weft.api.overview import BusyNode, LogLine, NodeLoad, NodeOverview, RegionOverview
+from weft.api.overview import BusyNode, JobOverview, LogLine, NodeLoad, NodeOverview, RegionOverview
 from weft.coordinator.handlers.regions import silent_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import LastHeartbeat
@@ -145,6 +145,17 @@ def describe_loads(state: State, stats: Mapping[NodeId, NodeStats]) -> list[Node
         for node_id, load in islice(stats.items(), OVERVIEW_ROWS_MAX)
         if (node := state.nodes.get(node_id)) is not None and node.status is not NodeStatus.OFFLINE
     ]
+
+
+def describe_jobs(state: State, faults: Faults) -> list[JobOverview]:
+    """The programs under `weft run`, the most stalled first."""
+    rows = [
+        JobOverview(**msgspec.structs.asdict(job), holder=attachment.holder)
+        for attachment_id, job in faults.jobs
+        if (attachment := state.attachments.get(attachment_id)) is not None
+    ]
+    rows.sort(key=lambda row: (-row.stalled, row.name))
+    return rows[:OVERVIEW_ROWS_MAX]
 
 
 class RegionRows:

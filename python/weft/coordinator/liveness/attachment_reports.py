@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from weft.api.regions import FaultCounts, FaultsBody
+from weft.api.regions import FaultCounts, FaultsBody, JobUse
 from weft.core.state import Draft, State
 from weft.model.events import AttachmentClosed, AttachmentOpened, ClusterDestroyed, Event
 from weft.model.ids import AttachmentId, Generation
@@ -102,6 +102,18 @@ class Faults:
     def reports(self) -> Mapping[AttachmentId, FaultsBody]:
         """The last report of each open attachment that made one."""
         return {key: one.counts for key, one in self._open.items() if isinstance(one.counts, FaultsBody)}
+
+    @property
+    def jobs(self) -> list[tuple[AttachmentId, JobUse]]:
+        """The newest report of each job that still reports, and the attachment that it came with."""
+        now_ms, newest = self._clock.monotonic_ms(), dict[str, tuple[int, AttachmentId, JobUse]]()
+        for key, one in self._open.items():
+            job = one.counts.job if isinstance(one.counts, FaultsBody) else None
+            if not isinstance(job, JobUse) or now_ms - one.at_ms > _SILENT_MS:
+                continue
+            if job.name not in newest or newest[job.name][0] < one.at_ms:
+                newest[job.name] = (one.at_ms, key, job)
+        return [(key, job) for _, key, job in newest.values()]
 
     @property
     def reading(self) -> list[AttachmentId]:
