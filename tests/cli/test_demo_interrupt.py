@@ -42,7 +42,7 @@ def test_interrupt_ignored_by_python_is_raised_again() -> None:
         timeout=DEADLINE_S,
         check=False,
     )
-    assert ended.stdout.startswith("stopped; every process"), ended.stderr
+    assert ended.stdout.startswith("interrupted; all demo processes"), ended.stderr
     assert "Exception ignored in" in ended.stderr
     assert time.monotonic() - started < 10
 
@@ -57,7 +57,7 @@ def interrupt(number: signal.Signals) -> None:
 def test_interrupted_demo_ends_with_message(number: signal.Signals) -> None:
     before = {one: signal.getsignal(one) for one in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGALRM)}
     try:
-        with pytest.raises(CommandFailed, match="stopped; every process"):
+        with pytest.raises(CommandFailed, match="interrupted; all demo processes"):
             interrupt(number)
         assert signal.getitimer(signal.ITIMER_REAL) == (0.0, 0.0)
     finally:

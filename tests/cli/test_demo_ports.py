@@ -18,7 +18,7 @@ def test_simultaneous_demos_use_different_ports() -> None:
     try:
         assert (first.first, first.last) == (LOWEST + BLOCK_PORTS, HIGHEST)
         assert (second.first, second.last) == (LOWEST, LOWEST + BLOCK_PORTS - 1)
-        with pytest.raises(CommandFailed, match=f"from {LOWEST} to {HIGHEST}; end one"):
+        with pytest.raises(CommandFailed, match=f"from {LOWEST} to {HIGHEST}; stop one"):
             PortBlock(LOWEST, HIGHEST)
     finally:
         first.close()

@@ -69,9 +69,11 @@ def test_region_demo_completes_and_cleans_up(tmp_path: Path, temporary: Path) ->
     file = tmp_path / "file"
     file.write_bytes(os.urandom(1_000_003))
     parts = (
-        "equal to the files read directly",
-        "at random",
-        "the values are in order, and their sum is that of the files",
+        "matches the original files",
+        "sequential",
+        "x[3000:4000] = 4.0",
+        "is [1. 2. 3. 4. 0.]: every write is visible",
+        "the values are sorted, and their sum matches the input",
         "page lost: region demo",
         "SIGBUS, Bus error",
         "extent_lost",
@@ -88,7 +90,7 @@ def test_interrupted_demo_ends_its_processes(number: signal.Signals, temporary: 
 
     assert process.returncode == 1
     assert "Traceback" not in errors
-    assert "every process of the demo was ended" in errors
+    assert "all demo processes were stopped" in errors
     assert (list(temporary.iterdir()), processes_mentioning(str(temporary))) == ([], [])
 
 
@@ -116,7 +118,7 @@ def test_ledger_demo_recovers_from_layer_failures(temporary: Path) -> None:
 def test_receipts_demo_tolerates_faulty_coordinators(temporary: Path) -> None:
     parts = (
         "three are left: receipt 2",
-        "was caught: combining signature shares failed because of member",
+        "was detected as faulty: combining signature shares failed because of member",
         "nothing is signed: the receipt waits until three can sign again",
         "signed by 3 of 4 coordinators",
     )

@@ -32,20 +32,19 @@ class _DemoGroup(click.Group):
 
 @click.group(cls=_DemoGroup)
 def demo() -> None:
-    """Run a whole cluster on this machine: `weft demo [FILE]` moves memory.
+    """Try Weft on a temporary local cluster.
 
-    `weft demo ledger` loses a layer of the log, `weft demo receipts` has coordinators sign together, and
-    `weft demo guest` moves a running Linux.
+    Without a subcommand, runs `weft demo memory [FILE]`.
     """
 
 
 @demo.command()
 @click.argument("file", required=False, type=FilePath(exists=True, dir_okay=False, readable=True))
-@click.option("--size", default="256MiB", show_default=True, help="Repeat the files until there is this much.")
+@click.option("--size", default="256MiB", show_default=True, help="Data size; the input is repeated to reach it.")
 def memory(file: Path | None, size: str) -> None:
-    """Run a whole cluster on this machine: real files move, and a node is killed. Everything is cleaned up afterwards.
+    """Show shared arrays, far memory and a node failure, then clean up.
 
-    FILE is the file to move; by default the files of this Python installation.
+    FILE is the input data; by default, the files of this Python installation.
     """
     with failures_as_sentences():
         size_bytes = parse_size(size)

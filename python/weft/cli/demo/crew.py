@@ -63,7 +63,9 @@ class Child:
                 ) from None
             if line is None:
                 self._arriving.put(None)
-                raise CommandFailed(f"{self.name} ended ({self.ended_by(deadline_s)}); its last line: {self.last_line}")
+                raise CommandFailed(
+                    f"{self.name} exited ({self.ended_by(deadline_s)}); its last line: {self.last_line}"
+                )
             if part in line:
                 return line
 
@@ -86,7 +88,7 @@ class Child:
         try:
             status = self.process.wait(timeout=deadline_s)
         except subprocess.TimeoutExpired as error:
-            raise CommandFailed(f"{self.name} did not end in {deadline_s:.0f} s") from error
+            raise CommandFailed(f"{self.name} did not exit within {deadline_s:.0f} s") from error
         while self._arriving.get(timeout=deadline_s) is not None:
             pass
         self._arriving.put(None)

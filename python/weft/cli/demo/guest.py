@@ -37,9 +37,9 @@ _MOVE_S: Final = 60.0
 
 @click.command()
 def guest() -> None:
-    """Boot a Linux whose memory is mostly on other nodes, and send it to another machine while it runs."""
+    """Boot a Linux VM whose memory is mostly remote, and live-migrate it."""
     if (obstacle := find_guest_obstacle()) is not None:
-        raise CommandFailed(f"`weft guest` does not work here: {obstacle}")
+        raise CommandFailed(f"`weft guest` is unavailable: {obstacle}")
     with demo_failures():
         run(Console(highlight=False))
 
@@ -53,7 +53,7 @@ def run(console: Console) -> None:
             console.print(start_node(crew, name, url, _LEND_BYTES).line)
         linux = SmallLinux.make(crew.folder / "linux")
         console.print(
-            f"\nbooting a Linux with {_MEMORY_MIB} MiB, of which {_LOCAL} may be here; it writes {_FILES} MiB of files"
+            f"\nbooting a VM with {_MEMORY_MIB} MiB, of which {_LOCAL} may be local; it writes {_FILES} MiB of files"
         )
         here = _start(crew, url, linux)
         here.line_with("filled", _BOOT_S)
@@ -64,23 +64,22 @@ def run(console: Console) -> None:
             use = region.info.attachments[0].reported
             if use is not None:
                 console.print(
-                    f"  {format_size(use.resident_bytes)} of it are here; {use.remote_faults:,} times its processors "
-                    "waited for the rest"
+                    f"  {format_size(use.resident_bytes)} is local; {use.remote_faults:,} page faults were remote"
                 )
         there = _start(crew, url, linux, "--again", "--node", "next-door")
         there.line_with("waiting for the guest", _MOVE_S)
-        console.print("\nsending it to another QEMU while it runs")
+        console.print("\nlive-migrating it to another QEMU")
         sent = crew.start(
             "send", "-m", "weft.cli", "guest", "send", _NAME, "--to", "next-door", environment={COORDINATOR: url}
         )
         if sent.wait(_MOVE_S) != 0:
-            raise CommandFailed(f"the guest could not be sent: {sent.last_line}")
+            raise CommandFailed(f"live migration failed: {sent.last_line}")
         for line in sent.lines:
             console.print(f"  {line}")
-        console.print(f"  {there.line_with('goes on here', _MOVE_S).removeprefix('weft: ')}")
+        console.print(f"  the VM resumed: {there.line_with('goes on here', _MOVE_S).partition('here: ')[2]}")
         _check_files(console, there)
-    console.print("\nevery process has ended, and all files are removed")
-    console.print("next: `weft guest qemu -- ARGUMENTS` starts your own guest so")
+    console.print("\nall processes have exited, and all temporary files are deleted")
+    console.print("next: `weft guest qemu -- ARGUMENTS` starts your own VM")
 
 
 def _start(crew: Crew, url: str, linux: SmallLinux, *options: str) -> Child:
@@ -99,4 +98,4 @@ def _check_files(console: Console, guest: Child) -> None:
         if found[2] != "right":
             raise CommandFailed(f"a file of the guest has changed: {line}; please report this")
         unchecked.discard(int(found[1]) % _FILES)
-    console.print(f"  it has checked its {_FILES} files: all right")
+    console.print(f"  it has checked its {_FILES} files: all intact")

@@ -38,7 +38,7 @@ def handle_interrupts() -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        raise CommandFailed("stopped; every process of the demo was ended") from None
+        raise CommandFailed("interrupted; all demo processes were stopped") from None
     finally:
         stop_repeating()
 

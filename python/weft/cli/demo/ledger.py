@@ -42,7 +42,7 @@ class DemoChain(Struct, frozen=True, kw_only=True):
 
 @click.command()
 def ledger() -> None:
-    """Kill the layer that stores the log, keep writing, restart it, and compare every byte."""
+    """Fail over the log's primary layer during writes, restart it, and verify every byte."""
     with demo_failures():
         run(Console(highlight=False))
 
@@ -54,13 +54,13 @@ def run(console: Console) -> None:
         chain = _start_chain(crew, node_secret)
         validators = [_start_witness(crew, "validator", number) for number in range(VALIDATORS)]
         emergency = _start_witness(crew, "emergency", 0)
-        console.print(f"primary     a double of a Celestia node, port {chain.port}, a block every {BLOCK_MS} ms")
+        console.print(f"primary     a test double of a Celestia node, port {chain.port}, a block every {BLOCK_MS} ms")
         console.print(f"secondary   {VALIDATORS} validators that store and sign blobs; three must sign")
-        console.print(f"emergency   one server for blobs that no other layer takes, {emergency[1]}")
+        console.print(f"emergency   one server for blobs that no other layer accepts, {emergency[1]}")
         url = _start_coordinator(crew, chain, [validator[1] for validator in validators], emergency[1])
         with Client(url, token=http_token(secret.encode())) as client:
             _Story(console, crew, client, chain, validators, node_secret).run()
-    console.print("\nevery process has ended, and all files are removed")
+    console.print("\nall processes have exited, and all temporary files are deleted")
 
 
 @dataclass
@@ -89,7 +89,7 @@ class _Story:
     def _before(self) -> None:
         took_ms = [self._write() for _ in range(3)]
         self._console.print(
-            f"\n3 writes, each answered when the primary had it: {', '.join(f'{ms:.0f} ms' for ms in took_ms)}"
+            f"\n3 writes, each acknowledged by the primary: {', '.join(f'{ms:.0f} ms' for ms in took_ms)}"
         )
 
     def _outage(self) -> None:
@@ -98,7 +98,7 @@ class _Story:
         took_ms = self._write()
         allowed_ms = FAILURES * INTERVAL_MS + 1_000
         self._console.print(
-            f"  answered after {took_ms:,.0f} ms by a fallback; {FAILURES} checks every {INTERVAL_MS} ms and a second "
+            f"  accepted after {took_ms:,.0f} ms by a fallback; {FAILURES} checks every {INTERVAL_MS} ms and a second "
             f"are {allowed_ms:,} ms"
         )
         if took_ms > allowed_ms:
@@ -117,7 +117,7 @@ class _Story:
         self._show()
 
     def _recovery(self) -> None:
-        self._console.print("\nthe primary comes back at the same port, and two validators with it:")
+        self._console.print("\nthe primary and the two validators restart:")
         pending = self._client.show_ledger().pending
         _start_chain(self._crew, self._node_secret, self._chain.port)
         for number, (_, url) in enumerate(self._validators[:2]):
@@ -130,7 +130,7 @@ class _Story:
             f"{now.failover_count} failover, {time.monotonic() - began_s:.1f} s after its restart"
         )
         if (now.pending, now.stuck, now.failover_count, now.reconciliation_count) != (0, 0, 1, 1):
-            raise CommandFailed(f"the ledger is not as promised: {now}; please report this")
+            raise CommandFailed(f"the ledger is inconsistent: {now}; please report this")
         self._show()
 
     def _proof(self) -> None:
@@ -158,7 +158,7 @@ class _Story:
         for _ in range(WRITES):
             self._write()
         rate = WRITES / (time.monotonic() - began_s)
-        self._console.print(f"  {WRITES} more writes, each answered when {whom} had it: {rate:,.0f} a second")
+        self._console.print(f"  {WRITES} more writes, each acknowledged once {whom} had it: {rate:,.0f} a second")
 
     def _write(self) -> float:
         """Make one write and wait for the answer; returns the time it took."""

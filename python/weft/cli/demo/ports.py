@@ -36,7 +36,7 @@ class PortBlock:
                     self._held, self.first, self.last = held, first, first + BLOCK_PORTS - 1
                     return
             held.close()
-        raise CommandFailed(f"other demos and nodes use the ports from {lowest} to {highest}; end one and try again")
+        raise CommandFailed(f"other demos and nodes use the ports from {lowest} to {highest}; stop one and try again")
 
     def flags(self, port: int | None = None) -> tuple[str, ...]:
         """The flags that restrict a node to the block, or to one port."""

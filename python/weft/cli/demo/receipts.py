@@ -32,7 +32,7 @@ _PAUSE_S = 1.1
 
 @click.command()
 def receipts() -> None:
-    """Kill one of four coordinators, have one lie, and verify their receipts offline."""
+    """Sign receipts with four coordinators while one is down and one is faulty, then verify offline."""
     with demo_failures():
         run(Console(highlight=False))
 
@@ -45,7 +45,7 @@ def run(console: Console) -> None:
         Client(_url(crew.ports.first), token=http_token(secret.encode())) as client,
     ):
         _Story(console, crew, client).run()
-    console.print("\nevery process has ended, and all files are removed")
+    console.print("\nall processes have exited, and all temporary files are deleted")
 
 
 class _Story:
@@ -64,7 +64,7 @@ class _Story:
         if (committee := wait_for_committee(self._client)) is None:
             raise CommandFailed(f"the coordinators formed no committee; the last line: {self._children[0].last_line}")
         self._console.print(
-            f"{COUNT} coordinators made a key together that none of them has; {committee.threshold} must sign\n"
+            f"{COUNT} coordinators generated a threshold key; {committee.threshold} must sign\n"
             f"public key  {committee.group_key}\n"
         )
         for node in ("ada", "bob", "cyd"):
@@ -76,7 +76,7 @@ class _Story:
         last.kill()
         self._show("three are left", self._receipt())
 
-        self._console.print("\nit comes back, and now it signs something other than it voted for")
+        self._console.print("\nit restarts, and now signs statements that differ from its votes")
         self._start(COUNT - 1, "weft.testing.liar")
         self._show("the other three signed", self._find_liar())
 
@@ -110,19 +110,19 @@ class _Story:
             found = self._receipt()
             for member in self._client.show_committee().members:
                 if member.fault is not None:
-                    self._console.print(f"  {member.address} was caught:\n  {member.fault}")
+                    self._console.print(f"  {member.address} was detected as faulty:\n  {member.fault}")
                     if member.address != _url(self._ports[-1]):
                         raise CommandFailed("an honest coordinator was blamed; please report this")
                     return found
             time.sleep(_PAUSE_S)
-        raise CommandFailed(f"the lying coordinator did not sign in {_TRIES_MAX} receipts; please report this")
+        raise CommandFailed(f"the faulty coordinator did not sign in {_TRIES_MAX} receipts; please report this")
 
     def _show(self, situation: str, made: tuple[SignedReceipt, float]) -> None:
         receipt, took_ms = made
         (self._crew.folder / "receipt.json").write_bytes(msgspec.json.encode(receipt))
         self._console.print(
             f"  {situation}: receipt {receipt.number}, signed by {receipt.signers} in {took_ms:.0f} ms\n"
-            f"  it says that workload {receipt.workload_id[:8]}… is on {' and '.join(receipt.nodes)}"
+            f"  it attests that workload {receipt.workload_id[:8]}… is on {' and '.join(receipt.nodes)}"
         )
 
     def _show_refusal(self) -> None:
@@ -144,7 +144,7 @@ class _Story:
         )
         if verifier.wait(_START_S) != 0:
             raise CommandFailed(f"the receipt does not verify: {verifier.last_line}; please report this")
-        self._console.print("\nall coordinators have ended; with the public key alone, the last receipt is")
+        self._console.print("\nall coordinators have exited; with the public key alone, the last receipt is")
         self._console.print("[green]" + "\n".join(f"  {line}" for line in verifier.lines) + "[/green]")
 
 

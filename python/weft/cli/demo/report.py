@@ -33,16 +33,16 @@ def show_reading(console: Console, reading: Reading, region_pages: int) -> None:
     """Print the reader's measurements and the byte histogram."""
     table = Table(title="Read through the mapping by another process", title_justify="left")
     table.add_column("")
-    for heading in ("in order", "at random"):
+    for heading in ("sequential", "random"):
         table.add_column(heading, justify="right")
     ways = (reading.in_order, reading.at_random)
     table.add_row("pages in the region", *(f"{region_pages:,}" for _ in ways))
     table.add_row("pages read", *(f"{way.read_bytes // 4096:,}" for way in ways))
     table.add_row("remote faults", *(f"{way.faults.remote_faults:,}" for way in ways))
     table.add_row("local faults", *(f"{way.faults.local_faults:,}" for way in ways))
-    table.add_row("fault, median", *(_microseconds(way.faults.median_latency_us) for way in ways))
-    table.add_row("fault, 99th percentile", *(_microseconds(way.faults.p99_latency_us) for way in ways))
-    table.add_row("rate", *(_rate(way) for way in ways))
+    table.add_row("fault latency, p50", *(_microseconds(way.faults.median_latency_us) for way in ways))
+    table.add_row("fault latency, p99", *(_microseconds(way.faults.p99_latency_us) for way in ways))
+    table.add_row("throughput", *(_rate(way) for way in ways))
     console.print(table)
     console.print(f"random faults, under 8 us, 16, 32 … 1024, more   {fault_line(reading.at_random.faults)}")
     console.print(f"byte values 0 to 255                             {histogram_line(reading.fingerprint)}")

@@ -92,9 +92,9 @@ def main() -> None:
             for start in range(0, len(values), _PIECE):
                 piece = values[start : start + _PIECE + 1]
                 if (piece[:-1] > piece[1:]).any():
-                    sys.exit("the values are not in order; please report this")
+                    sys.exit("the values are not sorted; please report this")
             if _sum(values) != total:
-                sys.exit("the sorted values are not those of the files; please report this")
+                sys.exit("the sorted values do not match the input; please report this")
             reporter.end()
             del values, piece
 

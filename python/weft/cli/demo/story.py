@@ -1,6 +1,6 @@
 """The steps of the demo. Each prints what it does and has a deadline.
 
-1. Start a coordinator and three nodes, each as a separate process.
+1. Start a coordinator and three nodes, each as a separate process. Several processes write to one array.
 2. Write real files to a region over the three lenders, flush them, and seal the region.
 3. Read them in another process through its mapping, and compare them with the files.
 4. Sort them in another process, in a region twice as large as its local memory.
@@ -17,6 +17,7 @@ import msgspec
 from rich.console import Console
 from rich.progress import Progress
 
+from weft.cli.demo.array_writers import show_array
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coordinator, start_node
 from weft.cli.demo.corpus import Corpus, fingerprint
 from weft.cli.demo.crew import Crew, describe_status
@@ -53,7 +54,7 @@ def run(console: Console, corpus: Corpus) -> None:
     with Crew({"WEFT_SECRET": secret, "WEFT_TRANSPORT": "tcp"}, without=OWN_SETTINGS) as crew:
         url = start_coordinator(crew)
         console.print(f"coordinator at {url}")
-        console.print("everything moves over TCP, as between machines")
+        console.print("all data moves over TCP, as it would between machines")
         # Room for the files, and for the same again, sorted, or for the last program.
         lend_bytes = _share_bytes(corpus.size_bytes) + _share_bytes(max(corpus.size_bytes, REMOTE_BYTES))
         nodes = {name: start_node(crew, name, url, lend_bytes) for name in LENDERS}
@@ -62,14 +63,15 @@ def run(console: Console, corpus: Corpus) -> None:
         with connect(url, secret=secret) as cluster:
             # The demo's nodes have no certificates, even if the user's own cluster has.
             leave_tls()
+            show_array(console, crew, cluster, url, max(corpus.size_bytes, REMOTE_BYTES))
             _put(console, cluster, corpus)
             _read(console, crew, url, corpus)
             _sort(console, crew, cluster, url)
             _lose_a_lender(console, crew, cluster, url, nodes["grace"], lend_bytes)
             run_unchanged(console, crew, url, corpus)
-    console.print("\nevery process has ended, and all files are removed")
+    console.print("\nall processes have exited, and all temporary files are deleted")
     console.print(
-        "next: `weft up` lends this machine's memory, and prints the line that other machines join with; "
+        "next: `weft up` starts a cluster and prints the join command for other machines; "
         "the README has a first program"
     )
 
@@ -77,8 +79,8 @@ def run(console: Console, corpus: Corpus) -> None:
 def _put(console: Console, cluster: Cluster, corpus: Corpus) -> None:
     """Write the files through an exclusive attachment, flush them, and seal the region so that many can read it."""
     console.print(
-        f"\nputting {format_size(corpus.size_bytes)} of {corpus.file_count:,} files into region {REGION!r} "
-        f"over {len(LENDERS)} lenders"
+        f"\nwriting {format_size(corpus.size_bytes)} of {corpus.file_count:,} files to region {REGION!r} "
+        f"on {len(LENDERS)} lenders"
     )
     region = cluster.region(REGION, size=corpus.size_bytes)
     with region.attach("exclusive") as memory:
@@ -115,11 +117,11 @@ def _read(console: Console, crew: Crew, url: str, corpus: Corpus) -> None:
     expected = fingerprint(corpus.blocks())
     if reading.fingerprint != expected:
         raise CommandFailed(
-            f"the bytes that came back are not those of the files: SHA-256 {reading.fingerprint.sha256} "
+            f"the data read back differs from the files: SHA-256 {reading.fingerprint.sha256} "
             f"instead of {expected.sha256}; please report this"
         )
     show_reading(console, reading, -(-corpus.size_bytes // PAGE_BYTES))
-    console.print(f"SHA-256 {expected.sha256}: equal to the files read directly")
+    console.print(f"SHA-256 {expected.sha256}: matches the original files")
 
 
 def _sort(console: Console, crew: Crew, cluster: Cluster, url: str) -> None:
@@ -139,9 +141,9 @@ def _sort(console: Console, crew: Crew, cluster: Cluster, url: str) -> None:
         if step.done:
             console.print(f"  {step.name:6} {step.duration_s:5.1f} s")
     if (status := sorter.wait(_READ_S)) != 0:
-        raise CommandFailed(f"the sorter ended by {describe_status(status)}: {sorter.last_line}")
-    console.print("  the values are in order, and their sum is that of the files")
-    console.print(f"  the process held at most {format_size(most_bytes)}")
+        raise CommandFailed(f"the sorter failed with {describe_status(status)}: {sorter.last_line}")
+    console.print("  the values are sorted, and their sum matches the input")
+    console.print(f"  peak resident memory: {format_size(most_bytes)}")
     region.delete()
 
 
@@ -151,16 +153,16 @@ def _lose_a_lender(console: Console, crew: Crew, cluster: Cluster, url: str, nod
     offset = _offset_at(region.layout, node.name)
     child = crew.start("child", "-m", "weft.cli.demo.toucher", REGION, str(offset), environment={COORDINATOR: url})
     child.line_with("attached", _START_S)
-    console.print(f"\nkill -9 {node.child.pid} ({node.name}); a child touches byte {offset:,}, which lived there:")
+    console.print(f"\nkill -9 {node.child.pid} ({node.name}); a child process reads byte {offset:,}, stored there:")
     node.child.kill()
     child.say("touch")
     status = child.wait(_SIGNAL_S)
     console.print(f"  {child.last_line}", soft_wrap=True)
-    console.print(f"  child {child.pid} ended by {describe_status(status)}")
+    console.print(f"  child {child.pid} was terminated by {describe_status(status)}")
     if status != -signal.SIGBUS:
-        raise CommandFailed(f"the child should have ended by SIGBUS, but ended by {describe_status(status)}")
+        raise CommandFailed(f"expected SIGBUS in the child, but got {describe_status(status)}")
 
-    console.print(f"\n{node.name} comes back at the same port:")
+    console.print(f"\n{node.name} restarts on the same port:")
     again = start_node(crew, node.name, url, lend_bytes, port=node.port)
     console.print(f"  {again.line}")
     with region.attach("read", salvage=True) as memory:
@@ -173,7 +175,7 @@ def _lose_a_lender(console: Console, crew: Crew, cluster: Cluster, url: str, nod
                     f"the page should be lost, but is unavailable for another reason: {lost.reason}"
                 ) from lost
         else:
-            raise CommandFailed("a page without any remaining copy was read; please report this")
+            raise CommandFailed("a page with no remaining replica was read; please report this")
 
 
 def _offset_at(layout: LayoutInfo, node_id: str) -> int:

@@ -28,25 +28,25 @@ _PROGRAM_S = 60.0
 def run_unchanged(console: Console, crew: Crew, url: str, corpus: Corpus) -> None:
     """Sort lines with GNU sort, in ordinary memory and by `weft run`, and compare the results."""
     if (obstacle := find_obstacle(Path("/bin/sh"))) is not None:
-        console.print(f"\n`weft run` gives any program more memory, but not here: {obstacle}")
+        console.print(f"\nskipping `weft run`, which is unavailable: {obstacle}")
         return
     lines = crew.folder / "lines"
     _write_lines(lines, corpus)
     command = f"LC_ALL=C sort --buffer-size={_SORTED_BYTES} {lines} | sha256sum"
     given, needed = format_size(LOCAL_BYTES), format_size(_SORTED_BYTES)
-    console.print(f"\n`sort`, which nobody changed, needs {needed} and gets {given} on this machine:")
+    console.print(f"\nunmodified GNU sort needs {needed}, and gets {given} of local memory:")
     console.print(f"  weft run --local {LOCAL_BYTES >> 20}MiB -- sort …")
     sizes = ("--local", str(LOCAL_BYTES), "--remote", str(REMOTE_BYTES))
     program = crew.start(
         "sort", "-m", "weft.cli", "run", "--library", *sizes, "--", "sh", "-c", command, environment={COORDINATOR: url}
     )
-    if (status := program.wait(_PROGRAM_S)) != 0:
-        raise CommandFailed(f"sort ended by {describe_status(status)}: {program.last_line}")
     plain = ["sh", "-c", command]
     ordinary = subprocess.run(plain, capture_output=True, text=True, timeout=_PROGRAM_S, check=True)  # noqa: S603
+    if (status := program.wait(_PROGRAM_S)) != 0:
+        raise CommandFailed(f"sort failed with {describe_status(status)}: {program.last_line}")
     if program.last_line != ordinary.stdout.strip():
-        raise CommandFailed("sort gave another result with memory of other machines; please report this")
-    console.print("  the result is that of the ordinary run")
+        raise CommandFailed("sort produced different output with remote memory; please report this")
+    console.print("  the output matches a run without Weft")
 
 
 def _write_lines(path: Path, corpus: Corpus) -> None:
