@@ -45,7 +45,7 @@ def test_worker_that_cannot_flush_exits_with_1(pool: Pool) -> None:
     command = [sys.executable, "-c", LOSING_WORKER]
     done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=2 * DEADLINE_S, check=False)
     assert done.stdout == "1\n", done.stderr
-    assert "what was written to it is lost" in done.stderr
+    assert "its unflushed writes are lost" in done.stderr
 
 
 def test_cell_that_attaches_runs_again(pool: Pool) -> None:

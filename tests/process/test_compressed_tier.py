@@ -70,7 +70,7 @@ def test_program_of_twice_its_local_memory_runs_without_a_cluster_or_root() -> N
     done = run_alone("--local", "24MiB", "--", sys.executable, str(PROGRAMS / "objects.py"), "160000", "30")
     assert done.returncode == 0, done.stderr
     assert int(done.stdout.split()[0]) <= 30
-    assert "there is no cluster" in done.stderr
+    assert "no cluster found" in done.stderr
 
 
 @needs_root
@@ -117,13 +117,13 @@ def test_user_can_fork_while_reserved_memory_is_unused() -> None:
 def test_cluster_that_is_counted_on_must_answer(arguments: tuple[str, ...], variables: dict[str, str]) -> None:
     done = run_alone(*arguments, "--", "echo", "started", may_serve_faults=True, **variables)
     assert (done.returncode, done.stdout) == (1, "")
-    assert "no coordinator answers" in done.stderr
+    assert "cannot reach the coordinator" in done.stderr
 
 
 def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
     hold = "import os, signal; kept = [os.urandom(1 << 20) for _ in range(48)]; signal.pause()"
     child = pool.run_module(*RUN[2:], "--remote", "0", "--", "python3", "-c", hold)
-    child.line_with("does not fit into --local even compressed", WHOLE_S)
+    child.line_with("does not fit in --local even when compressed", WHOLE_S)
     assert child.process.poll() is None
 
 
@@ -141,7 +141,7 @@ def test_program_that_fills_its_control_group_ends_and_does_not_hang() -> None:
         group.end()
     # A machine that has swap lets it finish.
     assert done.returncode in (0, 128 + signal.SIGKILL), done.stderr
-    assert "the kernel may end the program" in done.stderr
+    assert "the program may be OOM-killed" in done.stderr
 
 
 @pytest.mark.long
@@ -194,7 +194,7 @@ def test_region_says_what_is_plain_compressed_and_away(pool: Pool) -> None:
             lambda: any(row.compressed_bytes for row in client.call("show_overview").regions), deadline_s=WHOLE_S
         )
         top = pool.run_module("weft.cli", "top")
-        assert "compressed (saves" in top.line_with("programs:", DEADLINE_S)
+        assert "compressed (saves" in top.line_with("attached:", DEADLINE_S)
         assert words[-1] == (len(words) - 1) // 4
         del words
 

@@ -110,7 +110,7 @@ def test_guest_survives_lender_hand_over_and_copying(
     await_checks(here, files)
     there = start_guest("web", "--again", "--node", "there")
     there.line_with("waiting for the guest", DEADLINE_S)
-    assert "goes on at there" in ask(pool, "send", "web", "--to", "there")
+    assert "resumed on there" in ask(pool, "send", "web", "--to", "there")
     assert here.wait(DEADLINE_S) == 0
     await_checks(there, files // 2)
     assert "is saved in guest/web" in ask(pool, "save", "web")
@@ -120,7 +120,7 @@ def test_guest_survives_lender_hand_over_and_copying(
         await_checks(copy, files // 4)
         assert copied_kib(copy) > 0
     listed = ask(pool, "list")
-    assert all(re.search(rf"{name} .*a copy of web", listed) for name in ("one", "two")), listed
+    assert all(re.search(rf"{name} .*a clone of web", listed) for name in ("one", "two")), listed
     for copy in copies:
         copy.end()
     wait_until(lambda: not pool.cluster.describe().vm_running)
@@ -132,7 +132,7 @@ def test_guest_and_its_memory_end_together(pool: Pool) -> None:
     first = start(pool, "qemu", "--name", "first", "--local", "16MiB", *machine)
     first.line_with("no other machine lends memory", DEADLINE_S)
     first.line_with("runs", DEADLINE_S)
-    assert "runs on this machine already" in ask(pool, "qemu", "--name", "first", *machine, status=1)
+    assert "is already running on this machine" in ask(pool, "qemu", "--name", "first", *machine, status=1)
     (qemu,) = children_of(first.pid)
     os.kill(qemu, signal.SIGKILL)
     assert first.wait(DEADLINE_S) == 128 + signal.SIGKILL
@@ -143,8 +143,10 @@ def test_guest_and_its_memory_end_together(pool: Pool) -> None:
     second.kill()
     wait_until(lambda: not Path(f"/proc/{qemu}").exists() or state_of(Path(f"/proc/{qemu}")) == "Z")
     answer = ask(pool, "qemu", "--name", "second", *machine, status=1)
-    assert "--again continues a saved one" in answer
-    assert "ended without being sent or saved" in ask(pool, "qemu", "--name", "second", "--again", *machine, status=1)
+    assert "--again resumes a saved one" in answer
+    assert "exited without being migrated or saved" in ask(
+        pool, "qemu", "--name", "second", "--again", *machine, status=1
+    )
 
 
 @needs_root
@@ -200,7 +202,7 @@ def test_memory_of_firecrackers_guest_leaves_and_returns(pool: Pool) -> None:
     assert vmm.do("check 5") == "0 pages are wrong"
     (shown,) = [region.info for region in pool.cluster.regions() if region.name == f"guest/{vmm.name}"]
     assert shown.attachments[0].mode == "exclusive"
-    assert "are here now" in ask(pool, "reclaim", vmm.name, "17MiB")
+    assert "is now local" in ask(pool, "reclaim", vmm.name, "17MiB")
     assert vmm.do("return 100 1000") == "0 is the sum"
     assert vmm.do("write 6") == "all written"
     assert "is saved in" in ask(pool, "save", vmm.name)

@@ -82,7 +82,7 @@ def test_replica_on_a_disk_that_fails_to_write_is_repaired(pool: Pool, mount: Mo
     wait_until(lambda: holders(region) == {"a", "b"})
     with region.attach("exclusive") as memory:
         assert memory.read(0, len(content)) == content
-    wait_until(lambda: "fails to write" in spill_trouble(pool, "thin"))
+    wait_until(lambda: "has write errors" in spill_trouble(pool, "thin"))
 
 
 def test_status_and_doctor_say_that_a_disk_is_full(pool: Pool, mount: Mount) -> None:
@@ -92,7 +92,7 @@ def test_status_and_doctor_say_that_a_disk_is_full(pool: Pool, mount: Mount) -> 
         os.posix_fallocate(filler.fileno(), 0, 1 << 30)
     wait_until(lambda: "less than 1 GiB" in spill_trouble(pool, "full"))
     for command in ("status", "doctor"):
-        assert "cannot spill to its disk" in pool.command(command).output
+        assert "cannot spill to disk" in pool.command(command).output
     (disk / "filler").unlink()
     wait_until(lambda: not spill_trouble(pool, "full"))
 
@@ -113,7 +113,7 @@ def test_only_replica_on_a_disk_that_fails_is_an_error_and_not_zeros(pool: Pool,
     with suppress(WeftError), region.attach("exclusive") as memory:
         memory.write(0, content_of(20 * MIB))
     subprocess.run(["sync", "--file-system", disk], check=False, capture_output=True)
-    wait_until(lambda: "fails to write" in spill_trouble(pool, "thin"))
+    wait_until(lambda: "has write errors" in spill_trouble(pool, "thin"))
     with pytest.raises(WeftError), region.attach("exclusive") as memory:
         memory.read(19 * MIB, 4_096, timeout_ms=500)
     wait_until(lambda: region.refresh().state != "ready")

@@ -166,7 +166,7 @@ def test_deleting_fences_off_writers_also_from_a_successor(pool: Pool) -> None:
         x[0] = 1
     successor = pool.cluster.array("x", ROWS.shape, "f4")
     for call in (lambda: x.__setitem__(0, 1), lambda: x[0], x.seal, x.delete):
-        with pytest.raises(errors.RegionNotFound, match="another one has its name"):
+        with pytest.raises(errors.RegionNotFound, match="its name was reused"):
             call()
     assert not successor[...].any()
 

@@ -53,7 +53,7 @@ def test_full_cluster_keeps_private_changes_in_local_memory(pool: Pool, caplog: 
     with caplog.at_level(logging.WARNING), region.attach("private", local=LOCAL) as memory:
         memory.numpy()[:] = 7
         assert memory.numpy().min() == 7
-    assert "stays in this machine's memory" in caplog.text
+    assert "modified pages stay in local memory" in caplog.text
     assert "are free on 0 lenders" in caplog.text
 
 

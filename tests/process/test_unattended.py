@@ -48,4 +48,4 @@ def test_exit_fails_when_writes_cannot_be_stored(pool: Pool) -> None:
         node.child.kill()
     child.say("end")
     assert child.wait(DEADLINE_S) == 1
-    assert any("what was written to it is lost" in line for line in child.lines), child.lines
+    assert any("its unflushed writes are lost" in line for line in child.lines), child.lines

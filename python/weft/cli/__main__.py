@@ -47,21 +47,10 @@ _MODULES: Final = {
     "witness": "weft.cli.servers:witness",
 }
 _SECTIONS: Final = {
-    "Begin": ("demo", "up", "join", "down", "job", "service", "doctor"),
-    "Look": ("status", "top", "ui", "events"),
-    "Data": ("run", "guest", "region", "cache", "put", "get", "object", "mount"),
-    "Operate": (
-        "node",
-        "coordinator",
-        "witness",
-        "ledger",
-        "receipt",
-        "encryption",
-        "tls",
-        "placement",
-        "schedule",
-        "bench",
-    ),
+    "Common commands": ("up", "down", "status", "run", "top", "ui", "job", "doctor", "demo"),
+    "Data": ("region", "cache", "put", "get", "object", "mount", "guest"),
+    "Administration": ("join", "node", "service", "encryption", "tls", "coordinator", "bench"),
+    "Event log and placement": ("events", "ledger", "witness", "receipt", "placement", "schedule"),
 }
 _MEANT: Final = {
     "drain": "`weft node drain NODE`",
@@ -78,9 +67,10 @@ _MEANT: Final = {
 _COMPLETION_VARIABLE: Final = "_WEFT_COMPLETE"
 """Set by the shell when it asks for completions."""
 _EPILOG: Final = """\b
-Tab completes commands, regions, nodes and objects after this line in ~/.bashrc:
-  eval "$(_WEFT_COMPLETE=bash_source weft)"
-For zsh and fish: zsh_source in ~/.zshrc, and fish_source | source in config.fish."""
+Shell completion:
+  bash  eval "$(_WEFT_COMPLETE=bash_source weft)"   in ~/.bashrc
+  zsh   eval "$(_WEFT_COMPLETE=zsh_source weft)"    in ~/.zshrc
+  fish  _WEFT_COMPLETE=fish_source weft | source    in config.fish"""
 
 
 @click.group(
@@ -93,7 +83,7 @@ For zsh and fish: zsh_source in ~/.zshrc, and fish_source | source in config.fis
 )
 @click.version_option(__version__, prog_name="weft")
 def weft() -> None:
-    """Weft pools the memory of ordinary machines."""
+    """Weft pools the memory of ordinary machines: far memory and shared arrays over TCP."""
 
 
 def main() -> None:

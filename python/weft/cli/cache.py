@@ -24,7 +24,7 @@ from weft.model.sizes import format_size, parse_size
 )
 @click.pass_context
 def cache(context: click.Context) -> None:
-    """List, create, clear and delete caches: key-value blocks in memory that regions leave free."""
+    """Manage key-value caches, which use spare cluster memory."""
     if context.invoked_subcommand is None:
         context.invoke(list_caches)
 

@@ -15,7 +15,9 @@ from weft.client import connect as connect_to
 from weft.model.errors import ClusterNotFound, NodeNotFound
 
 coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--coordinator", metavar="URL", help="The coordinator's URL; by default WEFT_COORDINATOR, or http://127.0.0.1:8080."
+    "--coordinator",
+    metavar="URL",
+    help="The coordinator's URL; by default WEFT_COORDINATOR, the joined cluster, or http://127.0.0.1:8080.",
 )
 json_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--json", "as_json", is_flag=True, help="Print machine-readable JSON."

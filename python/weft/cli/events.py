@@ -19,7 +19,7 @@ from weft.model.errors import ClusterNotFound
 @with_client
 @json_option
 def events(since: str, follow: bool, client: Client, as_json: bool) -> None:
-    """Show the events of the log in order."""
+    """Print the event log."""
     try:
         names = {} if as_json else _region_names(client)
         for event in client.events(since, follow=follow):

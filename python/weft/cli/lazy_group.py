@@ -74,7 +74,7 @@ class LazyGroup(click.Group):
             return super().resolve_command(ctx, args)
         except click.UsageError as error:
             if (meant := self._meant.get(args[0])) is not None:
-                ctx.fail(f"{error.message} That is {meant} here.")
+                ctx.fail(f"{error.message} Use {meant}.")
             near = get_close_matches(args[0], self.list_commands(ctx), n=1, cutoff=_LIKENESS)
             if len(args[0]) < _LETTERS_MIN or not near:
                 raise

@@ -34,7 +34,7 @@ def _place_options(command: Callable[..., None]) -> Callable[..., None]:
 
 @click.group()
 def ledger() -> None:
-    """Show, check and rebuild the log."""
+    """Inspect, verify and rebuild the event log."""
 
 
 @ledger.command()

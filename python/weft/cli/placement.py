@@ -19,7 +19,7 @@ from weft.model.errors import NoSuitableNode
 @with_client
 @json_option
 def placement(key: str, rf: int, receipt: bool, client: Client, as_json: bool) -> None:
-    """Show the nodes that should store an object's hash, in order of preference."""
+    """Show the preferred storage nodes for an object, given its hash."""
     nodes: list[str] = (
         client.request_receipt(workload=key, rf=rf).nodes if receipt else client.place_key(hash=key, rf=rf)
     )

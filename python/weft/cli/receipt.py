@@ -26,7 +26,7 @@ T = TypeVar("T")
 
 @click.group()
 def receipt() -> None:
-    """Receipts for placements, signed by several coordinators together, which verify offline."""
+    """Request and verify signed receipts for placement decisions."""
 
 
 @receipt.command()

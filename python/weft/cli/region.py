@@ -35,7 +35,7 @@ replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.opti
     meant={"ls": "`weft region list`", "rm": "`weft region delete NAME`", "remove": "`weft region delete NAME`"},
 )
 def region() -> None:
-    """List, create, fill, seal and delete regions."""
+    """Manage regions: named ranges of cluster memory."""
 
 
 @region.command("list")
@@ -139,7 +139,7 @@ def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> No
 @with_cluster
 @json_option
 def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool) -> None:
-    """Close a region's attachments after their holders have exited; unflushed writes are lost."""
+    """Release the mappings that exited processes left on a region; unflushed writes are lost."""
     open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
     closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
     # A shared attachment is in no writer's way, and closing the last one deletes a temporary array.

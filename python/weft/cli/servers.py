@@ -22,7 +22,11 @@ def coordinator(context: click.Context) -> None:
     exec_module("weft.coordinator", context.args)
 
 
-@click.command(context_settings=_PASS_EVERYTHING, add_help_option=False, short_help="Run a server that stores blobs.")
+@click.command(
+    context_settings=_PASS_EVERYTHING,
+    add_help_option=False,
+    short_help="Run a server that stores a copy of the event log.",
+)
 @click.pass_context
 def witness(context: click.Context) -> None:
     """Run a witness, `emergency` or `validator`, which stores copies of the log."""

@@ -26,9 +26,8 @@ def region_state(region: RegionInfo) -> str:
     extents = (extent for band in region.layout.bands for extent in band.extents)
     is_missing = any(all(one.node_id in region.silent for one in extent.replicas) for extent in extents)
     more = f" and {len(region.silent) - _NAMED_MAX} more" if len(region.silent) > _NAMED_MAX else ""
-    return (
-        f"{_UNREACHABLE if is_missing else region.state}, no answer from {', '.join(region.silent[:_NAMED_MAX])}{more}"
-    )
+    state = _UNREACHABLE if is_missing else region.state
+    return f"{state}, no response from {', '.join(region.silent[:_NAMED_MAX])}{more}"
 
 
 def overview_state(region: RegionOverview) -> str:
@@ -40,19 +39,21 @@ def given_back(cluster: ClusterInfo) -> list[str]:
     """The nodes whose machines need their memory now or needed it before, a sentence for each."""
     return [
         f"{member.node_id} {words}" for member in cluster.members if (words := lending_words(member, member.lend_bytes))
-    ] + [f"{one.node_id} cannot spill to its disk: {one.spill_trouble}" for one in cluster.members if one.spill_trouble]
+    ] + [f"{one.node_id} cannot spill to disk: {one.spill_trouble}" for one in cluster.members if one.spill_trouble]
 
 
 def lending_words(node: MemberBody | NodeOverview, lend_bytes: int) -> str:
-    """What a machine could lend, lends and gave back. Empty if it has always lent all that it may."""
-    if not (node.given_back_bytes or node.spilled_bytes or node.on_battery or lend_bytes < node.lend_bytes_max):
-        return ""
+    """Why a machine lends less than usual, and what it reclaimed. Empty if there is nothing to note.
+
+    The offer follows the machine's free memory, so it is usually somewhat below its limit.
+    """
+    is_reduced = lend_bytes < node.lend_bytes_max // 2
+    lent = format_size(lend_bytes) if lend_bytes else "nothing"
     parts = [
-        f"could lend {format_size(node.lend_bytes_max)}" if node.lend_bytes_max else "",
-        f"lends {format_size(lend_bytes) if lend_bytes else 'nothing'}{_since(node.lends_since_ms)}",
-        f"gave back {format_size(node.given_back_bytes)}" if node.given_back_bytes else "",
-        f"has {format_size(node.spilled_bytes)} on its disk" if node.spilled_bytes else "",
-        "runs on its battery" if node.on_battery else "",
+        f"lends {lent}{_since(node.lends_since_ms)} (limit {format_size(node.lend_bytes_max)})" if is_reduced else "",
+        f"reclaimed {format_size(node.given_back_bytes)}" if node.given_back_bytes else "",
+        f"spilled {format_size(node.spilled_bytes)} to disk" if node.spilled_bytes else "",
+        "runs on battery" if node.on_battery else "",
     ]
     return ", ".join(part for part in parts if part)
 

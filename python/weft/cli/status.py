@@ -30,7 +30,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
 
 @click.command()
-@click.option("--peers", is_flag=True, help="Show how each node reaches others, and why no better transport is used.")
+@click.option("--peers", is_flag=True, help="Show the transport between nodes, and the reason for any fallback.")
 @with_cluster
 @json_option
 def status(peers: bool, cluster: Cluster, as_json: bool) -> None:

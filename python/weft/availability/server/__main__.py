@@ -85,7 +85,7 @@ async def _serve(kind: str, settings: WitnessSettings, listener: socket.socket, 
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="weft.availability.server", description="Stores blobs for clusters.")
+    parser = argparse.ArgumentParser(prog="weft witness", description="Store a copy of the event log.")
     kinds = parser.add_subparsers(dest="kind", required=True)
     for kind, what in (
         ("emergency", "Stores a coordinator's blobs when no other layer accepts them (EMERGENCY_DA_URL)."),

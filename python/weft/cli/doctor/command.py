@@ -41,7 +41,7 @@ _MARKS = {"ok": "[green]ok     [/]", "limited": "[yellow]limited[/]", "missing":
 @coordinator_option
 @json_option
 def doctor(coordinator: str | None, as_json: bool) -> None:
-    """Show what this machine offers Weft, what is missing, and how to fix it."""
+    """Check this machine's support for Weft, and show how to fix what is missing."""
     findings = examine(coordinator)
     blocked = [finding.name for finding in findings if finding.blocks]
     if as_json:
@@ -100,10 +100,10 @@ def check_coordinator(coordinator: str | None) -> Finding:
         return missing(
             "coordinator",
             str(error),
-            meaning="regions cannot be created or attached from here",
+            meaning="regions cannot be created or attached from this machine",
             remedy="try another address with: weft doctor --coordinator URL",
         )
-    return ok("coordinator", f"{cluster.url} answers ({health.status}, version {health.version})")
+    return ok("coordinator", f"{cluster.url} responds ({health.status}, version {health.version})")
 
 
 def check_encryption(coordinator: str | None) -> list[Finding]:
@@ -137,7 +137,7 @@ def check_reachability(coordinator: str | None) -> list[Finding]:
         Finding(
             name=f"node {member.node_id}",
             state="limited",
-            found=f"cannot spill to its disk: {member.spill_trouble}",
+            found=f"cannot spill to disk: {member.spill_trouble}",
             meaning="a program that grows fast on its machine can get the node OOM-killed",
         )
         for member in members

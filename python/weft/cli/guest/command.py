@@ -79,7 +79,7 @@ def send(name: str, node: str) -> None:
 @guest.command()
 @click.argument("name")
 def save(name: str) -> None:
-    """Stop a running VM and save it in its region.
+    """Suspend a running VM to cluster memory.
 
     `weft guest qemu --again --name NAME` resumes it on any machine. After `weft region seal guest/NAME`, any number of
     clones can start from it: `weft guest qemu --copy-of NAME`.

@@ -36,7 +36,7 @@ def serve(
     copy_of: str | None,
     coordinator: str | None,
 ) -> None:
-    """Serve a VM's memory to a VMM that connects to a socket.
+    """Handle a Firecracker VM's page faults over a socket.
 
     The VMM uses Firecracker's protocol: set `backend_path` to the socket and backend_type to Uffd. Pages are fetched on
     demand, and are evicted only if the VMM also sends a memfd of the guest memory.

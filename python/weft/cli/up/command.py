@@ -52,8 +52,7 @@ _OPTIONS = (
         "invitation",
         metavar="SECRET[@HOST]",
         help=(
-            "Join that cluster instead of creating one; - prompts for the value. Without @HOST, searches the local "
-            "network."
+            "Join an existing cluster. Pass - to be prompted for the value. Without @HOST, searches the local network."
         ),
     ),
     click.option("--lend", metavar="SIZE", help="Maximum memory to lend; by default the idle memory."),
@@ -82,7 +81,7 @@ def up_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--foreground",
     is_flag=True,
-    help="Run in the foreground, and wait for the first machine if it starts later; for services and job scripts.",
+    help="Run in the foreground, and wait for the coordinator to start; for services and job scripts.",
 )
 @click.option("--again", is_flag=True, help="Rejoin the previous cluster, and fail if there is none.")
 @click.option("--ready-fd", type=int, hidden=True)
