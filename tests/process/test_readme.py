@@ -11,8 +11,7 @@ PROGRAMS = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / "READ
 
 def test_programs_of_readme_run_twice(pool: Pool) -> None:
     pool.lend("ada", 800)
-    for number in (0, 0, 1, 2, 2):
-        program = PROGRAMS[number]
+    for number, program in enumerate(PROGRAMS * 2):
         child = pool.crew.start(f"program {number}", "-c", program, environment={COORDINATOR: pool.url})
         said = re.findall(r"print\(.*\)\s+# (\S+)", program)
         assert said, "each program shows a result"
