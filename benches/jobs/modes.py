@@ -1,6 +1,6 @@
 """The modes in which a job runs with part of its memory local. Each sets up what it needs, and removes it again."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,6 +19,7 @@ _ROUND_TRIP_MS = 0.5
 _CLOUD_IOPS, _CLOUD_BYTES_PER_S = 3_000, 125_000_000
 _ZSWAP_PERCENT = 20
 """The kernel's default size of the pool, here as a share of the local memory."""
+_NO_TIER, _ENCRYPTED = {"WEFT_COMPRESSED_TIER": "off"}, {"WEFT_ENCRYPTION": "on"}
 
 
 @dataclass(frozen=True)
@@ -42,7 +43,9 @@ def allowed_bytes(local_bytes: int) -> int:
 
 
 @contextmanager
-def _weft(setup: Setup, *, has_delay: bool = False, has_tier: bool = True, is_capped: bool = False) -> Iterator[Launch]:
+def _weft(
+    setup: Setup, *, has_delay: bool = False, is_capped: bool = False, settings: Mapping[str, str] | None = None
+) -> Iterator[Launch]:
     sizes = ("--local", str(setup.local_bytes), "--remote", f"{setup.remote_mib}MiB")
     supervisor, groups = [*setup.weft, "run", "--library", *sizes, "--"], []
     lent_mib = setup.remote_mib // 2 + 16
@@ -56,7 +59,7 @@ def _weft(setup: Setup, *, has_delay: bool = False, has_tier: bool = True, is_ca
         if is_capped:
             groups.append(stack.enter_context(control_group()))
             limit_file(groups[0]).write_text(str(allowed_bytes(setup.local_bytes)))
-        yield Launch(supervisor, environment | ({} if has_tier else {"WEFT_COMPRESSED_TIER": "off"}), groups)
+        yield Launch(supervisor, {**environment, **(settings or {})}, groups)
 
 
 @contextmanager
@@ -92,10 +95,12 @@ def _cloud_disk(setup: Setup) -> Iterator[Launch]:
 Mode = Callable[[Setup], AbstractContextManager[Launch]]
 WEFT_MODES: dict[str, Mode] = {
     "loopback": _weft,
-    "loopback-no-tier": partial(_weft, has_tier=False),
+    "loopback-tls": partial(_weft, settings=_ENCRYPTED),
+    "loopback-no-tier": partial(_weft, settings=_NO_TIER),
     "loopback-capped": partial(_weft, is_capped=True),
     "link": partial(_weft, has_delay=True),
-    "link-no-tier": partial(_weft, has_delay=True, has_tier=False),
+    "link-tls": partial(_weft, has_delay=True, settings=_ENCRYPTED),
+    "link-no-tier": partial(_weft, has_delay=True, settings=_NO_TIER),
 }
 MODES: dict[str, Mode] = WEFT_MODES | {"swap-file": _swap_file, "zswap": _zswap, "cloud-disk": _cloud_disk}
-DEFAULT_MODES = ("loopback", "link", "swap-file", "zswap", "cloud-disk")
+DEFAULT_MODES = ("loopback", "loopback-tls", "link", "link-tls", "swap-file", "zswap", "cloud-disk")
