@@ -10,15 +10,24 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 _JOBS = {"lightgbm": "LightGBM", "sklearn": "scikit-learn", "duckdb": "DuckDB", "pandas": "pandas", "polars": "Polars"}
-_WEFT, _SWAP = "#1f6feb", "#9aa5b1"
+_ENCRYPTED, _PLAIN, _SWAP = "#1f6feb", "#8fb8f6", "#9aa5b1"
+# By mode, the bar's colour and its label, which is also the heading of its column in docs/figures.md.
 _PANELS = (
-    {"loopback": ("Weft, loopback", _WEFT), "swap-file": ("swap, fast local disk", _SWAP)},
-    {"link": ("Weft, 0.5 ms round trip", _WEFT), "cloud-disk": ("swap, cloud disk", _SWAP)},
+    {
+        "loopback-tls": ("Weft, loopback", _ENCRYPTED),
+        "loopback": ("Weft, loopback, unencrypted", _PLAIN),
+        "swap-file": ("swap, fast local disk", _SWAP),
+    },
+    {
+        "link-tls": ("Weft, 0.5 ms RTT", _ENCRYPTED),
+        "link": ("Weft, 0.5 ms RTT, unencrypted", _PLAIN),
+        "cloud-disk": ("swap, cloud disk", _SWAP),
+    },
 )
 _PERCENT = 50
 _FONT = 'font-family="system-ui, sans-serif" font-size="12" fill="#16202a"'
 # The layout, in pixels.
-_LEFT, _TOP, _PANEL, _GAP, _BAR, _ROW = 96, 68, 300, 44, 14, 40
+_LEFT, _TOP, _PANEL, _GAP, _BAR, _ROW = 96, 98, 300, 44, 13, 54
 _WIDTH, _BOTTOM = _LEFT + len(_PANELS) * (_PANEL + _GAP), _TOP + len(_JOBS) * _ROW
 
 Ratios = Mapping[tuple[str, str], float | None]
@@ -47,13 +56,13 @@ def _panel(left: int, modes: Mapping[str, tuple[str, str]], ratios: Ratios, rati
         yield f'<path d="M{x:.0f} {_TOP}V{_BOTTOM}" stroke="#e4e9ee"/>'
         yield _text(x, _BOTTOM + 16, f"{tick}x", "middle")
     for place, (mode, (label, colour)) in enumerate(modes.items()):
-        x = left + place * 170
-        yield f'<rect x="{x}" y="{_TOP - 22}" width="10" height="10" fill="{colour}"/>'
-        yield _text(x + 15, _TOP - 13, label)
+        legend_y = _TOP - 56 + place * 17
+        yield f'<rect x="{left}" y="{legend_y}" width="10" height="10" fill="{colour}"/>'
+        yield _text(left + 15, legend_y + 9, label)
         for row, job in enumerate(_JOBS):
             ratio, y = ratios[job, mode], _TOP + row * _ROW + 5 + place * (_BAR + 1)
             width = _PANEL * (ratio or 0) / ratio_max
-            value = "did not finish" if ratio is None else f"{ratio:.1f}"
+            value = "did not finish" if ratio is None else f"{ratio:.2f}"
             yield f'<rect x="{left}" y="{y}" width="{width:.0f}" height="{_BAR}" fill="{colour}"/>'
             yield f'<text x="{left + width + 4:.0f}" y="{y + 11}" aria-label="{_JOBS[job]}, {label}">{value}</text>'
 

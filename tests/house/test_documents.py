@@ -49,11 +49,17 @@ def test_every_command_in_readme_exists() -> None:
 
 
 def test_readme_quotes_figures_as_they_are() -> None:
-    quoted = (ROOT / "README.md").read_text().partition("\n## ")[0]
-    rows = [line for line in quoted.splitlines() if line.startswith("|") and re.search(r"\d", line)]
-    assert len(rows) >= 2
-    figures = (ROOT / "docs" / "figures.md").read_text().splitlines()
-    assert [row for row in rows if row not in figures] == [], "README's figures are not those of docs/figures.md"
+    table = (ROOT / "docs" / "figures.md").read_text().partition("\n| Job ")[2].partition("\n\n")[0]
+    headings, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in f"| Job {table}".splitlines())
+    figures = {f"{row[0]}, {heading}": cell for row in rows for heading, cell in zip(headings, row, strict=True)}
+    bars = dict(re.findall(r'aria-label="([^"]+)">([^<]+)<', (ROOT / "docs" / "real-jobs.svg").read_text()))
+    assert len(bars) >= 20
+    assert bars == {name: figures.get(name) for name in bars}, "redraw the chart with benches/jobs/chart.py"
+
+    text = (ROOT / "README.md").read_text().partition("\n## Performance\n")[2].partition("\n## ")[0]
+    quoted = set(re.findall(r"(\d+\.\d+)x", text))
+    assert quoted, "README no longer quotes the headline figures"
+    assert quoted <= set(figures.values()), "README's figures are not those of docs/figures.md"
 
 
 def test_measurements_are_only_in_figures() -> None:
@@ -75,4 +81,4 @@ def test_packages_have_one_version() -> None:
 
 def test_no_placeholder_is_left() -> None:
     for document in DOCUMENTS:
-        assert not re.search(r"\b(TODO|FIXME|BENCH_TABLE|DEMO_OUTPUT)\b", document.read_text()), document.name
+        assert not re.search(r"\b(TODO|FIXME|BENCH_TABLE|PERFORMANCE|DEMO_OUTPUT)\b", document.read_text()), document.name
