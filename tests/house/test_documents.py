@@ -81,4 +81,6 @@ def test_packages_have_one_version() -> None:
 
 def test_no_placeholder_is_left() -> None:
     for document in DOCUMENTS:
-        assert not re.search(r"\b(TODO|FIXME|BENCH_TABLE|PERFORMANCE|DEMO_OUTPUT)\b", document.read_text()), document.name
+        assert not re.search(r"\b(TODO|FIXME|BENCH_TABLE|PERFORMANCE|DEMO_OUTPUT)\b", document.read_text()), (
+            document.name
+        )
