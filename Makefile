@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -288,6 +288,12 @@ $(BUILD)/slurm:
 
 test-slurm: build $(BUILD)/tools $(BUILD)/slurm  ## weft job under Debian's Slurm on three machines, for two users without privileges; as root
 	@$(PYTHON) -m pytest -q -m long tests/process/test_slurm.py
+
+$(BUILD)/hosts:
+	@$(call NEED,command -v ufw && command -v udevadm && command -v podman && command -v runc,ufw udev podman runc,host setup)
+
+test-hosts: build $(BUILD)/tools $(BUILD)/hosts  ## the manual's commands for ufw, udev and Podman on simulated machines; as root
+	@$(PYTHON) -m pytest -q -m long tests/process/test_host_setup.py
 
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)

@@ -1,10 +1,13 @@
 """The unpack kernel on a real GPU; the tests skip with a reason where there is none."""
 
+from contextlib import closing
 from typing import Any
 
 import numpy as np
 import pytest
 
+from tests.dataplane.test_unpack import SharedMemory
+from tests.process.test_environment_pages import block as documented_block
 from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import NotSupported
@@ -45,3 +48,13 @@ def test_gpu_kernel_matches_cpu_unpack(unpack: gpu.GpuUnpack, length: int) -> No
     expected = bytearray(b"\xee" * target_bytes)
     block.unpack(bounce, expected)
     assert bytes(target) == bytes(expected)
+
+
+def test_documented_reader_fills_device_memory(unpack: gpu.GpuUnpack) -> None:
+    with closing(SharedMemory()) as shared:
+        connection = shared.connect()
+        handle, size = connection.open_advert(shared.advert)
+        buffer, target = pinned(unpack, size)
+        given = {"connection": connection, "handle": handle, "tensor": (int(buffer.handle), size)}
+        exec(documented_block("tcpx.md", "python", "GpuReader"), given)
+        assert bytes(target) == shared.content.tobytes()
