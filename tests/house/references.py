@@ -225,7 +225,8 @@ def commands_page() -> str:
         command = context.command
         if not isinstance(command, click.Group) or command.invoke_without_command:
             arguments = [one.make_metavar(context) for one in command.params if isinstance(one, click.Argument)]
-            yield f"`{' '.join([context.command_path, *arguments])}`", first_sentence(command.help or "")
+            usage = " ".join([context.command_path, *arguments]).replace("|", r"\|")
+            yield f"`{usage}`", first_sentence(command.help or "")
         if isinstance(command, click.Group):
             for name in command.list_commands(context):
                 child = command.get_command(context, name)
@@ -238,7 +239,8 @@ def commands_page() -> str:
 
 {MADE}
 
-Run any command with `--help` to see its options. Many support `--json` for machine-readable output.
+Run any command with `--help` to see its options. Many support `--json` for machine-readable output. The
+[glossary](../architecture.md#glossary) defines terms such as extent, layer and receipt.
 
 {table(("Command", "Description"), rows)}
 """

@@ -41,7 +41,7 @@ def ledger() -> None:
 @with_client
 @json_option
 def status(client: Client, as_json: bool) -> None:
-    """Show how far the log is committed and available, and what is pending."""
+    """Show the log's committed and replicated positions, and the replication backlog."""
     shown = client.show_ledger()
     if as_json:
         print_json(shown)
@@ -65,7 +65,7 @@ def status(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def layers(client: Client, as_json: bool) -> None:
-    """Show every layer: its health, whether it accepts writes, and its requests."""
+    """Show each layer (external log replica): health, write availability and request counts."""
     shown = client.show_ledger().layers
     if as_json:
         print_json(shown)
@@ -201,7 +201,7 @@ def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) 
 @ledger.command()
 @_place_options
 def begin(**place: str | None) -> None:
-    """Start a new, empty log even if this disk or its layers have one. Stop the coordinator first.
+    """Start a new, empty log even if one exists locally or in a replica. Stop the coordinator first.
 
     A coordinator without a journal restores the log from its layers. This command starts a new cluster instead. The old
     journal is kept under another name, and the old log stays in the layers.
@@ -224,7 +224,7 @@ def branches(**place: str | None) -> None:
 @_place_options
 @click.option("--cluster", metavar="ID", help="The cluster's id or an id prefix, if the layers hold several clusters.")
 def choose(branch: str, **place: str | None) -> None:
-    """Make BRANCH the log. Stop the coordinator first. Nothing is deleted.
+    """Resolve a fork by making BRANCH the authoritative log. Stop the coordinator first. Nothing is deleted.
 
     `weft ledger branches` lists the branches; an id prefix is enough. The others are kept in the data directory and can
     be chosen later.
@@ -242,7 +242,7 @@ def _run_offline(work: list[str], place: Mapping[str, str | None]) -> None:
 @with_client
 @json_option
 def state(client: Client, as_json: bool) -> None:
-    """Show the coordinator's position, digests and counts."""
+    """Show the coordinator's log position, state hashes and record counts."""
     found = client.show_state()
     if as_json:
         print_json(found, on_one_line=True)
@@ -301,7 +301,7 @@ def verify(source: str, client: Client, as_json: bool) -> None:
 @ledger.command()
 @with_client
 def snapshot(client: Client) -> None:
-    """Take a snapshot and store it in the layers, so that a restore needs no older batches."""
+    """Take a snapshot and replicate it, so that a restore need not replay earlier log entries."""
     taken = client.take_snapshot()
     where = "on the coordinator's disk and in the layers" if taken.available else "only on the coordinator's disk"
     click.echo(f"the state at position {taken.position} is {where}")

@@ -100,7 +100,7 @@ def verify(file: Path, key: str | None) -> None:
 @click.argument("optimistic", type=_EXISTING_FILE)
 @click.argument("file", type=_EXISTING_FILE)
 def challenge(optimistic: Path, file: Path) -> None:
-    """Compare a coordinator's optimistic receipt with the committee's in FILE. Works offline."""
+    """Check one coordinator's provisional receipt against the threshold-signed receipt in FILE. Works offline."""
     from weft.receipts.optimistic import Verdict
     from weft.receipts.optimistic import challenge as compare
 
