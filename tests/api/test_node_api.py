@@ -441,7 +441,7 @@ async def test_reregistered_node_may_repeat_timestamp(client: ApiClient) -> None
 @pytest.mark.parametrize("home", [True, False])
 async def test_page_on_the_routes_of_orchestratord_is_right(home: bool) -> None:
     page = (Path(__file__).parents[2] / "docs" / "reference" / "originals.md").read_text()
-    rows = [line.split(" | ") for line in page.partition("| route |")[2].splitlines()[2:]]
+    rows = [line.split(" | ") for line in page.partition("| Route |")[2].splitlines()[2:]]
     assert len(rows) > 10
     async with running_coordinator(home=home) as client:
         for row in rows:

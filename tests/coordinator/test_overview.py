@@ -41,7 +41,8 @@ async def test_later_parts_have_only_changes(client: ApiClient) -> None:
         watching(client, "/overview", accept="text/event-stream") as other,
     ):
         first = (await parts(viewer, 1))[0]
-        assert set(first) == {"cluster", "nodes", "busy", "loads", "history", "regions", "caches", "log", "ledger"}
+        sections = {"cluster", "nodes", "busy", "loads", "history", "jobs", "regions", "caches", "log", "ledger"}
+        assert set(first) == sections
         assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
         assert [line["kind"] for line in first["log"]][-3:] == [
             "cluster founded",
