@@ -98,7 +98,7 @@ CACHES: Final[tuple[Route, ...]] = (
         operation="delete_cache",
         method="DELETE",
         path="/caches/{name}",
-        summary="Delete a cache with its blocks.",
+        summary="Delete a cache and its entries.",
         reply=CacheDeletedBody,
         errors=(errors.CacheNotFound, *WRITE_ERRORS),
     ),

@@ -64,7 +64,7 @@ def create_cache(name: str, size: str | None, client: Client, as_json: bool) -> 
 @click.argument("name")
 @with_cluster
 def clear_cache(name: str, cluster: Cluster) -> None:
-    """Remove all blocks of a cache, and keep the cache."""
+    """Remove all entries from a cache without deleting it."""
     # Opening a cache that does not exist would create it.
     cluster.ask(cluster.coordinator.cache(name))
     with cluster.cache(name) as opened:
@@ -76,7 +76,7 @@ def clear_cache(name: str, cluster: Cluster) -> None:
 @click.argument("name")
 @with_client
 def delete_cache(name: str, client: Client) -> None:
-    """Delete a cache with its blocks."""
+    """Delete a cache and its entries."""
     client.delete_cache(name=name)
     click.echo(f"cache {name} is deleted")
 

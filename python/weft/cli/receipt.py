@@ -59,7 +59,7 @@ def request(workload: str, rf: int, output: Path | None, client: Client, as_json
 @click.option("--output", "-o", type=_FILE, help="Write it to this file.")
 @with_client
 def get(workload: str, wait_s: int, output: Path | None, client: Client) -> None:
-    """Get a workload's receipt as JSON."""
+    """Get a workload's receipt (signed placement record) as JSON."""
     found = client.show_receipt(workload=workload, wait_ms=1_000 * wait_s)
     if output is None:
         print_json(found)

@@ -43,7 +43,7 @@ def service() -> None:
 def install(
     invitation: str | None, lend: str | None, name: str | None, host: str | None, port: int | None, no_encryption: bool
 ) -> None:
-    """Install and start a unit with this shell's settings. Takes the flags of `weft up`.
+    """Install and start a systemd unit with this shell's settings. Takes the flags of `weft up`.
 
     If it fails to start, all changes are rolled back.
     """

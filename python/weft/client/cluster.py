@@ -218,7 +218,7 @@ class Cluster(Session):
         *,
         name: str | None = None,
     ) -> str:
-        """Store the content of a file, a pipe or memory on `replicas` nodes, and return its hash.
+        """Store the contents of a file, pipe or buffer on `replicas` nodes, and return its hash.
 
         Memory can be bytes, an array, a CPU tensor or a region. With a `name`, such as `data/train.parquet`, it can be
         found by that too. An object that had the name before stays under its hash.

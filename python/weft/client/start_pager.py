@@ -86,7 +86,7 @@ class PagerHandle:
 
     @property
     def offset_bytes(self) -> int:
-        """Where page 0 begins in the memory that was given. It is 0 unless that begins inside a page."""
+        """The offset of page 0 in `base`. It is 0 unless that begins inside a page."""
         return self._memory.offset_bytes
 
     @property
@@ -135,7 +135,7 @@ class PagerHandle:
                 self._known[node_id] = route
 
     def start(self) -> None:
-        """Register this node, learn its peers, and start looking for those that join later."""
+        """Register this node, learn its peers, and watch for new ones."""
         self._check_rdma()
         # First, because the heartbeat of a new process removes the RDMA half of its node's record.
         self._beat()

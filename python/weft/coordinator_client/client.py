@@ -69,7 +69,7 @@ class Client(Operations, Closeable):
         patience_s: float | None = None,
         **values: Any,
     ) -> Any:
-        """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
+        """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
         patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
         flow = _call_flow(operation, values, body, self._token.current(), patience_s)
         return run(flow, self._http, self._clock, self._chance)
@@ -136,7 +136,7 @@ class AsyncClient(AsyncOperations):
         patience_s: float | None = None,
         **values: Any,
     ) -> Any:
-        """Call an operation of the route table. Raises `BadArgument` for what the route does not take."""
+        """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
         patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
         flow = _call_flow(operation, values, body, self._token.current(), patience_s)
         return await run_async(flow, self._http, self._clock, self._chance)

@@ -147,7 +147,7 @@ class Operations:
     def clear_cache(self, name: str | int, *, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheInfo:
         """Remove all blocks of a cache. Programs that have it open see misses within a few seconds. (POST /caches/{name}/clear)"""
     def delete_cache(self, name: str | int, *, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheDeletedBody:
-        """Delete a cache with its blocks. (DELETE /caches/{name})"""
+        """Delete a cache and its entries. (DELETE /caches/{name})"""
     def post_blob(self, *, data_hex: str, receipt: bool = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobPosted:
         """Store bytes in an availability layer. (POST /da/post)"""
     def show_blob(self, commitment: str | int, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobInfo:

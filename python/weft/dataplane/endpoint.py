@@ -133,7 +133,7 @@ class Endpoint(Closeable):
         transport: str | None = None,
         gpu: int | None = None,
     ) -> Self:
-        """Listen at `host`, on a free port by default.
+        """Listen on `host`, on a free port by default.
 
         Only endpoints with the same secret, and the same `cluster_id` if any, can connect. `transport` restricts the
         endpoint to one of `TRANSPORTS`; by default the best that works is chosen for each peer. `gpu` is the number of
@@ -221,7 +221,7 @@ class Endpoint(Closeable):
         return Registration(self._native, number, size_bytes)
 
     def register_address(self, base: int, size_bytes: int) -> Registration:
-        """Register memory by its address; the caller keeps it in place."""
+        """Register memory by its address; the caller must keep it mapped there."""
         return Registration(self._native, self._native.register_address(base, size_bytes), size_bytes)
 
     def connect(
@@ -272,13 +272,13 @@ class Endpoint(Closeable):
 
     @property
     def rdma_trouble(self) -> str | None:
-        """Why the device no longer works; None while it works, or without a device."""
+        """The RDMA device's error; None while it works, or without a device."""
         return self._native.rdma_trouble()
 
     def measure(
         self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
     ) -> tuple[float, str]:
-        """The best of several round trips over a separate connection, in microseconds, and its distance tier."""
+        """The minimum RTT over a separate connection, in microseconds, and its distance tier."""
         rtt_us, tier, _ = self.survey(host, port, timeout_ms, timeout=timeout)
         return rtt_us, tier
 

@@ -261,7 +261,7 @@ class Lender(Closeable):
 
     @property
     def rdma_trouble(self) -> str | None:
-        """Why the device no longer works; None while it works, or without a device."""
+        """The RDMA device's error; None while it works, or without a device."""
         return self._endpoint.rdma_trouble
 
     def close(self) -> None:

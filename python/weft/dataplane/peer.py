@@ -131,7 +131,7 @@ class Peer(Closeable):
         return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=True))
 
     def send(self, data: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
-        """Send to the peer's next receive with this `tag`; done once the peer has the bytes."""
+        """Tagged send; completes when the peer has received the data."""
         return Transfer(self._native.send(tag, data, timeout_in_ms(timeout, timeout_ms)))
 
     def recv(self, into: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:

@@ -256,7 +256,7 @@ class RegionMemory(Closeable):
 
     @naming_region
     def write(self, offset: int, data: "Buffer", *, timeout_ms: int | None = None) -> int:
-        """Write bytes into the mapping; returns their number. The next `flush` sends them to the lenders.
+        """Write bytes into the mapping; returns the byte count. The next `flush` sends them to the lenders.
 
         Raises ReadOnly on a read mapping, and PageUnavailable when a page that is partly overwritten cannot be fetched.
         """

@@ -78,7 +78,7 @@ class Attachment:
 
     @property
     def generation(self) -> int:
-        """The fencing generation. Lenders reject it once a newer attachment has replaced it."""
+        """The fencing token. Lenders reject it once a newer attachment has replaced it."""
         return self._generation
 
     @property
@@ -160,7 +160,7 @@ class Attachment:
         return self._memory.read_into(offset, buffer, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def write(self, offset: int, data: "Buffer", *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
-        """Write bytes into the mapping; returns their number. The next `flush` sends them to the lenders."""
+        """Write bytes into the mapping; returns the byte count. The next `flush` sends them to the lenders."""
         return self._memory.write(offset, data, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def prefetch(

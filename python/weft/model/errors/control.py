@@ -48,7 +48,7 @@ class NodeExists(Conflict, code="NODE_EXISTS"):
 
 
 class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
-    """Another process has taken over the node that this process sends heartbeats for. Facts: node_id."""
+    """Another process has taken over this node's identity. Facts: node_id."""
 
 
 class BeatReplayed(Conflict, code="BEAT_REPLAYED"):
@@ -68,7 +68,7 @@ class RegionSealed(Conflict, code="REGION_SEALED"):
 
 
 class RegionNotSealed(Conflict, code="REGION_NOT_SEALED"):
-    """The mode needs a sealed region. Facts: region."""
+    """This attachment mode requires a sealed (read-only) region. Facts: region."""
 
 
 class RegionInUse(Conflict, code="REGION_IN_USE"):
@@ -84,7 +84,7 @@ class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
 
 
 class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
-    """An array or a shared value does not fit in the pool, or its copy in local memory."""
+    """An array or a shared value does not fit in the pool, or a copy of it does not fit in local memory."""
 
 
 class NotYet(Conflict, code="NOT_YET"):

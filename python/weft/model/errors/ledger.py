@@ -52,7 +52,7 @@ class LayerFailed(Failed, code="DA_LAYER_FAILED", temporary=True):
 
 
 class LayerUnknown(LayerFailed, code="DA_OUTCOME_UNKNOWN"):
-    """It is unknown whether an availability layer has stored a blob; a scan finds out. Facts: layer, commitment."""
+    """It is unknown whether an availability layer stored a blob; scan it to check. Facts: layer, commitment."""
 
 
 class LayerRefused(LayerFailed, code="DA_LAYER_REFUSED", temporary=False):
@@ -87,7 +87,7 @@ class NoLayer(LayerFailed, code="DA_UNAVAILABLE"):
 
 
 class NotAvailableYet(LayerFailed, code="DA_NOT_AVAILABLE_YET"):
-    """The write is committed, but no availability layer has it yet; shipping continues. Facts: position."""
+    """The write is committed, but no availability layer has it yet; replication continues. Facts: position."""
 
 
 class PrimaryUnhealthy(LayerFailed, code="DA_PRIMARY_UNHEALTHY"):
@@ -95,7 +95,7 @@ class PrimaryUnhealthy(LayerFailed, code="DA_PRIMARY_UNHEALTHY"):
 
 
 class ReconciliationFailed(LayerFailed, code="reconciliation_failed"):
-    """Reconciling failed before the first blob. Facts: report."""
+    """Reconciliation failed before any blob was copied. Facts: report."""
 
 
 class PendingFailed(LayerFailed, code="DA_PENDING_FAILED"):

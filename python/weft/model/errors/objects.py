@@ -36,4 +36,4 @@ class StoreFailed(Failed, code="STORE_FAILED"):
 
 
 class StoreUnreadable(StoreFailed, code="STORE_UNREADABLE", temporary=True):
-    """A copy could not be read now. It is kept, since it may still be intact. Facts: path, reason."""
+    """A replica is temporarily unreadable. It is kept, since it may still be intact. Facts: path, reason."""

@@ -28,7 +28,7 @@ class BadMessage(Rejected, code="BAD_PEER_MESSAGE"):
 
 
 class BadShare(Rejected, code="bad_share"):
-    """A member sent an invalid share or commitment. Facts: culprits, the members' numbers separated by commas."""
+    """A signer sent an invalid signature share or commitment. Facts: culprits, their numbers separated by commas."""
 
 
 class NonceReused(Rejected, code="nonce_reused"):
