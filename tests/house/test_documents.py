@@ -59,7 +59,8 @@ def test_readme_quotes_figures_as_they_are() -> None:
     text = (ROOT / "README.md").read_text().partition("\n## Performance\n")[2].partition("\n## ")[0]
     quoted = set(re.findall(r"(\d+\.\d+)x", text))
     assert quoted, "README no longer quotes the headline figures"
-    assert quoted <= set(figures.values()), "README's figures are not those of docs/figures.md"
+    means = {cell for name, cell in figures.items() if name.startswith("geometric mean, ")}
+    assert quoted <= means, "README's figures are not the geometric means of docs/figures.md"
 
 
 def test_measurements_are_only_in_figures() -> None:

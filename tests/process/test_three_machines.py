@@ -74,7 +74,8 @@ def test_down_asks_before_regions_lose_memory(tmp_path: Path) -> None:
         ada.type(["up", "--lend", "64MiB"])
         ada.type(["region", "create", "alone", "4MiB"])
         refused = ada.type(["down"], status=1)
-        assert "lose data: alone (1 extent); lend more on another machine, or discard it with `weft down" in refused
+        assert "no other machine has capacity for these regions, which would lose data: alone (1 extent);" in refused
+        assert "; lend more on another machine, or discard it with `weft down --force`" in refused
         # The machine takes part as before.
         assert "is ready" in ada.type(["region", "create", "another", "4MiB"])
         assert "weft is down" in ada.type(["down", "--force"])
