@@ -98,10 +98,11 @@ def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
 
 @needs_root
 def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spender):
-    job = f"{spender} parent-exits 88 | cat"
+    # `weft run` looks for unpaged memory every 2 s. It must not report the same child again.
+    job = f"LINGER_S=3 {spender} parent-exits 96 | cat"
     warning, peak_mib = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
     assert "the local memory limit is exceeded: its parent is exiting" in warning
-    assert int(peak_mib) >= 88
+    assert int(peak_mib) >= 96
 
 
 def test_limit_above_the_memory_of_the_machine_is_lowered(pool):

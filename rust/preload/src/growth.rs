@@ -488,4 +488,8 @@ impl ChildWatch for Watch {
     fn ended(&self, number: u64) {
         let _ = self.0.supervisor.say(&Said::ChildEnded { number });
     }
+
+    fn warned_of_excess(&self) {
+        let _ = self.0.supervisor.say(&Said::ChildExceeds {});
+    }
 }

@@ -28,6 +28,8 @@ pub enum Said {
     Child { number: u64, address: u64, size_bytes: u64 },
     /// That child has ended, or has all its pages.
     ChildEnded { number: u64 },
+    /// A child exceeds the local memory limit, and the library has printed why.
+    ChildExceeds {},
 }
 
 /// What a process uses, for `weft top` and for its share.

@@ -113,5 +113,6 @@ int main(int count, char **arguments) {
     if (!strcmp(habit, "child-unshares")) in_child(enter_namespace);
     if (!strcmp(habit, "thread-forks")) pthread_create(&thread, NULL, fork_and_return, NULL), pthread_join(thread, NULL);
     check(0);
+    if (getenv("LINGER_S")) sleep(atoi(getenv("LINGER_S")));
     printf("%ld\n", *peak_kib >> 10);
 }

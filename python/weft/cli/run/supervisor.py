@@ -61,6 +61,8 @@ class Supervisor:
         """Whether each process says at its end where its memory was."""
         self.peak_bytes = 0
         """The most that all processes have used together."""
+        self.has_warned_of_child = threading.Event()
+        """Set once the library has printed why a forked child exceeds the limit. The child may outlive its parent."""
         self._cluster = cluster
         self._region = region
         self._command = command_line(command)
@@ -146,7 +148,8 @@ class Supervisor:
             with self._lock:
                 served = {process.number: process.here_bytes for process in self._processes}
                 explained = {process.number for process in self._processes if process.has_given_up}
-            if (unserved := find_unserved(self._sizes.local_bytes, served, explained)) is not None:
+            unserved = find_unserved(self._sizes.local_bytes, served, explained, self.has_warned_of_child)
+            if unserved is not None:
                 click.echo(f"weft: {unserved}", err=True)
                 return
 
@@ -300,6 +303,8 @@ class _Process:
                 self._children[message["number"]] = (descriptors[0], message["address"], message["size_bytes"])
             case "child_ended":
                 os.close(self._children.pop(message["number"])[0])
+            case "child_exceeds":
+                self._supervisor.has_warned_of_child.set()
 
     def _open_for_it(self, name: str) -> None:
         descriptors = open_for_process(self.number, name)

@@ -7,6 +7,7 @@ from typing import Final
 
 from weft.cli.run.unservable_programs import LIBRARY, find_obstacle_in_file
 
+INHERITED: Final = "it is a forked child, and its inherited memory stays local"
 _RUNTIMES: Final = {"/libjvm.so": "Java", "/libnode.so": "Node.js", "/libcoreclr.so": ".NET"}
 _ALLOCATORS: Final = re.compile(r"/lib(jemalloc|tcmalloc|mimalloc)")
 _MAPPING: Final = re.compile(
@@ -67,7 +68,7 @@ def _describe_memory(process: Path, maps: str) -> str:
         "[stack]": "that memory is its stack, which the library does not page",
         "file": "that memory is a private file mapping, which the library does not page",
         "code": "that memory is mapped executable, which the library does not page",
-        "anonymous": "it is a forked child, and its inherited memory stays local"
+        "anonymous": INHERITED
         if flags & _FORKED_WITHOUT_EXEC
         else f"{allocator} does not allocate that memory through the library's malloc or a plain mmap",
     }[max(sizes, key=sizes.__getitem__, default="anonymous")]

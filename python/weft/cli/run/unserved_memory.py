@@ -5,12 +5,13 @@ A shell or a script may start any of them. PostgreSQL and others have their data
 """
 
 import os
+import threading
 from collections.abc import Mapping, Set
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from weft.cli.run.program import descendants
-from weft.cli.run.unserved_causes import find_cause
+from weft.cli.run.unserved_causes import INHERITED, find_cause
 from weft.model.sizes import format_size
 
 _TIMES_OF_SHARE: Final = 2
@@ -27,10 +28,13 @@ class _Use(NamedTuple):
     shared_bytes: int
 
 
-def find_unserved(local_bytes: int, served: Mapping[int, int], explained: Set[int] = frozenset()) -> str | None:
+def find_unserved(
+    local_bytes: int, served: Mapping[int, int], explained: Set[int], has_warned_of_child: threading.Event
+) -> str | None:
     """A sentence about a process below this one that has far more than `local_bytes` here; None if there is none.
 
     `served` has the part that the library keeps count of, by process. The `explained` ones have printed a reason.
+    The warning about a child precedes its growth, so `has_warned_of_child` is read after the measurement.
     """
     most_bytes = _TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX
     for process in descendants(os.getpid()):
@@ -42,6 +46,8 @@ def find_unserved(local_bytes: int, served: Mapping[int, int], explained: Set[in
             )
         is_unserved = process not in explained and use.private_bytes - served.get(process, 0) > most_bytes
         if is_unserved and (cause := find_cause(_PROCESSES / str(process), is_connected=process in served)) is not None:
+            if cause == INHERITED and has_warned_of_child.is_set():
+                continue
             local = format_size(use.private_bytes)
             return f"{use.name} has {local} that stays local: {cause}; `weft run --swap` pages all of it"
     return None

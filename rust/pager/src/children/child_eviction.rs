@@ -17,7 +17,6 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::children::child_faults::ChildFaults;
 use crate::children::orders::{Action, Order};
-use crate::lost_pages::warn;
 use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_hash::checksum;
 use crate::page_source::PAGE;
@@ -108,16 +107,12 @@ impl ChildEviction {
         self.failure = None;
     }
 
-    /// Says once that the child has more than `allowed` pages because eviction fails.
-    pub fn report(&mut self, faults: &ChildFaults, allowed: u64) {
-        if let Some(cause) = &self.failure
-            && !self.has_reported
-            && faults.pages.count() > allowed + UNREPORTED_PAGES
-            && !faults.is_gone()
-        {
-            self.has_reported = true;
-            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
-        }
+    /// Returns why eviction fails, the first time that this leaves the child with more than `allowed` pages.
+    pub fn unreported_excess(&mut self, faults: &ChildFaults, allowed: u64) -> Option<&str> {
+        let cause = self.failure.as_deref()?;
+        let is_due = !self.has_reported && faults.pages.count() > allowed + UNREPORTED_PAGES && !faults.is_gone();
+        self.has_reported |= is_due;
+        is_due.then_some(cause)
     }
 
     /// Evicts one batch of the oldest blocks, or until the child has `wanted` pages.

@@ -29,6 +29,8 @@ use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
 /// Fewest pages that one fault brings while the child fits: one that saves a snapshot or collects garbage reads most of them.
 /// Once it evicts, they would only displace each other.
 const NEIGHBOURS: u32 = 16;
+/// Follows the word "region" in messages, in place of a name.
+pub(super) const REGION_NAME: &str = "of a forked child";
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
 /// A child that was just made.
@@ -341,7 +343,7 @@ impl Memory for ChildFaults {
 
     fn give_up(&mut self, page: u64, error: Option<&FetchError>) {
         let error = error.cloned().unwrap_or_else(|| FetchError::overdue("unknown"));
-        announce("a forked child", page * PAGE_BYTES, &error.node, error.code, &error.detail);
+        announce(REGION_NAME, page * PAGE_BYTES, &error.node, error.code, &error.detail);
         while let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
             match self.child.uffd.poison(address, PAGE) {
                 Err(Halt { why: Why::Changing, .. }) => self.follow_change(),

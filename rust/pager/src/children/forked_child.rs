@@ -30,7 +30,7 @@ use weft_sys::{clock, memory_left_for_others};
 use crate::FetchError;
 use crate::blocking_reader::BlockingReader;
 use crate::children::child_eviction::ChildEviction;
-use crate::children::child_faults::{Child, ChildFaults};
+use crate::children::child_faults::{Child, ChildFaults, REGION_NAME};
 use crate::children::child_pages::ChildBudget;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
@@ -55,6 +55,8 @@ pub trait ChildWatch: Send + Sync {
     fn began(&self, number: u64, descriptor: BorrowedFd<'_>, span: Span);
     /// That child has ended, or has all its pages.
     fn ended(&self, number: u64);
+    /// A warning was printed that a child exceeds the local memory limit.
+    fn warned_of_excess(&self);
 }
 
 /// The children that this process serves.
@@ -107,10 +109,16 @@ impl Children {
         let is_exceeded =
             children > 1 && limit / children < ALLOWED_PAGES_MIN && self.budget.used() > limit + 4 * ALLOWED_PAGES_MIN;
         if is_exceeded && !self.are_reported.swap(true, Ordering::Relaxed) {
-            let cause = format!("each of {children} children needs 8 MiB; raise the limit, or start fewer");
-            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
+            self.warn_of_excess(&format!("each of {children} children needs 8 MiB; raise the limit, or start fewer"));
         }
         (limit / children).max(ALLOWED_PAGES_MIN)
+    }
+
+    fn warn_of_excess(&self, cause: &str) {
+        if let Some(watch) = self.watch.get() {
+            watch.warned_of_excess();
+        }
+        warn(REGION_NAME, &format!("the local memory limit is exceeded: {cause}"));
     }
 
     /// Tells `watch` of every child from now on.
@@ -145,7 +153,7 @@ impl Children {
             // If serving fails, the missing pages must not become zeros when the child's descriptor is closed.
             let (spare, span) = (child.uffd.as_fd().try_clone_to_owned(), child.span);
             if let Err(error) = children.serve_until_done(child) {
-                warn("a forked child", &format!("its missing pages cannot be served ({error}), and raise SIGBUS"));
+                warn(REGION_NAME, &format!("its missing pages cannot be served ({error}), and raise SIGBUS"));
                 end_child(spare.expect("a descriptor for a forked child"), span.base() as u64, span.len() as u64);
             }
             if let Some(watch) = children.watch.get() {
@@ -191,7 +199,9 @@ impl Children {
             if is_due && !has_faults {
                 eviction.step(engine.memory(), allowed);
             }
-            eviction.report(engine.memory(), allowed);
+            if let Some(cause) = eviction.unreported_excess(engine.memory(), allowed) {
+                self.warn_of_excess(cause);
+            }
             engine.memory().hold_faults(is_due && has_faults);
             if clock::since(checked) < CHECKED {
                 continue;
@@ -213,9 +223,9 @@ impl Children {
             return Ok(false);
         }
         if pages as u64 > self.budget.limit() {
-            let cause =
-                "its parent is exiting and must hand over all inherited memory; make the parent wait for its children";
-            warn("a forked child", &format!("the local memory limit is exceeded: {cause}"));
+            self.warn_of_excess(
+                "its parent is exiting and must hand over all inherited memory; make the parent wait for its children",
+            );
         }
         let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
         // After a run has failed, its pages are read one by one: it may span several lenders.
