@@ -1,8 +1,10 @@
 """`weft top` and `weft status` fit a terminal of 80 columns and 24 lines."""
 
 import io
+import shlex
 import time
 
+import pytest
 from msgspec import structs
 from rich.console import Console, RenderableType
 
@@ -227,6 +229,21 @@ def test_job_replaces_its_healthy_regions_and_fits_the_terminal():
     row = next(line for line in lines if line.startswith("sort sort"))
     assert row.split("…")[1].split() == [*["1023.0", "MiB"] * 4, "100%"]
     assert [line.split()[0] for line in lines if line.startswith("run/")] == ["run/0/2"]
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        ("redis-server --requirepass hunter2 --port 1", "redis-server --requirepass xxxxx --port 1"),
+        ("train '--redis-password=hunter 2' --epochs=3", "train --redis-password=xxxxx --epochs=3"),
+        ("env HF_TOKEN=hunter2 AWS_SECRET_ACCESS_KEY=x go", "env HF_TOKEN=xxxxx AWS_SECRET_ACCESS_KEY=xxxxx go"),
+        ("psql postgres://me:hunter@2@db/sales", "psql postgres://xxxxx@db/sales"),
+        ("""sh -c 'a --api-key "hunter 2" && TOKEN=x b'""", "sh -c 'a --api-key xxxxx && TOKEN=xxxxx b'"),
+        ("serve --max-tokens 9 --tokenizer bpe --key 2 a@b", "serve --max-tokens 9 --tokenizer bpe --key 2 a@b"),
+    ],
+)
+def test_command_line_masks_secrets(command, shown):
+    assert command_line(shlex.split(command)) == shown
 
 
 def test_command_line_is_printable_and_bounded():
