@@ -63,7 +63,7 @@ def list_nodes(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
-    """Assign a node no new work, and migrate its data to other nodes."""
+    """Stop assigning work to a node, and migrate its data to other nodes."""
     undo = f"`weft node resume {node_id}` undoes this"
     standing = client.drain_node(node_id=node_id)
     if wait:

@@ -34,7 +34,7 @@ class Status(Struct, frozen=True, kw_only=True):
 @with_cluster
 @json_option
 def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
-    """Show the nodes, the regions and the caches."""
+    """Show nodes, regions and caches."""
     with nullcontext() if as_json else end_without_nodes(cluster):
         caches = []
         # A coordinator of an earlier version has no such route.

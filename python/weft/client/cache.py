@@ -126,7 +126,7 @@ class Cache(Closeable):
         self._link.close()
 
     def inherit(self) -> None:
-        """Make the cache usable in a forked child, with connections of its own. `os.fork` calls this automatically."""
+        """Reopen the cache's connections in a forked child. `os.fork` calls this automatically."""
         self._link.inherit()
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -96,7 +96,7 @@ class PagerHandle:
 
     @property
     def port(self) -> int:
-        """The port at which peers read this node's pages."""
+        """The port that serves this node's pages to peers."""
         return self._pager.port
 
     @property

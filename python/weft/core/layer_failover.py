@@ -88,7 +88,7 @@ def reconcile(watched: Watched) -> Watched:
 
 def draw() -> Iterator[str]:
     """Yield the table as lines of Markdown, for the documentation. A dot marks a transition that does not exist."""
-    yield f"| standing | {' | '.join(evidence.value for evidence in Evidence)} |"
+    yield f"| state | {' | '.join(evidence.value for evidence in Evidence)} |"
     yield "|---" * (len(Evidence) + 1) + "|"
     for before in LayerStanding:
         cells = [EDGES[before, evidence].value if (before, evidence) in EDGES else "·" for evidence in Evidence]

@@ -190,7 +190,7 @@ class Endpoint(Closeable):
 
     @property
     def address(self) -> tuple[str, int]:
-        """The address at which it listens, with the actual port."""
+        """The listening address, with the actual port."""
         return self._native.host, self._native.port
 
     @property
@@ -203,8 +203,7 @@ class Endpoint(Closeable):
         return Metadata(host=reached_at(host), port=port, device=self._gpu).encode()
 
     def allocate(self, size_bytes: int) -> memoryview:
-        """Allocate memory that processes of this machine can read without a system call, once they have an advert of
-        it.
+        """Allocate shared memory, which local peers can read without a system call once it is advertised.
 
         It is zeroed and backed by pages from the start, and stays allocated while a view or an array of it exists;
         `numpy.frombuffer` makes an array of it. Raises `NoMemory`.
@@ -257,7 +256,7 @@ class Endpoint(Closeable):
         return Peer(native) if plainly else self._log_transport(native)
 
     def use_rdma(self) -> RdmaRecord | None:
-        """Start using this process's RDMA device, and return the record to publish; None without a device.
+        """Start using this process's RDMA device, and return its endpoint record; None without a device.
 
         Raises NotSupported when the device cannot be used for lending.
         """
@@ -278,7 +277,7 @@ class Endpoint(Closeable):
     def measure(
         self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
     ) -> tuple[float, str]:
-        """The minimum RTT over a separate connection, in microseconds, and its distance tier."""
+        """Return the minimum RTT in microseconds, over a separate connection, and its class: fast, standard or slow."""
         rtt_us, tier, _ = self.survey(host, port, timeout_ms, timeout=timeout)
         return rtt_us, tier
 

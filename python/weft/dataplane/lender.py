@@ -105,7 +105,7 @@ class Lender(Closeable):
 
     @property
     def host(self) -> str:
-        """The address at which it listens."""
+        """The listening address."""
         return self._endpoint.address[0]
 
     @property
@@ -119,7 +119,7 @@ class Lender(Closeable):
         return self._server
 
     def lend_rdma(self) -> RdmaRecord | None:
-        """Also lend over RDMA, and return the record to publish; None without a device."""
+        """Also lend over RDMA, and return its endpoint record; None without a device."""
         return self._endpoint.use_rdma()
 
     def lend_ipc(self) -> None:

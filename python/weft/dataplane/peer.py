@@ -46,12 +46,12 @@ class Peer(Closeable):
 
     @property
     def incarnation(self) -> int:
-        """The ID of this run of the peer's process."""
+        """The instance ID of the peer's process, which changes when it restarts."""
         return self._native.incarnation
 
     @property
     def address(self) -> tuple[str, int]:
-        """The address at which it listens."""
+        """The listening address."""
         return self._native.host, self._native.port
 
     @property
@@ -71,7 +71,7 @@ class Peer(Closeable):
 
     @property
     def moved_bytes(self) -> dict[str, int]:
-        """The bytes moved, by transport."""
+        """The bytes transferred, per transport."""
         return self._native.moved_bytes
 
     @property

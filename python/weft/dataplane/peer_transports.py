@@ -34,7 +34,7 @@ _PAUSE_LONGEST_S: Final = 60.0
 
 
 class PeerDistance(Struct, frozen=True, kw_only=True):
-    """A peer's best round trip of several, and its distance tier."""
+    """A peer's minimum RTT, and its class: fast (under 150 µs), standard (under 500 µs) or slow."""
 
     rtt_us: float
     tier: str

@@ -176,7 +176,7 @@ class RegionMemory(Closeable):
 
     @property
     def buffer(self) -> memoryview:
-        """The bytes as a memoryview, without a copy. The memory cannot be closed while the view exists."""
+        """A zero-copy memoryview of the mapping. The memory cannot be closed while the view exists."""
         export = WindowExport(self._open_window())
         return memoryview(export)  # type: ignore[arg-type]  # Python 3.11's stubs name no buffers.
 
@@ -200,7 +200,7 @@ class RegionMemory(Closeable):
         shape: SupportsIndex | Sequence[SupportsIndex] | None = None,
         offset: int = 0,
     ) -> "NDArray[Any]":
-        """The bytes from `offset` on as an array, without a copy. Pages are fetched as elements are touched.
+        """Return a zero-copy NumPy view that starts at `offset`. Pages are fetched as elements are touched.
 
         Without a shape the array is flat and has every whole element that fits. The memory cannot be closed while an
         array exists. Raises BadArgument when the array would not fit.

@@ -65,7 +65,7 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     @property
     def faults(self) -> int:
-        """Local and remote faults together."""
+        """The total of local and remote faults."""
         return self.local_faults + self.remote_faults
 
     @property
@@ -85,7 +85,7 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def from_native(cls, native: Mapping[str, Any]) -> Self:
-        """Convert the native core's dictionary. Values without a field of their own become counters."""
+        """Create from the Rust extension's dictionary. Values without a field of their own become counters."""
         fields: dict[str, Any] = {}
         counters: dict[str, int] = {}
         for name, value in native.items():

@@ -73,14 +73,14 @@ class Transfer:
         return self._native.poll()[0] in _TERMINAL
 
     def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> int:
-        """Wait for completion and return the number of bytes moved.
+        """Wait for completion and return the number of bytes transferred.
 
         Raises the transfer's error, `Cancelled`, or `Busy` when it is still running after `timeout` seconds.
         """
         return self._native.wait(timeout_in_ms(timeout, timeout_ms))
 
     def result(self) -> int:
-        """The number of bytes moved. Raises the transfer's error, `Cancelled`, or `Busy` while it is running."""
+        """The number of bytes transferred. Raises the transfer's error, `Cancelled`, or `Busy` while it is running."""
         return self._native.result()
 
     def cancel(self) -> None:

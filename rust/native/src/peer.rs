@@ -36,11 +36,13 @@ pub struct Advert {
 impl Advert {
     #[new]
     fn new(data: &[u8]) -> PyResult<Self> {
-        let right = Right::decode(data)
-            .map_err(|cause| errors::argument(&format!("the advert is malformed: {cause}; pass what `encode` gave")))?;
+        let right = Right::decode(data).map_err(|cause| {
+            errors::argument(&format!("the advert is malformed: {cause}; pass the output of `encode`"))
+        })?;
         Ok(Self { right: Arc::new(right) })
     }
 
+    /// Create an advert for a region's extent from an access grant. Such an advert cannot be serialized.
     #[staticmethod]
     fn of_extent(region_id: String, index: u32, incarnation: u64, size_bytes: u64, grant: &[u8]) -> PyResult<Self> {
         let number = weft_sys::random::number().map_err(|error| errors::system("no randomness", &error))?;
@@ -48,11 +50,10 @@ impl Advert {
         Ok(Self { right: Arc::new(Right::of_extent(number, name, incarnation, size_bytes, grant.into())) })
     }
 
+    /// Serialize the advert. `Advert(data)` deserializes it.
     fn encode(&self) -> PyResult<Vec<u8>> {
         if self.right.extent.is_some() {
-            return Err(errors::argument(
-                "the advert of an extent cannot be passed on; pass on the grant from which it was made",
-            ));
+            return Err(errors::argument("an extent's advert cannot be serialized; send its grant instead"));
         }
         Ok(self.right.encode())
     }
@@ -61,31 +62,37 @@ impl Advert {
         Ok((slf.get_type(), (slf.get().encode()?,)))
     }
 
+    /// The ID of the registered buffer.
     #[getter]
     fn buffer(&self) -> u64 {
         self.right.buffer
     }
 
+    /// The size of the range in bytes.
     #[getter]
     fn size_bytes(&self) -> u64 {
         self.right.size_bytes
     }
 
+    /// Whether the advert allows writes.
     #[getter]
     fn writable(&self) -> bool {
         self.right.writable
     }
 
+    /// The name of the endpoint that issued it.
     #[getter]
     fn owner(&self) -> &str {
         &self.right.owner
     }
 
+    /// The instance ID of the issuing process, which changes when it restarts.
     #[getter]
     fn incarnation(&self) -> u64 {
         self.right.incarnation
     }
 
+    /// The signed access token.
     #[getter]
     fn grant(&self) -> &[u8] {
         &self.right.grant

@@ -102,12 +102,12 @@ class Array:
         return self
 
     def unseal(self) -> Self:
-        """Allow writing again. Raises RegionInUse while a program has the array mapped."""
+        """Make it writable again. Raises RegionInUse while a program has the array mapped."""
         self.region.unseal()
         return self
 
     def map(self, *, local: int | str | None = None) -> NDArray[Any]:
-        """A sealed array as a read-only `ndarray`, whose pages are fetched when they are touched.
+        """Map a sealed array as a read-only, demand-paged `ndarray`.
 
         `local` is how much of it may be in local memory, as for `Region.attach`. Where this process cannot use
         userfaultfd, the result is a copy, or ArrayTooLarge if that does not fit. Raises RegionNotSealed.

@@ -106,7 +106,7 @@ class Attachment:
 
     @property
     def buffer(self) -> memoryview:
-        """The bytes as a memoryview, without a copy. The attachment cannot be detached while the view exists."""
+        """A zero-copy memoryview of the mapping. The attachment cannot be detached while the view exists."""
         return self._memory.buffer
 
     def __buffer__(self, flags: int, /) -> memoryview:
@@ -122,7 +122,7 @@ class Attachment:
         shape: SupportsIndex | Sequence[SupportsIndex] | None = None,
         offset: int = 0,
     ) -> "NDArray[Any]":
-        """The bytes from `offset` on as an array, without a copy. Pages are fetched as elements are touched."""
+        """Return a zero-copy NumPy view that starts at `offset`. Pages are fetched as elements are touched."""
         return self._memory.numpy(dtype, shape, offset)
 
     def arrays(self) -> AbstractContextManager[None]:
@@ -187,7 +187,7 @@ class Attachment:
         self._memory.set_local(None if local is None else parse_size(local))
 
     def touch_order(self) -> bytes:
-        """The order in which the program first touched the region's pages, for `Region.attach(touch_order=…)`."""
+        """The order in which the program first accessed the region's pages, for `Region.attach(touch_order=…)`."""
         return self._memory.touch_order()
 
     @property

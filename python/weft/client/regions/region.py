@@ -238,7 +238,7 @@ class Region:
         return self
 
     def unseal(self) -> Self:
-        """Allow writing again. Raises RegionInUse while a program has the region attached."""
+        """Make it writable again. Raises RegionInUse while a program has the region attached."""
         self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.unseal(self.name))
         return self
 

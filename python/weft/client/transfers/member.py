@@ -119,7 +119,7 @@ class Member(Closeable):
         return self._transports.accept(required_timeout_in_ms(timeout, timeout_ms))
 
     def transports(self) -> list[TransportReport]:
-        """The transport to each peer, the bytes moved, and why no better transport is used."""
+        """Report each peer's transport, its byte counts, and why faster transports were ruled out."""
         return self._transports.reports()
 
     # Programs written for commit 6c64263 may call this by its earlier name.

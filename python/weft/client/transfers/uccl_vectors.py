@@ -35,7 +35,7 @@ class ManyTransfers:
         return sum([one.wait() for one in self._transfers])
 
     def result(self) -> int:
-        """The number of bytes moved. Raises the error of the first that failed."""
+        """The number of bytes transferred. Raises the error of the first that failed."""
         return sum([one.result() for one in self._transfers])
 
 

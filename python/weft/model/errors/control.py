@@ -8,7 +8,7 @@ class ClusterNotFound(NotFound, code="CLUSTER_NOT_FOUND"):
 
 
 class NodeNotFound(NotFound, code="NODE_NOT_FOUND"):
-    """The cluster has no node with that id. Facts: node_id."""
+    """The cluster has no node with that ID. Facts: node_id."""
 
 
 class EndpointNotFound(NotFound, code="ENDPOINT_NOT_FOUND"):
@@ -16,11 +16,11 @@ class EndpointNotFound(NotFound, code="ENDPOINT_NOT_FOUND"):
 
 
 class RegionNotFound(NotFound, code="REGION_NOT_FOUND"):
-    """No region of that name exists. Facts: region."""
+    """No region with that name exists. Facts: region."""
 
 
 class CacheNotFound(NotFound, code="CACHE_NOT_FOUND"):
-    """No cache of that name exists. Facts: cache."""
+    """No cache with that name exists. Facts: cache."""
 
 
 class AttachmentNotFound(NotFound, code="ATTACHMENT_NOT_FOUND"):
@@ -44,7 +44,7 @@ class ClusterExists(Conflict, code="CLUSTER_EXISTS"):
 
 
 class NodeExists(Conflict, code="NODE_EXISTS"):
-    """A node of that id is already in the cluster. Facts: node_id."""
+    """A node with that ID is already in the cluster. Facts: node_id."""
 
 
 class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
@@ -56,7 +56,7 @@ class BeatReplayed(Conflict, code="BEAT_REPLAYED"):
 
 
 class RegionExists(Conflict, code="REGION_EXISTS"):
-    """A region of that name exists. Facts: region, state."""
+    """A region with that name already exists. Facts: region, state."""
 
 
 class RegionNotReady(Conflict, code="REGION_NOT_READY"):
@@ -96,7 +96,7 @@ class PositionAhead(Conflict, code="POSITION_AHEAD"):
 
 
 class WorkerReset(Gone, code="WORKER_RESET"):
-    """The job was lost with its node; place it again. Facts: placement_id, node_id."""
+    """The job's node failed, so the job was lost. Facts: placement_id, node_id."""
 
 
 class PositionCompacted(Gone, code="POSITION_COMPACTED"):

@@ -42,7 +42,7 @@ class GrantExpired(RefusedByPeer, code="grant_expired"):
 
 
 class StaleGeneration(RefusedByPeer, code="stale_generation"):
-    """A newer attachment has fenced this one off."""
+    """This attachment was fenced by a newer one."""
 
 
 class ExtentLost(RefusedByPeer, code="extent_lost"):
@@ -70,7 +70,7 @@ class NotSupported(RefusedByPeer, code="not_supported"):
 
 
 class Busy(Failed, code="busy", temporary=True):
-    """The peer has no capacity for the request now."""
+    """The peer is overloaded."""
 
 
 class ShuttingDown(Failed, code="shutting_down", temporary=True):

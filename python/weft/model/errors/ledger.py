@@ -32,7 +32,7 @@ class JournalTrimmed(JournalFailed, code="journal_trimmed"):
 
 
 class BatchTooLarge(JournalFailed, code="batch_too_large"):
-    """The events of one command exceed the batch size limit. Facts: path, size_bytes, limit_bytes."""
+    """One request produced more log events than fit in a batch. Facts: path, size_bytes, limit_bytes."""
 
 
 class SnapshotFailed(Failed, code="snapshot_failed"):
@@ -52,7 +52,7 @@ class LayerFailed(Failed, code="DA_LAYER_FAILED", temporary=True):
 
 
 class LayerUnknown(LayerFailed, code="DA_OUTCOME_UNKNOWN"):
-    """It is unknown whether an availability layer stored a blob; scan it to check. Facts: layer, commitment."""
+    """An availability layer may or may not have stored the blob. Facts: layer, commitment."""
 
 
 class LayerRefused(LayerFailed, code="DA_LAYER_REFUSED", temporary=False):

@@ -42,7 +42,7 @@ class CrossOrigin(Rejected, code="CROSS_ORIGIN"):
 
 
 class BadArgument(Invalid, ValueError, code="bad_argument"):
-    """A value passed to the native core is out of range."""
+    """An argument is invalid or out of range."""
 
 
 class MissingToken(Unauthorized, code="MISSING_TOKEN"):
