@@ -95,7 +95,9 @@ impl Evictor {
             }
         }
         drop(unsent);
-        local.forecast.left(block, moved.count_ones(), changed.count_ones());
+        // New pages are always dirty, and say nothing about those that return.
+        let watched = moved & (known | unwritten);
+        local.forecast.left(block, watched.count_ones(), (changed & watched).count_ones());
         Ok(Staged { block, place, pages: moved, changed })
     }
 

@@ -35,7 +35,7 @@ impl WriteForecast {
         left >= PAGES_MIN && changed >= left - left / 8
     }
 
-    /// Pages of a block left, some of them changed. Only one thread calls this at a time.
+    /// Watched pages of a block were evicted, some of them changed. Only one thread calls this at a time.
     pub fn left(&self, block: u32, pages: u32, changed: u32) {
         if !is_watched(block.into()) {
             return;
