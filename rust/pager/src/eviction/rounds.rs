@@ -150,6 +150,9 @@ impl Evictor {
                 // Some pages are pinned for now, have just arrived, or wait for room.
                 round.later.push(block);
             }
+            if takes_changes && left.pages != 0 {
+                local.policy.lock_unpoisoned().evicted(block, left.changed != 0);
+            }
             round.taken += u64::from(left.pages.count_ones());
             staged.push(block);
             let pages = if round.compresses_changes { left.pages } else { left.pages & !left.changed };

@@ -11,6 +11,8 @@
 //!   keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
 //! * What if a walk is longer than the room? It begins anew some time, so its beginning is worth most. What it has just
 //!   passed leaves.
+//! * What if a read-only scan evicts dirty blocks ahead of it? Once it has refetched half of the capacity, it will probably
+//!   reach them, so each costs a write and a read. The clean blocks that it has just passed are evicted instead.
 
 use super::EvictionPolicy;
 use super::arrival_order::Arrivals;
@@ -45,6 +47,14 @@ impl FarthestFirst {
         }
     }
 
+    /// A block behind a long read-only scan, if that is the only one and the blocks ahead of it are dirty.
+    fn clean_behind_scan(&self) -> Option<u32> {
+        let mut active = self.walks.active();
+        let (Some(walk), None) = (active.next(), active.next()) else { return None };
+        let is_long = walk.pass.refetched as usize > self.arrivals.len() / 2;
+        (is_long && walk.pass.is_dirty_ahead && walk.pass.is_read_only()).then(|| self.just_passed(walk))?
+    }
+
     /// The block that the walks reach last.
     fn reached_last(&self) -> Option<u32> {
         let room = self.arrivals.len();
@@ -54,11 +64,14 @@ impl FarthestFirst {
         if let Some((_, block)) = last.filter(|(distance, _)| *distance as usize > room / FAR_PART) {
             return Some(block);
         }
-        let behind = (room / BEHIND_PART) as u32 + 1;
-        self.walks.active().filter(|walk| walk.repeated as usize > room).find_map(|walk| {
-            let passed = if walk.backwards { walk.at.checked_add(behind) } else { walk.at.checked_sub(behind) };
-            self.passing.nearest(passed?, !walk.backwards)
-        })
+        self.walks.active().filter(|walk| walk.repeated as usize > room).find_map(|walk| self.just_passed(walk))
+    }
+
+    /// The nearest block behind a walk, beyond those that it may look back at.
+    fn just_passed(&self, walk: Walk) -> Option<u32> {
+        let behind = (self.arrivals.len() / BEHIND_PART) as u32 + 1;
+        let passed = if walk.backwards { walk.at.checked_add(behind) } else { walk.at.checked_sub(behind) };
+        self.passing.nearest(passed?, !walk.backwards)
     }
 
     /// The block that arrived first.
@@ -85,12 +98,16 @@ impl EvictionPolicy for FarthestFirst {
     }
 
     fn next(&mut self) -> Option<u32> {
-        let block = self.reached_last().or_else(|| self.oldest())?;
+        let block = self.clean_behind_scan().or_else(|| self.reached_last()).or_else(|| self.oldest())?;
         self.arrivals.remove(block);
         self.in_use.remove(block);
         self.passing.remove(block);
         self.walks.left(block);
         Some(block)
+    }
+
+    fn evicted(&mut self, block: u32, is_dirty: bool) {
+        self.walks.evicted(block, is_dirty);
     }
 
     fn stayed(&mut self, block: u32) {
@@ -179,6 +196,57 @@ mod tests {
         assert!(found[0] < 0.45 && found[1] < 0.6 && found[2] < 0.8, "{found:?}");
         let turning = filled((0..7).flat_map(|turn| (0..BLOCKS).map(move |step| [BLOCKS - 1 - step, step][turn % 2])));
         assert!(compare(&turning, 0.75) < 1.1, "{}", compare(&turning, 0.75));
+    }
+
+    /// Reads and write-backs after the fill, with half of the blocks resident, divided by those of a policy that does not
+    /// learn which blocks are dirty. Every 64th block is always dirty.
+    fn relative_transfers(trace: impl IntoIterator<Item = u32>, writes: bool) -> f64 {
+        let trace = filled(trace);
+        let transfers = |is_told: bool| {
+            let mut policy = FarthestFirst::new(u64::from(BLOCKS));
+            let (mut resident, mut transfers) = (std::collections::HashMap::new(), 0);
+            for (step, &block) in trace.iter().enumerate() {
+                let is_fill = step < BLOCKS as usize;
+                if !resident.contains_key(&block) {
+                    if resident.len() == BLOCKS as usize / 2 {
+                        let victim = policy.next().expect("a resident block");
+                        let is_dirty = resident.remove(&victim).expect("a resident block");
+                        transfers += u32::from(!is_fill) * (1 + u32::from(is_dirty));
+                        if is_told {
+                            policy.evicted(victim, is_dirty);
+                        }
+                    }
+                    policy.arrived(block);
+                }
+                *resident.entry(block).or_insert(false) |= is_fill || writes || block % 64 == 0;
+            }
+            f64::from(transfers)
+        };
+        transfers(true) / transfers(false)
+    }
+
+    #[test]
+    fn long_read_only_scan_keeps_dirty_blocks_ahead_of_it() {
+        let found = relative_transfers(0..BLOCKS, false);
+        assert!(found < 0.7, "{found}");
+    }
+
+    #[test]
+    fn keeping_dirty_blocks_costs_other_patterns_little() {
+        let mut sorting = Vec::new();
+        sort(0, BLOCKS, 0.5, &mut sorting);
+        let loops = |blocks| (0..20).flat_map(move |_| 0..blocks);
+        let turning = (0..7).flat_map(|turn| (0..BLOCKS).map(move |step| [BLOCKS - 1 - step, step][turn % 2]));
+        let found = [
+            relative_transfers(sorting, true),
+            relative_transfers(loops(BLOCKS), true),
+            relative_transfers(loops(BLOCKS), false),
+            relative_transfers(turning, false),
+        ];
+        assert!(found.iter().all(|ratio| *ratio < 1.02), "{found:?}");
+        // The worst case is a loop that just fits: its second half is fetched twice.
+        let fitting = relative_transfers(loops(BLOCKS / 2 - 64), false);
+        assert!(fitting < 1.3, "{fitting}");
     }
 
     #[test]

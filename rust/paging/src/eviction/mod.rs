@@ -22,6 +22,9 @@ pub trait EvictionPolicy: Send {
     /// Names the block whose pages should leave next.
     fn next(&mut self) -> Option<u32>;
 
+    /// Pages of a block that was named were evicted. If it `is_dirty`, some had to be written back or compressed.
+    fn evicted(&mut self, _block: u32, _is_dirty: bool) {}
+
     /// Pages of a block that was named could not leave. All others should be tried first.
     fn stayed(&mut self, block: u32) {
         self.arrived(block);

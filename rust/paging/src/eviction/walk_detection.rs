@@ -10,6 +10,8 @@ const BLOCKS_MIN: u32 = 3;
 const STEP_MAX: u32 = 2;
 /// A walk has ended when this many blocks arrived since it last moved.
 const PAUSE_MAX: u32 = 32;
+/// A read-only scan passes a few dirty blocks too, such as those that return from the compressed tier.
+const DIRTY_BEHIND_MAX: u32 = 16;
 
 /// Blocks that arrived in order, forwards or backwards.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +25,25 @@ pub(super) struct Walk {
     pub repeated: u32,
     /// How many blocks had arrived at all when it last moved.
     moved: u32,
+    pub pass: Pass,
+}
+
+/// What a walk has shown since it began or last wrapped around.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Pass {
+    /// How many blocks it has refetched.
+    pub refetched: u32,
+    /// Whether the block that was last evicted ahead of it was dirty.
+    pub is_dirty_ahead: bool,
+    /// Of the blocks lately evicted behind it, how many more were dirty than clean.
+    dirty_behind: u32,
+}
+
+impl Pass {
+    /// Whether it seems to modify nothing.
+    pub fn is_read_only(self) -> bool {
+        self.dirty_behind <= DIRTY_BEHIND_MAX
+    }
 }
 
 /// The latest walks, and the blocks that they may bring back.
@@ -50,6 +71,17 @@ impl Walks {
         self.away.insert(block);
     }
 
+    /// Records whether an evicted block was dirty.
+    pub fn evicted(&mut self, block: u32, is_dirty: bool) {
+        for walk in &mut self.walks {
+            if (block < walk.at) == walk.backwards {
+                walk.pass.is_dirty_ahead = is_dirty;
+            } else {
+                walk.pass.dirty_behind = walk.pass.dirty_behind.saturating_add_signed(if is_dirty { 1 } else { -1 });
+            }
+        }
+    }
+
     /// Records that a block did not leave after all.
     pub fn stayed(&mut self, block: u32) {
         self.away.remove(block);
@@ -65,11 +97,14 @@ impl Walks {
             None => (0, Walk::default()),
         };
         self.arrivals = self.arrivals.wrapping_add(1);
+        let has_wrapped = (block < walk.at) != walk.backwards;
+        let pass = if has_wrapped { Pass::default() } else { walk.pass };
         self.walks[index] = Walk {
             at: block,
             blocks: walk.blocks.saturating_add(1),
             repeated: walk.repeated.saturating_add(u32::from(came_back)),
             moved: self.arrivals,
+            pass: Pass { refetched: pass.refetched.saturating_add(u32::from(came_back)), ..pass },
             ..walk
         };
         self.walks[index..].rotate_left(1);
