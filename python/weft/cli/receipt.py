@@ -36,7 +36,7 @@ def receipt() -> None:
 @with_client
 @json_option
 def request(workload: str, rf: int, output: Path | None, client: Client, as_json: bool) -> None:
-    """Place a workload, and have the committee certify the placement."""
+    """Assign a workload to nodes, and request a receipt (signed placement record) for it."""
     found = client.request_receipt(workload=workload, rf=rf)
     if output is not None:
         _write(output, found.optimistic)
@@ -118,7 +118,7 @@ def challenge(optimistic: Path, file: Path) -> None:
 @with_client
 @json_option
 def list_receipts(after: int, limit: int, client: Client, as_json: bool) -> None:
-    """List receipts by number."""
+    """List receipts in order of sequence number."""
     found = client.list_receipts(after=after, limit=limit)
     if as_json:
         print_json(found, on_one_line=True)

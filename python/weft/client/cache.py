@@ -42,7 +42,7 @@ class CacheStats(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cache(Closeable):
-    """A key-value cache in lent memory, returned by `Cluster.cache`. Threads and forked workers may share it.
+    """A key-value cache in cluster memory, returned by `Cluster.cache`. Threads and forked workers may share it.
 
     Keys are `str` or `bytes` of at most 512 bytes. Buffers are any contiguous memory, such as a `bytearray` or a NumPy
     array, and are sent and received without an intermediate copy.
@@ -64,17 +64,20 @@ class Cache(Closeable):
         return self._link.call(lambda client: client.exists(keys))
 
     def touch(self, keys: Keys) -> None:
-        """Mark blocks as recently used (the first most recently), without counting hits or misses."""
+        """Mark blocks as recently used, without counting hits or misses; the first key becomes the most recent."""
         self._link.call(lambda client: client.touch(keys))
 
     def get(self, keys: Keys, buffers: Sequence["Buffer"]) -> list[bool]:
-        """Read blocks into buffers of matching size, and return the hits. A miss may overwrite its buffer."""
+        """Read blocks into buffers of matching size, and return whether each key was a hit.
+
+        A miss may overwrite its buffer.
+        """
         return self._link.call(lambda client: client.get(keys, buffers))
 
     def put(
         self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None
     ) -> list[bool]:
-        """Store the blocks whose keys are absent. Existing blocks keep their content; `write` replaces a value.
+        """Store blocks under keys that are not yet cached. Existing blocks keep their content; `write` replaces them.
 
         Returns for each key whether it is stored or being stored by another writer. A block of a different size is
         replaced. Blocks expire after `ttl` seconds. Within one call, the last block is evicted first.
@@ -89,7 +92,7 @@ class Cache(Closeable):
         return [any(results) for results in zip(*attempts, strict=True)]
 
     def read(self, key: str | bytes) -> bytearray | None:
-        """The value that was last written to a key, of any size; None for a miss."""
+        """Return a key's latest value, whatever its size, or None on a miss."""
         (size_bytes,) = self._link.call(lambda client: client.sizes([key], is_strict=True))
         if size_bytes is None:
             return None

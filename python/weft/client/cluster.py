@@ -122,7 +122,7 @@ class Cluster(Session):
         return open_array(self, self._array_link, name, shape, dtype, replicas, temporary=temporary)
 
     def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
-        """Copy a value into the pool, and publish it under a name. It replaces an earlier one atomically.
+        """Copy a value into cluster memory, and publish it under a name. It replaces an earlier one atomically.
 
         The value is a NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of
         those. Anything else raises TypeError, unless `allow_pickle` is set. `region(name).delete()` removes it.
@@ -134,7 +134,7 @@ class Cluster(Session):
     def shared(
         self, name: str, *, local: int | str | None = None, copy: bool = False, allow_pickle: bool = False
     ) -> Any:
-        """Return a shared value. Its pages are fetched when touched, and it outlives its replacement.
+        """Return a value published with `share`. It is paged in on access, and stays valid if it is replaced.
 
         It is read-only, except that tensors are copy-on-write.
         `local` is how much of it may be in local memory, as for `Region.attach`. With `copy`, all of it is read at once

@@ -91,7 +91,7 @@ class PagerHandle:
 
     @property
     def node_id(self) -> int:
-        """This node's number."""
+        """This node's numeric ID."""
         return self._pager.node_id
 
     @property
@@ -101,7 +101,7 @@ class PagerHandle:
 
     @property
     def peers(self) -> list[int]:
-        """The nodes known so far."""
+        """The IDs of the peers discovered so far."""
         return sorted(int(node_id) for node_id in self._known)
 
     def stats(self) -> FaultStats:
@@ -117,11 +117,11 @@ class PagerHandle:
         self._pager.set_owner(page, owner)
 
     def claim_page(self, page: int) -> bool:
-        """Claim a page without an owner; False when it has one."""
+        """Claim an unowned page; returns False if it already has an owner."""
         return self._pager.claim_page(page)
 
     def page_count(self) -> int:
-        """How many pages have a known owner."""
+        """The number of pages with a known owner."""
         return self._pager.page_count()
 
     def learn_peers(self) -> None:

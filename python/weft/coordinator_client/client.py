@@ -33,7 +33,7 @@ from weft.runtime.closing import Closeable
 
 
 class Client(Operations, Closeable):
-    """The coordinator's operations as methods. Threads may share it. As a context manager it closes its connections.
+    """A client for the coordinator's HTTP API. It is thread-safe, and closes its connections as a context manager.
 
     Without a URL and a token it uses WEFT_COORDINATOR, WEFT_TOKENS and the secret, like every Weft program.
     """
@@ -75,7 +75,7 @@ class Client(Operations, Closeable):
         return run(flow, self._http, self._clock, self._chance)
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
-        """Yield every event after a position in the log; with `follow`, also new events for as long as it is iterated.
+        """Yield every event after a position in the log; with `follow`, keep streaming new events.
 
         Reconnects when a connection ends. Raises errors that last longer than the timeout, and PositionCompacted when
         the log no longer reaches back that far.
@@ -103,7 +103,7 @@ class Client(Operations, Closeable):
 
 
 class AsyncClient(AsyncOperations):
-    """The coordinator's operations as coroutines; otherwise like `Client`."""
+    """The asynchronous version of `Client`."""
 
     def __init__(
         self,

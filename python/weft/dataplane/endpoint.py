@@ -277,14 +277,17 @@ class Endpoint(Closeable):
     def measure(
         self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
     ) -> tuple[float, str]:
-        """Return the minimum RTT in microseconds, over a separate connection, and its class: fast, standard or slow."""
+        """Return the minimum RTT in microseconds and its latency class: fast, standard or slow.
+
+        The RTT is measured over a separate connection.
+        """
         rtt_us, tier, _ = self.survey(host, port, timeout_ms, timeout=timeout)
         return rtt_us, tier
 
     def survey(
         self, host: str, port: int, timeout_ms: int | None = None, *, timeout: float | None = None
     ) -> tuple[float, str, Proximity]:
-        """Like `measure`, and also whether the peer shares this machine and user."""
+        """Like `measure`, but also return whether the peer runs on this machine as the same user."""
         rtt_us, tier, facts = self._native.measure(
             host, port, milliseconds_of(timeout, timeout_ms, CONNECT_MS_MAX, "timeout")
         )
@@ -319,7 +322,7 @@ class Endpoint(Closeable):
         return self._native.counters()
 
     def close(self) -> None:
-        """Close everything; running transfers fail with `Closed`. Calling it twice is harmless."""
+        """Close the endpoint and its connections; in-flight transfers fail with `Closed`. Idempotent."""
         self._native.close()
 
     def _compare_gpus(self, native: _native.Peer, expected: str, timeout_ms: int | None) -> None:

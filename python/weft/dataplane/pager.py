@@ -24,15 +24,15 @@ from weft.model.errors import Closed
 
 
 class Unknown(Struct, frozen=True):
-    """The page has no known owner. The first touch here claims it."""
+    """A result of `PagerHandle.get_owner`: the page has no known owner. The first touch here claims it."""
 
 
 class Local(Struct, frozen=True):
-    """This node owns the page."""
+    """A result of `PagerHandle.get_owner`: this node owns the page."""
 
 
 class Remote(Struct, frozen=True):
-    """Another node owns the page, and it is fetched from there."""
+    """A result of `PagerHandle.get_owner`: another node owns the page and serves it."""
 
     node_id: int
 

@@ -25,9 +25,9 @@ class Peer(Closeable):
         self._native = native
         # These are the engine's own methods, because a Python frame around them would take a third of a microsecond.
         self.read_now: Final = native.read_now
-        """Fills `into` from `offset` of the advertised memory, and returns the number of bytes."""
+        """Blocking read from `offset` of the advertised memory into a buffer; returns the number of bytes."""
         self.write_now: Final = native.write_now
-        """Writes `data` at `offset` of the advertised memory. The owner has the bytes when this returns."""
+        """Blocking write of `data` at `offset` of the advertised memory. The owner has the bytes when this returns."""
         self.readv_now: Final = native.readv_now
         """Vectored read of `(advert, offset, buffer)` items. Items of one advert share a request.
 
@@ -56,7 +56,7 @@ class Peer(Closeable):
 
     @property
     def transport(self) -> str:
-        """The transport of its newest data connection."""
+        """The transport used by the most recent data connection."""
         return self._native.transport
 
     @property
@@ -152,7 +152,7 @@ class Peer(Closeable):
         return Transfer(self._native.notify(name, content, timeout_in_ms(timeout, timeout_ms)))
 
     def close(self) -> None:
-        """Close the connection; its running transfers fail with `Closed`."""
+        """Close the connection; in-flight transfers fail with `Closed`."""
         self._native.close()
 
 

@@ -42,7 +42,7 @@ def demo() -> None:
 @click.argument("file", required=False, type=FilePath(exists=True, dir_okay=False, readable=True))
 @click.option("--size", default="256MiB", show_default=True, help="Data size; the input is repeated to reach it.")
 def memory(file: Path | None, size: str) -> None:
-    """Show shared arrays, far memory and a node failure, then clean up.
+    """Demonstrate shared arrays, far memory and a node failure, then clean up.
 
     FILE is the input data; by default, the files of this Python installation.
     """

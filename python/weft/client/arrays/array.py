@@ -97,12 +97,12 @@ class Array:
         return result[()] if selection.is_scalar and out is None else result
 
     def seal(self) -> Self:
-        """Make it read-only: later assignments raise RegionSealed. Reconciles the replicas."""
+        """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas."""
         self.region.seal()
         return self
 
     def unseal(self) -> Self:
-        """Make it writable again. Raises RegionInUse while a program has the array mapped."""
+        """Make the array writable again. Raises RegionInUse while a program has the array mapped."""
         self.region.unseal()
         return self
 

@@ -101,7 +101,7 @@ class Attachment:
 
     @property
     def memory(self) -> RegionMemory:
-        """The mapping itself, valid as long as this attachment."""
+        """The underlying memory mapping, valid for the lifetime of this attachment."""
         return self._memory
 
     @property
@@ -171,7 +171,7 @@ class Attachment:
         timeout: float | None = None,
         timeout_ms: int | None = None,
     ) -> int:
-        """Fetch a range now; returns the number of resident bytes. Raises PageUnavailable."""
+        """Load a range into local memory; returns the number of resident bytes. Raises PageUnavailable."""
         return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def flush(self, *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
@@ -183,7 +183,7 @@ class Attachment:
         return self._memory.forget(offset, size_bytes)
 
     def set_local(self, local: int | str | None) -> None:
-        """Change the resident size limit (`local` of `Region.attach`)."""
+        """Change the resident memory limit (the `local` argument of `Region.attach`)."""
         self._memory.set_local(None if local is None else parse_size(local))
 
     def touch_order(self) -> bytes:

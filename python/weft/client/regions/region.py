@@ -77,17 +77,17 @@ class Region:
 
     @property
     def state(self) -> str:
-        """`planned`, `ready`, `damaged`, `deleting` or `failed`, when last fetched."""
+        """`planned`, `ready`, `damaged`, `deleting` or `failed`, as of the last refresh."""
         return self._info.state
 
     @property
     def sealed(self) -> bool:
-        """Whether it was sealed when last fetched. A sealed region cannot be written."""
+        """Whether the region is sealed, as of the last refresh. A sealed region cannot be written."""
         return self._info.sealed
 
     @property
     def layout(self) -> LayoutInfo:
-        """Which lender stores each extent."""
+        """The mapping of extents to lenders."""
         return self._info.layout
 
     @property
@@ -238,7 +238,7 @@ class Region:
         return self
 
     def unseal(self) -> Self:
-        """Make it writable again. Raises RegionInUse while a program has the region attached."""
+        """Make the region writable again. Raises RegionInUse while a program has the region attached."""
         self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.unseal(self.name))
         return self
 

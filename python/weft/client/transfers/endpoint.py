@@ -20,7 +20,9 @@ def Endpoint(  # noqa: N802 - used like a class, and returns an instance of one.
     cluster_id: bytes | None = None,
     gpu: int | None = None,
 ) -> dataplane.Endpoint:
-    """Listen on `host`, on a free port by default. `gpu` is the GPU whose memory it shares. Some peers check it.
+    """Create a transfer endpoint that listens on `host`, on a free port by default.
+
+    `gpu` is the GPU whose memory the endpoint shares. Some peers check that it is the GPU they expect.
 
     Only endpoints with the same secret can connect. It defaults to WEFT_SECRET, then to the secret in the data
     directory, which the processes of one user share and which is created if missing. With certificates in WEFT_TLS_CERT

@@ -62,7 +62,7 @@ _STOP_S: Final = 1.0
 
 
 class Member(Closeable):
-    """This process as a node of the cluster. Returned by `Cluster.join`; a context manager that deregisters."""
+    """This process's cluster membership. Returned by `Cluster.join`; a context manager that deregisters."""
 
     def __init__(
         self,
@@ -141,12 +141,12 @@ class Member(Closeable):
             return record
 
     def drop_rdma(self, why: str = "requested by the program") -> None:
-        """Stop using RDMA and register TCP, so that peers switch back. RDMA is not resumed automatically."""
+        """Stop using RDMA and register a TCP endpoint, so that peers fall back to TCP. RDMA stays off afterwards."""
         self._rdma_choice = OFF
         self._disable_rdma(why)
 
     def close(self) -> None:
-        """Leave the cluster and close everything; running transfers fail with `Closed`. Closing twice is harmless."""
+        """Leave the cluster and close all connections; in-flight transfers fail with `Closed`. Idempotent."""
         if self._stopped.is_set():
             return
         self._stopped.set()

@@ -80,11 +80,11 @@ class AttachmentConflict(Conflict, code="ATTACHMENT_CONFLICT"):
 
 
 class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
-    """The request exceeds the pool's free capacity. Facts: wanted_bytes, free_bytes."""
+    """The request exceeds the cluster's free memory. Facts: wanted_bytes, free_bytes."""
 
 
 class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
-    """An array or a shared value does not fit in the pool, or a copy of it does not fit in local memory."""
+    """An array or a shared value does not fit in cluster memory, or a copy does not fit in local memory."""
 
 
 class NotYet(Conflict, code="NOT_YET"):
@@ -100,7 +100,7 @@ class WorkerReset(Gone, code="WORKER_RESET"):
 
 
 class PositionCompacted(Gone, code="POSITION_COMPACTED"):
-    """The log was trimmed past this position; read the state, and follow from its position. Facts: from, oldest."""
+    """The log was trimmed, and no longer contains this position. Facts: from, oldest."""
 
 
 class Unavailable(Failed, code="UNAVAILABLE", temporary=True):
@@ -108,11 +108,11 @@ class Unavailable(Failed, code="UNAVAILABLE", temporary=True):
 
 
 class NotTheWriter(Unavailable, code="NOT_THE_WRITER"):
-    """This coordinator is a follower, and another one is the writer. Facts: writer, its address or an empty string."""
+    """This coordinator is a follower, not the leader (the writer). Facts: writer, its address or an empty string."""
 
 
 class LenderSilent(Failed, code="LENDER_SILENT", temporary=True):
-    """Timed out waiting for lenders to confirm. Facts: nodes."""
+    """Timed out waiting for lenders to acknowledge the request. Facts: nodes."""
 
 
 class CloudProfileOff(Failed, code="CLOUD_PROFILE_OFF"):
@@ -124,7 +124,7 @@ class Internal(Failed, code="INTERNAL"):
 
 
 class PoolUnavailable(Failed, code="POOL_UNAVAILABLE", temporary=True):
-    """No suitable pool has a free slot now. Facts: refused, the number of pools per reason."""
+    """No matching engine pool has a free slot. Facts: refused, the number of pools per reason."""
 
 
 class AdmissionRejected(Failed, code="ADMISSION_REJECT", temporary=True):

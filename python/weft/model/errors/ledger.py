@@ -16,7 +16,7 @@ class PositionTaken(JournalFailed, code="position_taken", temporary=True):
 
 
 class JournalDamaged(JournalFailed, code="journal_damaged"):
-    """The journal returned different data than was appended. Facts: path, position."""
+    """The journal is corrupt: its data differs from what was written. Facts: path, position."""
 
 
 class LogForked(JournalDamaged, code="log_forked"):
@@ -75,7 +75,7 @@ class BlobPruned(BlobMissing, code="DA_BLOB_PRUNED"):
 
 
 class BlobDamaged(LayerFailed, code="DA_BLOB_DAMAGED", temporary=False):
-    """An availability layer returned different data than was stored. Facts: layer, commitment."""
+    """A blob read from an availability layer is corrupt. Facts: layer, commitment."""
 
 
 class BlobForeign(LayerFailed, code="DA_BLOB_FOREIGN", temporary=False):

@@ -8,7 +8,7 @@ class CommitteeNotFound(NotFound, code="COMMITTEE_NOT_FOUND"):
 
 
 class ReceiptNotFound(NotFound, code="RECEIPT_NOT_FOUND"):
-    """No receipt was requested for this workload, or it is so old that only the log has it. Facts: workload."""
+    """No receipt was requested for this workload, or it is old and is retained only in the log. Facts: workload."""
 
 
 class ReceiptPending(Conflict, code="RECEIPT_PENDING"):
@@ -16,7 +16,7 @@ class ReceiptPending(Conflict, code="RECEIPT_PENDING"):
 
 
 class BadReceipt(Invalid, code="BAD_RECEIPT"):
-    """A receipt does not verify; `check` names what failed. Facts: check."""
+    """Receipt verification failed; `check` identifies the failed check. Facts: check."""
 
 
 class VoteRefused(Rejected, code="VOTE_REFUSED"):

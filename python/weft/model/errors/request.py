@@ -46,7 +46,7 @@ class BadArgument(Invalid, ValueError, code="bad_argument"):
 
 
 class MissingToken(Unauthorized, code="MISSING_TOKEN"):
-    """The request has no token, or not in the required form. Facts: number, which the node API uses."""
+    """The request's token is missing or malformed. Facts: number, which the node API uses."""
 
 
 class BadToken(Unauthorized, code="BAD_TOKEN"):
