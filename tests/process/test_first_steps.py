@@ -54,6 +54,21 @@ def test_worker_waits_for_the_first_machine_and_unpickles_its_region(tmp_path: P
                 worker.kill()
 
 
+@pytest.mark.parametrize("separator", [" ", "="])
+def test_process_list_does_not_show_the_secret(tmp_path, separator):
+    secret = secrets.token_hex(32)
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        join = f"echo $$; exec weft up --foreground --join{separator}{secret}@{ada.address} --lend 64MiB 2>&1"
+        with bob.start("sh", "-c", join) as worker:
+            try:
+                pid = int(worker.stdout.readline())
+                assert "waiting up to 10 minutes" in worker.stdout.readline()
+                shown = bob.run("cat", f"/proc/{pid}/cmdline").replace("\0", " ")
+            finally:
+                worker.kill()
+    assert shown.endswith(f" --join{separator}{'*' * len(f'{secret}@{ada.address}')} --lend 64MiB ")
+
+
 def test_directory_in_use_is_refused_although_its_locks_are_free(tmp_path: Path) -> None:
     with machines(tmp_path, "ada", "bob") as (ada, bob):
         invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]

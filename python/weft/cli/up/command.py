@@ -42,15 +42,24 @@ from weft.dataplane import measure_memory
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
 from weft.model.stripes import STRIPE_BYTES
+from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import keep_running
+
+
+def _masked(_context: click.Context, _option: click.Parameter, invitation: str | None) -> str | None:
+    if invitation is not None and invitation != "-":
+        mask_argument(invitation)
+    return invitation
+
 
 _OPTIONS = (
     click.option(
         "--join",
         "invitation",
         metavar="SECRET[@HOST]",
+        callback=_masked,
         help=(
             "Join an existing cluster. Pass - to be prompted for the value. Without @HOST, searches the local network."
         ),
