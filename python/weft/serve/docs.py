@@ -21,7 +21,7 @@ PAGE: Final = """<!doctype html>
   table { border-collapse: collapse; } td { padding: .1rem .8rem .1rem 0; vertical-align: top; }
 </style>
 <h1>Weft: HTTP interface</h1>
-<p>Read from <a href="/openapi.json">/openapi.json</a>. Every answer carries <code>Weft-Position</code> and
+<p>Read from <a href="/openapi.json">/openapi.json</a>. Every response carries <code>Weft-Position</code> and
 <code>Weft-Request-Id</code>.</p>
 <main id="routes"></main>
 <script>

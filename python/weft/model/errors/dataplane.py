@@ -38,7 +38,7 @@ class GrantForged(RefusedByPeer, code="grant_forged"):
 
 
 class GrantExpired(RefusedByPeer, code="grant_expired"):
-    """The grant has expired; renew the attachment."""
+    """The grant has expired."""
 
 
 class StaleGeneration(RefusedByPeer, code="stale_generation"):
