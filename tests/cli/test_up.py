@@ -19,7 +19,7 @@ from click.testing import CliRunner, Result
 from weft import config
 from weft.cli.__main__ import weft
 from weft.cli.failure import CommandFailed
-from weft.cli.up import background, earlier_cluster, leaving, lock
+from weft.cli.up import background, earlier_cluster, joining, leaving, lock
 from weft.cli.up.lock import LOCK_FILE, RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.client import NodeMemoryInfo
@@ -107,6 +107,20 @@ def test_invitation_is_read_from_input() -> None:
     assert result.exit_code == 1
     assert "--join expects SECRET@HOST" in result.stderr
     assert "s3cret" not in result.output
+
+
+def test_invitation_is_read_once_while_waiting_for_the_cluster(monkeypatch):
+    searched = []
+
+    def find_cluster(secret):
+        searched.append(secret)
+        raise joining.NoClusterYet("not yet") if len(searched) == 1 else CommandFailed("second search")
+
+    monkeypatch.setenv("WEFT_DISCOVERY", "on")
+    monkeypatch.setattr(joining, "find_cluster", find_cluster)
+    result = CliRunner().invoke(weft, ["up", "--foreground", "--join", "-"], input="ab" * 32 + "\n")
+    assert "second search" in result.stderr
+    assert searched == ["ab" * 32] * 2
 
 
 def test_joining_keeps_secret_of_existing_log(tmp_path: Path) -> None:

@@ -60,15 +60,20 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
         raise click.UsageError("--port is for a coordinator on this machine; use SECRET@HOST:PORT after --join")
     if flags.no_encryption:
         raise click.UsageError(_NOT_HERE)
-    text = flags.invitation
-    text = config.clean_invitation(click.prompt("SECRET@HOST", hide_input=True, err=True) if text == "-" else text)
+    text = config.clean_invitation(_prompt() if flags.invitation == "-" else flags.invitation)
     if text and "@" not in text and config.is_discovery_on(os.environ):
         return find_cluster(config.parse_secret(text))
     return config.parse_invitation(text)
 
 
+def _prompt() -> str:
+    return str(click.prompt("SECRET@HOST", hide_input=True, err=True))
+
+
 def await_cluster(flags: Flags) -> config.Invitation | None:
     """As `parse_flags`, and wait for a cluster that is not there yet. Job scripts start all machines at once."""
+    if flags.invitation == "-":
+        flags = structs.replace(flags, invitation=_prompt())  # Standard input can be read only once.
     ends_s, invited, has_said = time.monotonic() + _HEAD_S, None, False
     while True:
         try:
