@@ -48,6 +48,24 @@ fn reading_leaves_nothing_to_send() {
     assert_eq!(pager.flush(soon()).expect("flush"), PAGE as u64);
 }
 
+/// New pages are always dirty, which must not make the pager expect writes to the pages that it fetches later.
+#[test]
+fn read_only_scan_after_a_fill_writes_nothing_back() {
+    let pages = 4 * PAGES;
+    let Some(pager) = window(&Home::fresh(pages), RegionMode::Exclusive, &small()) else { return };
+    // Out of order, so that each page is created by its own write and none by readahead.
+    (0..pages)
+        .map(|step| step.reverse_bits() >> (u64::BITS - pages.ilog2()))
+        .for_each(|page| write_word(&pager, page, page));
+    pager.flush(soon()).expect("flush");
+    let filled = pager.counters().bytes_evicted.get();
+    assert!((0..pages).all(|page| touch(&pager, page) == page));
+    // A page that was copied back during its eviction counts as dirty.
+    let again = pager.counters().pages_brought_back.get() * PAGE as u64;
+    let written = pager.counters().bytes_evicted.get() - filled;
+    assert!(written <= again, "{written} bytes were written back");
+}
+
 /// The checksum that a page arrived with says nothing any more once its home has other content.
 #[test]
 fn page_that_is_changed_back_after_a_flush_is_sent() {
