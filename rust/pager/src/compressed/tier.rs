@@ -287,14 +287,18 @@ impl Tier {
             return;
         };
         self.records.set(page, Record { has_faulted, ..Record::default() });
+        if !alone {
+            // The page is part of a scan. Keeping it would keep its block resident, and hide the next scan from the policy.
+            return;
+        }
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
             // A tier that is far below its size has not displaced the page.
-            if alone && 2 * self.used_pages() > self.wanted_pages(limit) {
+            if 2 * self.used_pages() > self.wanted_pages(limit) {
                 self.size.passed_fault(distance, waited_us, limit);
             }
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
-        } else if alone {
+        } else {
             self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
         }
     }
@@ -469,4 +473,26 @@ fn merged(mut blocks: Vec<(u32, u64)>) -> Vec<(u32, u64)> {
     blocks.sort_unstable();
     let merge = |same: &[(u32, u64)]| (same[0].0, same.iter().fold(0, |bits, (_, more)| bits | more));
     blocks.chunk_by(|one, next| one.0 == next.0).map(merge).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 4096;
+
+    /// The pages of a block that stay resident after it was evicted, and a fault fetched `pages` of it at once.
+    fn in_use_after_refault(pages: u64) -> u64 {
+        let mut tier = Tier::new(false);
+        tier.note_passed(0, u64::MAX);
+        tier.arrived(0, pages, LIMIT);
+        let fault = Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() };
+        tier.note_far_fault(&fault, 50, pages == 1, LIMIT);
+        tier.in_use(0, LIMIT)
+    }
+
+    #[test]
+    fn refault_keeps_a_page_resident_unless_it_is_part_of_a_scan() {
+        assert_eq!([1, BLOCK_PAGES].map(in_use_after_refault), [1, 0]);
+    }
 }
