@@ -43,7 +43,7 @@ GLOSSARY = "The [glossary](../architecture.md#glossary) defines terms such as"
 SOURCES = [*(ROOT / "python" / "weft").rglob("*.py"), *(ROOT / "rust").glob("*/src/**/*.rs")]
 VALUES = """## Value syntax
 
-An invalid value is reported by name, and the process exits with status 2 (coordinator) or 1 (node).
+If a value is invalid, the process names the variable and exits with status 2 (coordinator) or 1 (node).
 
 - Surrounding whitespace, a byte-order mark and one pair of quotes are stripped, since `docker --env-file` and editors
   leave them in. To keep quotes, use two pairs. Quotes in the cluster secret are never stripped, so write it identically
@@ -153,7 +153,7 @@ def python_page() -> str:
     routes = [(f"{names.get(one.operation, '')}`{one.operation}`", f"`{one.method} {one.path}`") for one in ROUTES]
     sections += [
         "## Operations of Client and AsyncClient",
-        "Each route has a typed method whose arguments are the route's fields.",
+        "Each route has a typed method whose arguments are the route's fields. Names in the same row are aliases.",
         table(("Method", "Route"), routes),
     ]
     return "\n\n".join(sections) + "\n"
@@ -186,7 +186,8 @@ def errors_page() -> str:
 {MADE}
 
 Look up an error by its code or exception class. The classes are in `weft.errors`, and carry details as attributes, such
-as `error.region` and `error.node_id`. HTTP responses contain the code and status.
+as `error.region` and `error.node_id`. HTTP responses contain the code and status. An error is *retryable*
+(`error.temporary`) if the same request may succeed later.
 
 {GLOSSARY} region, attachment, grant, journal and availability layer.
 
@@ -226,12 +227,15 @@ def variables_in_code() -> set[str]:
 def commands_page() -> str:
     """List every command with its arguments and what it does."""
 
+    aliases = {"weft get": "weft object get", "weft put": "weft object put"}
+
     def rows_of(context: click.Context) -> Iterator[tuple[str, str]]:
         command = context.command
         if not isinstance(command, click.Group) or command.invoke_without_command:
             arguments = [one.make_metavar(context) for one in command.params if isinstance(one, click.Argument)]
             usage = " ".join([context.command_path, *arguments]).replace("|", r"\|")
-            yield f"`{usage}`", first_sentence(command.help or "")
+            target = aliases.get(context.command_path)
+            yield f"`{usage}`", f"Alias for `{target}`." if target else first_sentence(command.help or "")
         if isinstance(command, click.Group):
             for name in command.list_commands(context):
                 child = command.get_command(context, name)
@@ -246,7 +250,7 @@ def commands_page() -> str:
 
 Run any command with `--help` to see its options. Many support `--json` for machine-readable output.
 
-{GLOSSARY} extent, layer and receipt.
+{GLOSSARY} extent, availability layer and receipt.
 
 {table(("Command", "Description"), rows)}
 """

@@ -20,7 +20,7 @@ def bench() -> None:
 @with_cluster
 @json_option
 def transfer(node_id: str, cluster: Cluster, as_json: bool) -> None:
-    """Benchmark reads and writes of 8 B to 64 MiB against a node's memory, one at a time, and verify the data."""
+    """Benchmark 8 B to 64 MiB reads and writes of a node's memory, one request at a time, and verify the data."""
     measurements = list(measure_transfers(cluster, node_id))
     if as_json:
         print_json(measurements, on_one_line=True)

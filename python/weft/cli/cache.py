@@ -33,7 +33,7 @@ def cache(context: click.Context) -> None:
 @with_client
 @json_option
 def list_caches(client: Client, as_json: bool) -> None:
-    """List the caches, with their blocks, hits and evictions."""
+    """List the caches, with their block, hit and eviction counts."""
     listed = client.list_caches()
     if as_json:
         print_json(listed)

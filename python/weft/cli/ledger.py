@@ -104,7 +104,7 @@ def _since(at_ms: int | None) -> str:
 @with_client
 @json_option
 def pending(limit: int, client: Client, as_json: bool) -> None:
-    """List the blobs waiting to be copied from a fallback to the primary, in copy order."""
+    """List the blobs waiting to be copied from a fallback layer to the primary layer, in copy order."""
     _show_pending(client, limit, as_json, stuck=None, nothing="nothing is pending")
 
 
@@ -114,7 +114,7 @@ def pending(limit: int, client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def stuck(retry: bool, limit: int, client: Client, as_json: bool) -> None:
-    """List the pending blobs that have exhausted their retries."""
+    """List the blobs that have exhausted their retries for copying to the primary layer."""
     if not retry:
         _show_pending(client, limit, as_json, stuck=True, nothing="nothing is stuck")
         return
@@ -189,10 +189,10 @@ def _pending_table(lines: list[Any]) -> Table:
     help="Discard acknowledged batches that are missing or damaged; a copy of the old data is kept.",
 )
 def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) -> None:
-    """Rebuild this machine's journal and snapshots. Stop its coordinator first.
+    """Rebuild this machine's journal and snapshots from the availability layers, or repair the journal.
 
-    Fails if the log lacks a batch that this machine recorded as acknowledged. The old data is kept under another name.
-    Prints the final position and state digest.
+    Stop the coordinator first. Fails if the log lacks a batch that this machine recorded as acknowledged. The old data
+    is kept under another name. Prints the final position and state digest.
     """
     work = ["--list-logs" if only_lists else "--rebuild-from", source]
     _run_offline([*work, "--force"] if force else work, place)
@@ -201,10 +201,10 @@ def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) 
 @ledger.command()
 @_place_options
 def begin(**place: str | None) -> None:
-    """Start a new, empty log even if one exists locally or in a replica. Stop the coordinator first.
+    """Start a new, empty log; any existing log is kept, but no longer used. Stop the coordinator first.
 
-    A coordinator without a journal restores the log from its layers. This command starts a new cluster instead. The old
-    journal is kept under another name, and the old log stays in the layers.
+    A coordinator without a journal restores the log from its availability layers. This command starts a new cluster
+    instead. The old journal is renamed, and the old log stays in the layers.
     """
     _run_offline(["--begin-log"], place)
 
@@ -270,7 +270,7 @@ def state(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def verify(source: str, client: Client, as_json: bool) -> None:
-    """Rebuild the state from the journal or from layers, and compare it with the live state byte for byte."""
+    """Replay the journal or availability layers, and compare the result with the live state byte for byte."""
     report = client.rebuild_state(source=source)
     if as_json:
         print_json(report, on_one_line=True)
@@ -301,7 +301,7 @@ def verify(source: str, client: Client, as_json: bool) -> None:
 @ledger.command()
 @with_client
 def snapshot(client: Client) -> None:
-    """Take a snapshot and replicate it, so that a restore need not replay earlier log entries."""
+    """Take and replicate a snapshot of the state, so that a restore need not replay earlier log entries."""
     taken = client.take_snapshot()
     where = "on the coordinator's disk and in the layers" if taken.available else "only on the coordinator's disk"
     click.echo(f"the state at position {taken.position} is {where}")

@@ -32,7 +32,7 @@ _SHORT = 16
 @with_cluster
 @json_option
 def put(file: Path, name: str | None, replicas: int, cluster: Cluster, as_json: bool) -> None:
-    """Store a file, or - for standard input, on several machines, and print its hash."""
+    """Store FILE (`-` for standard input) as a replicated object, and print its hash."""
     with transfer_bar(f"storing {file.name}") as progress:
         content = sys.stdin.buffer if str(file) == "-" else file
         stored = cluster.objects.put(content, replicas, name=name, progress=progress)
@@ -81,7 +81,7 @@ def get(
     cluster: Cluster,
     as_json: bool,
 ) -> None:
-    """Fetch an object by name, hash, or a hash prefix of at least 16 digits.
+    """Fetch an object by name, hash, or a hash prefix of at least 16 hex digits.
 
     A whole object is verified against its hash, and a range against the checksums stored with it. A new file is created
     atomically.
@@ -147,7 +147,7 @@ objects.add_command(get)
 @with_cluster
 @json_option
 def list_names(folder: str, cluster: Cluster, as_json: bool) -> None:
-    """List object names: all, or those in a folder."""
+    """List all object names, or only those that start with `FOLDER/`."""
     named = list(cluster.names(folder))
     if as_json:
         print_json(named)

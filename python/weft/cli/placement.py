@@ -50,7 +50,7 @@ def schedule(
     client: Client,
     as_json: bool,
 ) -> None:
-    """Show the best node for a workload."""
+    """Show the node that the scheduler would select for a workload's resource requirements."""
     needs = {
         "cpu_req": cpu,
         "ram_req_mb": ram_mb,

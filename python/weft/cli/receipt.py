@@ -100,7 +100,10 @@ def verify(file: Path, key: str | None) -> None:
 @click.argument("optimistic", type=_EXISTING_FILE)
 @click.argument("file", type=_EXISTING_FILE)
 def challenge(optimistic: Path, file: Path) -> None:
-    """Check one coordinator's provisional receipt against the threshold-signed receipt in FILE. Works offline."""
+    """Check an optimistic receipt (signed by one coordinator) against the committee's receipt in FILE.
+
+    Works offline.
+    """
     from weft.receipts.optimistic import Verdict
     from weft.receipts.optimistic import challenge as compare
 

@@ -29,7 +29,7 @@ def coordinator(context: click.Context) -> None:
 )
 @click.pass_context
 def witness(context: click.Context) -> None:
-    """Run a log replica server: a quorum member (`validator`) or a last-resort fallback (`emergency`)."""
+    """Run a server for a fallback availability layer: a quorum member (`validator`) or a last resort (`emergency`)."""
     exec_module("weft.availability.server", context.args)
 
 

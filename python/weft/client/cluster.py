@@ -251,11 +251,11 @@ class Cluster(Session):
         return self.objects.names(under)
 
     def describe(self) -> ClusterInfo:
-        """The cluster and its members. Raises ClusterNotFound before the first node has created it."""
+        """Describe the cluster and its nodes. Raises ClusterNotFound before the first node has created it."""
         return self.ask(self.coordinator.cluster())
 
     def endpoints(self) -> EndpointList:
-        """The endpoint record of every node."""
+        """List the transfer endpoint that each node has registered."""
         return self.ask(self.coordinator.endpoints())
 
     def health(self, patience_s: float | None = None, *, timeout: float | None = None) -> HealthBody:

@@ -135,7 +135,7 @@ class PagerHandle:
                 self._known[node_id] = route
 
     def start(self) -> None:
-        """Register this node, learn its peers, and watch for new ones."""
+        """Register this node, discover its peers, and watch for new ones."""
         self._check_rdma()
         # First, because the heartbeat of a new process removes the RDMA half of its node's record.
         self._beat()
@@ -278,7 +278,7 @@ def start_pager(
     port_last: int = PORT_LAST,
     secret: str | bytes | None = None,
 ) -> PagerHandle:
-    """Start a pager over the first `size_bytes` bytes of `base`, as node `node_id` of `total_nodes`.
+    """Handle page faults in the first `size_bytes` bytes of `base`, as node `node_id` of `total_nodes`.
 
     `base` is an mmap, an array or an address. The node must be in the cluster already (POST /cluster or POST /nodes).
     This call registers its endpoint: the first free port of the range, at `host` or the address that reaches the

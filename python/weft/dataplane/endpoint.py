@@ -245,7 +245,7 @@ class Endpoint(Closeable):
     def accept(
         self, timeout_ms: int | None = None, *, timeout: float | None = None, plainly: bool = False
     ) -> Peer | None:
-        """Wait for a peer; returns None after `timeout` seconds. `plainly` works as in `connect`.
+        """Wait for a peer to connect; returns None after `timeout` seconds. `plainly` works as in `connect`.
 
         Raises `Unreachable` for one that is already gone, or whose address cannot be reached from here. The next call
         returns the next one.

@@ -51,7 +51,7 @@ class Peer(Closeable):
 
     @property
     def address(self) -> tuple[str, int]:
-        """The listening address."""
+        """The address that the peer listens on."""
         return self._native.host, self._native.port
 
     @property
@@ -131,7 +131,7 @@ class Peer(Closeable):
         return Transfer(self._native.post_vector(items, timeout_in_ms(timeout, timeout_ms), writes=True))
 
     def send(self, data: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:
-        """Tagged send; completes when the peer has received the data."""
+        """Send data to the peer's `recv` with the same `tag`; completes when the peer has received it."""
         return Transfer(self._native.send(tag, data, timeout_in_ms(timeout, timeout_ms)))
 
     def recv(self, into: Any, *, tag: int = 0, timeout: float | None = None, timeout_ms: int | None = None) -> Transfer:

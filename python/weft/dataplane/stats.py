@@ -70,7 +70,7 @@ class FaultStats(Struct, frozen=True, kw_only=True):
 
     @property
     def remote_fault_us_sum(self) -> int:
-        """Total time of the remote faults."""
+        """Total latency of the remote faults, in microseconds."""
         return sum(took_us * count for took_us, count in self.remote_histogram)
 
     def __repr__(self) -> str:

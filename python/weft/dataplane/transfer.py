@@ -69,7 +69,7 @@ class Transfer:
         return cast("State", self._native.poll()[0])
 
     def poll(self) -> bool:
-        """Whether it has completed; `result` then gives the outcome."""
+        """Whether the transfer has completed; `result` then gives the outcome."""
         return self._native.poll()[0] in _TERMINAL
 
     def wait(self, timeout_ms: int | None = None, *, timeout: float | None = None) -> int:

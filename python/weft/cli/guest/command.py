@@ -91,7 +91,7 @@ def save(name: str) -> None:
 @click.argument("name")
 @click.argument("size")
 def reclaim(name: str, size: str) -> None:
-    """Limit a running VM's local memory to SIZE, and evict the rest."""
+    """Limit a running VM's local memory to SIZE, and evict the excess pages."""
     with failures_as_sentences():
         local_bytes = parse_size(size)
     _show(_ask(name, GuestRequest(wanted="reclaim", local_bytes=local_bytes), _RECLAIM_S))

@@ -150,7 +150,7 @@ class Attachment:
     def read(
         self, offset: int, size_bytes: int, *, timeout: float | None = None, timeout_ms: int | None = None
     ) -> bytes:
-        """Read a range. Raises PageUnavailable instead of a signal."""
+        """Read a byte range. Raises PageUnavailable instead of a signal."""
         return self._memory.read(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def read_into(
@@ -175,11 +175,11 @@ class Attachment:
         return self._memory.prefetch(offset, size_bytes, timeout_ms=timeout_in_ms(timeout, timeout_ms))
 
     def flush(self, *, timeout: float | None = None, timeout_ms: int | None = None) -> int:
-        """Send every dirty page to its lender and return the number of bytes. They then survive this process."""
+        """Write dirty pages back to their lenders; returns the byte count. The data then outlives this process."""
         return flush_with_failover(self._memory, self._lease, timeout_in_ms(timeout, timeout_ms))
 
     def forget(self, offset: int = 0, size_bytes: int | None = None) -> int:
-        """Evict a range from local memory; returns the number of bytes. No writes are lost."""
+        """Evict a range from local memory; returns the number of bytes evicted. No writes are lost."""
         return self._memory.forget(offset, size_bytes)
 
     def set_local(self, local: int | str | None) -> None:
@@ -201,7 +201,7 @@ class Attachment:
 
     @property
     def detached(self) -> bool:
-        """Whether it has been detached."""
+        """Whether the attachment has been detached."""
         return not self._finish.alive
 
     def detach(self, *, flush: bool = True) -> None:

@@ -92,16 +92,16 @@ class Region:
 
     @property
     def info(self) -> RegionInfo:
-        """The cached description from the coordinator."""
+        """The region's metadata, as last fetched from the coordinator."""
         return self._info
 
     def refresh(self) -> Self:
-        """Reload the state and return `self`. Raises RegionNotFound when it was deleted."""
+        """Reload the region's metadata and return `self`. Raises RegionNotFound if the region was deleted."""
         self._info = self._session.ask(self._session.coordinator.region(self.name))
         return self
 
     def wait_ready(self, timeout_s: float | None = None, *, timeout: float | None = None) -> Self:
-        """Wait until the lenders have reserved its memory. The default `timeout` grows with the region's size.
+        """Wait until the lenders have reserved the region's memory. The default `timeout` grows with the region's size.
 
         Raises RegionNotReady with the reason when they could not, and TimedOut.
         """

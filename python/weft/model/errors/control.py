@@ -28,7 +28,7 @@ class AttachmentNotFound(NotFound, code="ATTACHMENT_NOT_FOUND"):
 
 
 class PlacementNotFound(NotFound, code="PLACEMENT_NOT_FOUND"):
-    """The placement has finished, has expired or never existed. Facts: placement_id."""
+    """The placement (slot reservation) was released, has expired or never existed. Facts: placement_id."""
 
 
 class NoSuitableNode(NotFound, code="NO_SUITABLE_NODE"):
@@ -36,7 +36,7 @@ class NoSuitableNode(NotFound, code="NO_SUITABLE_NODE"):
 
 
 class ModelNotAvailable(NotFound, code="MODEL_NOT_AVAILABLE"):
-    """No live node has the model. Facts: model."""
+    """No online node serves the model. Facts: model."""
 
 
 class ClusterExists(Conflict, code="CLUSTER_EXISTS"):
@@ -52,7 +52,7 @@ class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
 
 
 class BeatReplayed(Conflict, code="BEAT_REPLAYED"):
-    """A heartbeat is not newer than an accepted one. Facts: node_id."""
+    """A heartbeat's timestamp is not newer than that of the last accepted heartbeat. Facts: node_id."""
 
 
 class RegionExists(Conflict, code="REGION_EXISTS"):
@@ -60,7 +60,7 @@ class RegionExists(Conflict, code="REGION_EXISTS"):
 
 
 class RegionNotReady(Conflict, code="REGION_NOT_READY"):
-    """The region cannot be used in its current state. Facts: region, state."""
+    """The region is not ready, is damaged, has failed or is being deleted. Facts: region, state."""
 
 
 class RegionSealed(Conflict, code="REGION_SEALED"):
@@ -76,7 +76,7 @@ class RegionInUse(Conflict, code="REGION_IN_USE"):
 
 
 class AttachmentConflict(Conflict, code="ATTACHMENT_CONFLICT"):
-    """Another attachment conflicts with this one. Facts: region, holders."""
+    """The region already has an attachment that conflicts with the requested one. Facts: region, holders."""
 
 
 class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
@@ -92,11 +92,11 @@ class NotYet(Conflict, code="NOT_YET"):
 
 
 class PositionAhead(Conflict, code="POSITION_AHEAD"):
-    """The position is past the end of this log, so it belongs to another log. Facts: from, position."""
+    """The requested position is past the end of this log, so it belongs to another log. Facts: from, position."""
 
 
 class WorkerReset(Gone, code="WORKER_RESET"):
-    """The job's node failed, so the job was lost. Facts: placement_id, node_id."""
+    """The node that ran the inference job failed, so the job was lost. Facts: placement_id, node_id."""
 
 
 class PositionCompacted(Gone, code="POSITION_COMPACTED"):
@@ -116,7 +116,7 @@ class LenderSilent(Failed, code="LENDER_SILENT", temporary=True):
 
 
 class CloudProfileOff(Failed, code="CLOUD_PROFILE_OFF"):
-    """The coordinator runs in the home profile, which has no node registry. Facts: variable, node_id."""
+    """The coordinator runs in the home profile, which disables the node API (`/v2/nodes`). Facts: variable, node_id."""
 
 
 class Internal(Failed, code="INTERNAL"):
@@ -124,15 +124,15 @@ class Internal(Failed, code="INTERNAL"):
 
 
 class PoolUnavailable(Failed, code="POOL_UNAVAILABLE", temporary=True):
-    """No matching engine pool has a free slot. Facts: refused, the number of pools per reason."""
+    """No matching pool of inference engines has a free slot. Facts: refused, the number of pools per reason."""
 
 
 class AdmissionRejected(Failed, code="ADMISSION_REJECT", temporary=True):
-    """Too many jobs are waiting for a slot. Facts: waiting."""
+    """Too many jobs are queued for an inference engine slot. Facts: waiting."""
 
 
 class QueueFullDropped(Failed, code="QUEUE_FULL_DROP_LRU", temporary=True):
-    """A waiting job was dropped from the full queue for a newer one. Facts: waiting."""
+    """A queued job was dropped from the full queue to admit a newer one. Facts: waiting."""
 
 
 class NodeUnavailable(Failed, code="NODE_UNAVAILABLE"):

@@ -102,7 +102,7 @@ class Cancelled(Failed, code="cancelled"):
 
 
 class Closed(Failed, code="closed"):
-    """The object was used after it was closed."""
+    """A Python object, such as an endpoint, was used after it was closed."""
 
 
 class StillExported(Failed, BufferError, code="still_exported"):

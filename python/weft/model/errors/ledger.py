@@ -12,7 +12,7 @@ class JournalLocked(JournalFailed, code="journal_locked"):
 
 
 class PositionTaken(JournalFailed, code="position_taken", temporary=True):
-    """Another batch was appended at this position first. Facts: position."""
+    """Another batch was appended at this log position first. Facts: position."""
 
 
 class JournalDamaged(JournalFailed, code="journal_damaged"):
@@ -91,15 +91,15 @@ class NotAvailableYet(LayerFailed, code="DA_NOT_AVAILABLE_YET"):
 
 
 class PrimaryUnhealthy(LayerFailed, code="DA_PRIMARY_UNHEALTHY"):
-    """Pending blobs cannot be reconciled while the primary layer is down. Facts: standing."""
+    """Pending blobs cannot be copied to the primary layer while it is down. Facts: standing."""
 
 
 class ReconciliationFailed(LayerFailed, code="reconciliation_failed"):
-    """Reconciliation failed before any blob was copied. Facts: report."""
+    """Reconciliation (copying pending blobs to the primary layer) failed before any blob was copied. Facts: report."""
 
 
 class PendingFailed(LayerFailed, code="DA_PENDING_FAILED"):
-    """The list of pending blobs could not be read or written. Facts: path."""
+    """The list of blobs still to be copied to the primary layer could not be read or written. Facts: path."""
 
 
 class BadHex(Invalid, code="BAD_HEX"):

@@ -36,4 +36,7 @@ class StoreFailed(Failed, code="STORE_FAILED"):
 
 
 class StoreUnreadable(StoreFailed, code="STORE_UNREADABLE", temporary=True):
-    """A replica is temporarily unreadable. It is kept, since it may still be intact. Facts: path, reason."""
+    """A node cannot read an object replica, for example for lack of file descriptors, memory or permissions.
+
+    The replica is kept, since it may still be intact. Facts: path, reason.
+    """

@@ -32,7 +32,7 @@ class BadShare(Rejected, code="bad_share"):
 
 
 class NonceReused(Rejected, code="nonce_reused"):
-    """A nonce was reused. Two signatures with the same nonces would reveal the key share."""
+    """A signing nonce was reused. Two signatures with the same nonces would reveal the key share."""
 
 
 class CommitteeFailed(Failed, code="COMMITTEE_FAILED", temporary=True):

@@ -22,7 +22,7 @@ class BadAddress(Invalid, code="BAD_ADDRESS"):
 
 
 class BodyTooLarge(Invalid, code="BODY_TOO_LARGE"):
-    """The body is longer than the route allows. Facts: limit_bytes."""
+    """The request body exceeds the route's size limit. Facts: limit_bytes."""
 
 
 class HeadTooLarge(Invalid, code="HEAD_TOO_LARGE"):
@@ -38,7 +38,7 @@ class UnsupportedMedia(Invalid, code="UNSUPPORTED_MEDIA"):
 
 
 class CrossOrigin(Rejected, code="CROSS_ORIGIN"):
-    """The request has no token and may be cross-origin. Facts: origin or host."""
+    """A request without a token is cross-origin, or has an unknown `Host` header. Facts: origin or host."""
 
 
 class BadArgument(Invalid, ValueError, code="bad_argument"):

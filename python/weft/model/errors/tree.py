@@ -38,7 +38,7 @@ class WeftError(Exception):
 
 
 class Rejected(WeftError, code="rejected"):
-    """The request cannot be satisfied. Retrying does not help."""
+    """The request was rejected as invalid, unauthorized or impossible in the current state. Retrying does not help."""
 
 
 class Failed(WeftError, code="failed"):
@@ -62,7 +62,7 @@ class Gone(Rejected, code="GONE"):
 
 
 class Invalid(Rejected, code="INVALID"):
-    """The request is invalid."""
+    """The request is malformed, or contains an invalid value."""
 
 
 class Unauthorized(Rejected, code="UNAUTHORIZED"):
