@@ -140,7 +140,7 @@ def python_page() -> str:
     sections = [
         f"# Python API\n\n{MADE}",
         "Use `help()` for full documentation. Timeouts and TTLs are in seconds. See also [Errors](errors.md).",
-        f"{GLOSSARY} region, lender, attachment and advert.",
+        f"{GLOSSARY} region, lender and attachment. An *advert* is a signed remote memory descriptor.",
         table(("Function", "Description"), called),
     ]
     for name, kind in public_classes().items():
@@ -189,7 +189,8 @@ Look up an error by its code or exception class. The classes are in `weft.errors
 as `error.region` and `error.node_id`. HTTP responses contain the code and status. An error is *retryable*
 (`error.temporary`) if the same request may succeed later.
 
-{GLOSSARY} region, attachment, grant, journal and availability layer.
+{GLOSSARY} region, attachment and journal. A *grant* is a signed capability.
+An *availability layer* is a data availability (DA) layer, which replicates the coordinator's log.
 
 {table(("Code", "Class", "Status", "Retryable", "Cause", "Fix"), rows)}
 
@@ -214,7 +215,7 @@ def variables_page() -> str:
         )
         for group, variables in VARIABLES.items()
     ]
-    lead = f"Set these to configure Weft. {GLOSSARY} lender, profile and availability layer."
+    lead = f"Set these to configure Weft. {GLOSSARY} lender, profile and data availability (DA) layer."
     return "\n\n".join([f"# Environment variables\n\n{MADE}", lead, *groups, VALUES]) + "\n"
 
 
@@ -250,7 +251,8 @@ def commands_page() -> str:
 
 Run any command with `--help` to see its options. Many support `--json` for machine-readable output.
 
-{GLOSSARY} extent, availability layer and receipt.
+{GLOSSARY} extent and receipt. The *ledger* is the coordinator's event log.
+An *availability layer* is a data availability (DA) layer, which replicates that log.
 
 {table(("Command", "Description"), rows)}
 """

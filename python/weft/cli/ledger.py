@@ -65,7 +65,7 @@ def status(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def layers(client: Client, as_json: bool) -> None:
-    """Show the health, writability and request counts of each availability layer (external log replica)."""
+    """Show the health, writability and request counts of each data availability layer (log replica)."""
     shown = client.show_ledger().layers
     if as_json:
         print_json(shown)

@@ -93,7 +93,7 @@ def resume_node(node_id: str, client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> None:
-    """Remove a node from the cluster; the data that it stores is lost."""
+    """Remove a node from the cluster; its unreplicated data is lost."""
     if not force and (alone := client.show_node_memory(node_id=node_id).alone) and _is_running(client, node_id):
         raise CommandFailed(
             f"node {node_id} is running and has the only copy of extents of these regions: {_count_extents(alone)}; "

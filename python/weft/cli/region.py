@@ -139,7 +139,7 @@ def delete_region(name: str, force: bool, cluster: Cluster, as_json: bool) -> No
 @with_cluster
 @json_option
 def detach_region(name: str, holder: str | None, cluster: Cluster, as_json: bool) -> None:
-    """Release a region's stale attachments, left by processes that exited; unflushed writes are lost."""
+    """Revoke a region's attachment leases, even those of running processes; unflushed writes are lost."""
     open_ones = cluster.ask(cluster.coordinator.region(name)).attachments
     closing = [attachment for attachment in open_ones if holder in (None, attachment.holder)]
     # A shared attachment is in no writer's way, and closing the last one deletes a temporary array.

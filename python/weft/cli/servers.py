@@ -29,7 +29,7 @@ def coordinator(context: click.Context) -> None:
 )
 @click.pass_context
 def witness(context: click.Context) -> None:
-    """Run a server for a fallback availability layer: a quorum member (`validator`) or a last resort (`emergency`)."""
+    """Run a fallback log replica server: a quorum member (`validator`) or a standalone server (`emergency`)."""
     exec_module("weft.availability.server", context.args)
 
 

@@ -77,7 +77,7 @@ class Cache(Closeable):
     def put(
         self, keys: Keys, buffers: Sequence["Buffer"], *, ttl: float | None = None, lasts_s: float | None = None
     ) -> list[bool]:
-        """Store blocks under keys that are not yet cached. Existing blocks keep their content; `write` replaces them.
+        """Store blocks, without overwriting existing ones of the same size. `write` overwrites them.
 
         Returns for each key whether it is stored or being stored by another writer. A block of a different size is
         replaced. Blocks expire after `ttl` seconds. Within one call, the last block is evicted first.
@@ -92,7 +92,7 @@ class Cache(Closeable):
         return [any(results) for results in zip(*attempts, strict=True)]
 
     def read(self, key: str | bytes) -> bytearray | None:
-        """Return a key's latest value, whatever its size, or None on a miss."""
+        """Return a key's value, whatever its size, or None on a miss."""
         (size_bytes,) = self._link.call(lambda client: client.sizes([key], is_strict=True))
         if size_bytes is None:
             return None

@@ -247,7 +247,7 @@ class Cluster(Session):
         return self.objects.open(name)
 
     def names(self, under: str = "") -> "Iterator[NameInfo]":
-        """List the object names under a prefix, recursively and sorted."""
+        """List all object names, or only those that start with `under` and a slash, in sorted order."""
         return self.objects.names(under)
 
     def describe(self) -> ClusterInfo:

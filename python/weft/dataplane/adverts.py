@@ -15,7 +15,7 @@ ADVERT_MS: Final = 3_600_000
 
 
 class Registration:
-    """Registered memory of this process, which can be advertised. As a context manager it releases the memory."""
+    """Memory of this process, registered for remote access. As a context manager it releases the memory."""
 
     def __init__(self, endpoint: _native.Endpoint, number: int, size_bytes: int) -> None:
         self._endpoint = endpoint
@@ -52,12 +52,12 @@ class Registration:
         )
 
     def withdraw(self, advert: Advert) -> None:
-        """Revoke an advert. When this returns, no peer uses it any more."""
+        """Revoke a memory descriptor. When this returns, no peer uses it any more."""
         self._endpoint.withdraw(advert.buffer)
 
     def release(self) -> None:
-        """Revoke all adverts and release the memory. Calling it twice is harmless. Raises `Busy` while a peer still
-        uses it.
+        """Revoke all memory descriptors and release the memory. Calling it twice is harmless. Raises `Busy` while a
+        peer still uses it.
         """
         if not self._released:
             self._endpoint.release(self.number)

@@ -195,7 +195,7 @@ class Endpoint(Closeable):
 
     @property
     def metadata(self) -> bytes:
-        """The address data that another process needs to connect. It contains no secret.
+        """The serialized address that another process needs to connect. It contains no secret.
 
         If the endpoint listens on all addresses of the machine, it names the one for outgoing connections.
         """
@@ -203,7 +203,7 @@ class Endpoint(Closeable):
         return Metadata(host=reached_at(host), port=port, device=self._gpu).encode()
 
     def allocate(self, size_bytes: int) -> memoryview:
-        """Allocate shared memory, which local peers can read without a system call once it is advertised.
+        """Allocate shared memory, which local peers can read without a system call, given an `Advert`.
 
         It is zeroed and backed by pages from the start, and stays allocated while a view or an array of it exists;
         `numpy.frombuffer` makes an array of it. Raises `NoMemory`.
@@ -213,9 +213,7 @@ class Endpoint(Closeable):
         return memoryview(self._native.allocate(size_bytes))  # type: ignore[arg-type]  # It is a buffer.
 
     def register(self, thing: Any) -> Registration:
-        """Register a buffer, an array or a tensor, so that it can be advertised. It is pinned until
-        released.
-        """
+        """Register a buffer, an array or a tensor for remote access. It is pinned until released."""
         number, size_bytes = self._native.register(thing)
         return Registration(self._native, number, size_bytes)
 
@@ -256,7 +254,7 @@ class Endpoint(Closeable):
         return Peer(native) if plainly else self._log_transport(native)
 
     def use_rdma(self) -> RdmaRecord | None:
-        """Start using this process's RDMA device, and return its endpoint record; None without a device.
+        """Start using this process's RDMA device, and return its RDMA address; None without a device.
 
         Raises NotSupported when the device cannot be used for lending.
         """

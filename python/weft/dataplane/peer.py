@@ -25,9 +25,9 @@ class Peer(Closeable):
         self._native = native
         # These are the engine's own methods, because a Python frame around them would take a third of a microsecond.
         self.read_now: Final = native.read_now
-        """Blocking read from `offset` of the advertised memory into a buffer; returns the number of bytes."""
+        """Blocking read from `offset` of the remote memory into a buffer; returns the number of bytes."""
         self.write_now: Final = native.write_now
-        """Blocking write of `data` at `offset` of the advertised memory. The owner has the bytes when this returns."""
+        """Blocking write of `data` at `offset` of the remote memory. The owner has the bytes when this returns."""
         self.readv_now: Final = native.readv_now
         """Vectored read of `(advert, offset, buffer)` items. Items of one advert share a request.
 

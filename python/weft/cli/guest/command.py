@@ -68,7 +68,7 @@ def list_guests(cluster: Cluster, as_json: bool) -> None:
 @click.argument("name")
 @click.option("--to", "node", metavar="NODE", required=True, help="The destination machine.")
 def send(name: str, node: str) -> None:
-    """Live-migrate a running VM to another machine, where it resumes within a second.
+    """Live-migrate a running VM to another machine; downtime can be under a second.
 
     First start `weft guest qemu --again --name NAME` on the destination, with the same QEMU arguments. Memory is
     fetched on demand (post-copy).

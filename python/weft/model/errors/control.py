@@ -48,7 +48,7 @@ class NodeExists(Conflict, code="NODE_EXISTS"):
 
 
 class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
-    """Another process has taken over this node's identity. Facts: node_id."""
+    """A newer process has registered with this node's ID. Facts: node_id."""
 
 
 class BeatReplayed(Conflict, code="BEAT_REPLAYED"):
@@ -60,7 +60,7 @@ class RegionExists(Conflict, code="REGION_EXISTS"):
 
 
 class RegionNotReady(Conflict, code="REGION_NOT_READY"):
-    """The region is not ready, is damaged, has failed or is being deleted. Facts: region, state."""
+    """The region is not ready, has lost data (`damaged`), has failed or is being deleted. Facts: region, state."""
 
 
 class RegionSealed(Conflict, code="REGION_SEALED"):
@@ -88,7 +88,7 @@ class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # n
 
 
 class NotYet(Conflict, code="NOT_YET"):
-    """The feature is planned and not supported yet."""
+    """The operation is not supported, such as a `shared` attachment of a region that is not an array."""
 
 
 class PositionAhead(Conflict, code="POSITION_AHEAD"):
