@@ -41,7 +41,7 @@ with weft.connect() as cluster:
     faults, _ = read(region, np.concatenate([block * BLOCK + rng.permutation(BLOCK) for block in blocks]))
     print(f"block shuffle: {faults} faults")
 
-    # If the same order repeats, pass the recording so that Weft can prefetch.
+    # If the same order repeats, pass the recorded order so that Weft can prefetch.
     faults, _ = read(region, at_random, order)
     print(f"random, with a recorded order: {faults} faults")
     region.delete()
