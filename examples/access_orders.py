@@ -2,7 +2,7 @@
 
     weft up  &&  python examples/access_orders.py
 
-On a single machine, set WEFT_TRANSPORT=tcp. Otherwise a sealed region is mapped as shared memory and never faults.
+On a single machine, set WEFT_TRANSPORT=tcp. Otherwise a read-only region is mapped as shared memory and never faults.
 """
 
 import numpy as np
