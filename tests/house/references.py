@@ -186,8 +186,8 @@ def errors_page() -> str:
 {MADE}
 
 Look up an error by its code or exception class. The classes are in `weft.errors`, and carry details as attributes, such
-as `error.region` and `error.node_id`. HTTP responses contain the code and status. An error is *retryable*
-(`error.temporary`) if the same request may succeed later.
+as `error.region` and `error.node_id`. HTTP responses contain the code and status. If an error is *retryable*
+(`error.temporary`), the same request may succeed later.
 
 {GLOSSARY} region, attachment and journal. A *grant* is a signed capability.
 An *availability layer* is a data availability (DA) layer, which replicates the coordinator's log.
