@@ -50,7 +50,7 @@ fn reading_leaves_nothing_to_send() {
 
 /// New pages are always dirty, which must not make the pager expect writes to the pages that it fetches later.
 #[test]
-fn read_only_scan_after_a_fill_writes_nothing_back() {
+fn read_only_scan_after_a_random_fill_writes_nothing_back() {
     let pages = 4 * PAGES;
     let Some(pager) = window(&Home::fresh(pages), RegionMode::Exclusive, &small()) else { return };
     // Out of order, so that each page is created by its own write and none by readahead.

@@ -288,7 +288,8 @@ impl Tier {
         };
         self.records.set(page, Record { has_faulted, ..Record::default() });
         if !alone {
-            // The page is part of a scan. Keeping it would keep its block resident, and hide the next scan from the policy.
+            // The page arrived with its neighbours, usually in a scan. Keeping it would keep its block resident, and hide
+            // the next scan from the eviction policy.
             return;
         }
         if has_passed {
@@ -492,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn refault_keeps_a_page_resident_unless_it_is_part_of_a_scan() {
+    fn refault_keeps_a_page_resident_only_if_it_was_fetched_alone() {
         assert_eq!([1, BLOCK_PAGES].map(in_use_after_refault), [1, 0]);
     }
 }
