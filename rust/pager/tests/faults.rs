@@ -66,6 +66,20 @@ fn read_ahead_follows_backward_and_strided_walks() {
 }
 
 #[test]
+fn block_with_many_faults_is_fetched_whichever_page_comes_last() {
+    let home = Home::written(4096);
+    let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 1, ..options() }) else { return };
+    for (block, last) in [(3, 0), (20, 27), (41, 63)] {
+        for page in [40, 9, 55, 21, 48, last].map(|index| block * 64 + index) {
+            assert_eq!(touch(&pager, page), page);
+        }
+        let is_asked =
+            |page| home.asked().iter().any(|&(first, count)| (first..first + u64::from(count)).contains(&page));
+        await_that(|| (block * 64..(block + 1) * 64).all(is_asked));
+    }
+}
+
+#[test]
 fn second_run_fetches_ahead_in_the_order_of_the_first() {
     let home = Home::written(4096);
     let visit = |options: &Options| {

@@ -180,7 +180,16 @@ impl<R> FaultTable<R> {
         if run.count > 0 {
             run.count = run.count.min(pass.memory.run_at(run.first));
         }
-        if run.count == 0 || self.find(pass.memory, run.first, false).is_some() {
+        while run.count > 0
+            && let Some(id) = self.find(pass.memory, run.first, false)
+        {
+            if self.fetch(id).read.run.count > 1 {
+                return;
+            }
+            // The fault that asked for this block may be on its first missing page.
+            run = Run { first: run.first + 1, count: run.count - 1 };
+        }
+        if run.count == 0 {
             return;
         }
         if let Some(id) = self.start(pass, run, Use::Ahead, Need::Optional) {
