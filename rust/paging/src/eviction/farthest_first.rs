@@ -11,6 +11,9 @@
 //!   keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
 //! * What if a walk is longer than the room? It begins anew some time, so its beginning is worth most. What it has just
 //!   passed leaves.
+//! * What if it has begun anew? It will probably go as far as last time, so the blocks up to there stay.
+//! * What if several scans run side by side, as over the columns of a table? When nothing is far ahead of the first, what
+//!   it has just passed is still far ahead of the one behind it, and is evicted.
 //! * What if a read-only scan evicts dirty blocks ahead of it? Once it has refetched half of the capacity, it will probably
 //!   reach them, so each costs a write and a read. The clean blocks that it has just passed are evicted instead.
 
@@ -58,13 +61,22 @@ impl FarthestFirst {
     /// The block that the walks reach last.
     fn reached_last(&self) -> Option<u32> {
         let room = self.arrivals.len();
-        let farthest = |walk: Walk| self.passing.nearest(self.walks.end_of(walk), !walk.backwards);
-        let ahead = self.walks.active().filter_map(farthest);
-        let last = ahead.filter_map(|block| Some((self.walks.distance(block)?, block))).max();
-        if let Some((_, block)) = last.filter(|(distance, _)| *distance as usize > room / FAR_PART) {
-            return Some(block);
-        }
-        self.walks.active().filter(|walk| walk.repeated as usize > room).find_map(|walk| self.just_passed(walk))
+        let at_end = |walk: Walk| {
+            let block = self.passing.nearest(self.walks.end_of(walk), !walk.backwards)?;
+            let is_loop = walk.previous.refetched as usize > room / 2;
+            (!(is_loop && walk.reached_before(block))).then_some(block)
+        };
+        let leaders = self.walks.active().filter(|walk| self.walks.is_followed(*walk));
+        let mut long = self.walks.active().filter(|walk| walk.repeated as usize > room);
+        self.farthest(self.walks.active().filter_map(at_end))
+            .or_else(|| self.farthest(leaders.filter_map(|walk| self.just_passed(walk))))
+            .or_else(|| long.find_map(|walk| self.just_passed(walk)))
+    }
+
+    /// Which of `blocks` is farthest ahead of the walks, if that is far.
+    fn farthest(&self, blocks: impl Iterator<Item = u32>) -> Option<u32> {
+        let (distance, block) = blocks.filter_map(|block| Some((self.walks.distance(block)?, block))).max()?;
+        (distance as usize > self.arrivals.len() / FAR_PART).then_some(block)
     }
 
     /// The nearest block behind a walk, beyond those that it may look back at.
@@ -198,37 +210,59 @@ mod tests {
         assert!(compare(&turning, 0.75) < 1.1, "{}", compare(&turning, 0.75));
     }
 
-    /// Reads and write-backs after the fill, with half of the blocks resident, divided by those of a policy that does not
-    /// learn which blocks are dirty. Every 64th block is always dirty.
+    /// Reads and write-backs after the fill, with half of the blocks resident. Every 64th block is always dirty.
+    fn transfers(trace: &[u32], writes: bool, is_told: bool) -> f64 {
+        let mut policy = FarthestFirst::new(u64::from(BLOCKS));
+        let (mut resident, mut transfers) = (std::collections::HashMap::new(), 0);
+        for (step, &block) in trace.iter().enumerate() {
+            let is_fill = step < BLOCKS as usize;
+            if !resident.contains_key(&block) {
+                if resident.len() == BLOCKS as usize / 2 {
+                    let victim = policy.next().expect("a resident block");
+                    let is_dirty = resident.remove(&victim).expect("a resident block");
+                    transfers += u32::from(!is_fill) * (1 + u32::from(is_dirty));
+                    if is_told {
+                        policy.evicted(victim, is_dirty);
+                    }
+                }
+                policy.arrived(block);
+            }
+            *resident.entry(block).or_insert(false) |= is_fill || writes || block % 64 == 0;
+        }
+        f64::from(transfers)
+    }
+
+    /// Those transfers, divided by those of a policy that does not learn which blocks are dirty.
     fn relative_transfers(trace: impl IntoIterator<Item = u32>, writes: bool) -> f64 {
         let trace = filled(trace);
-        let transfers = |is_told: bool| {
-            let mut policy = FarthestFirst::new(u64::from(BLOCKS));
-            let (mut resident, mut transfers) = (std::collections::HashMap::new(), 0);
-            for (step, &block) in trace.iter().enumerate() {
-                let is_fill = step < BLOCKS as usize;
-                if !resident.contains_key(&block) {
-                    if resident.len() == BLOCKS as usize / 2 {
-                        let victim = policy.next().expect("a resident block");
-                        let is_dirty = resident.remove(&victim).expect("a resident block");
-                        transfers += u32::from(!is_fill) * (1 + u32::from(is_dirty));
-                        if is_told {
-                            policy.evicted(victim, is_dirty);
-                        }
-                    }
-                    policy.arrived(block);
-                }
-                *resident.entry(block).or_insert(false) |= is_fill || writes || block % 64 == 0;
-            }
-            f64::from(transfers)
-        };
-        transfers(true) / transfers(false)
+        transfers(&trace, writes, true) / transfers(&trace, writes, false)
     }
 
     #[test]
     fn long_read_only_scan_keeps_dirty_blocks_ahead_of_it() {
         let found = relative_transfers(0..BLOCKS, false);
         assert!(found < 0.7, "{found}");
+    }
+
+    #[test]
+    fn second_pass_of_a_scan_keeps_the_blocks_ahead_of_it() {
+        let passes = |count| transfers(&filled((0..count).flat_map(|_| 0..BLOCKS)), false, true) / f64::from(BLOCKS);
+        // No policy refetches less than half.
+        let second = passes(2) - passes(1);
+        assert!(second < 0.55, "{second}");
+    }
+
+    #[test]
+    fn scans_of_two_columns_keep_the_blocks_just_ahead_of_them() {
+        // The oldest blocks are the next ones of both scans, and nothing is far ahead of the second column's scan.
+        let (column, mut policy) = (1000, FarthestFirst::new(u64::from(BLOCKS)));
+        (100..column).chain(column + 100..column + 300).for_each(|block| policy.arrived(block));
+        (0..100).flat_map(|row| [row, column + row]).for_each(|block| policy.arrived(block));
+        let evicted: Vec<u32> = (0..50).filter_map(|_| policy.next()).collect();
+        assert!(
+            evicted.len() == 50 && evicted.iter().all(|block| (column..column + 100).contains(block)),
+            "{evicted:?}"
+        );
     }
 
     #[test]

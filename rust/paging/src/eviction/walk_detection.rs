@@ -26,6 +26,16 @@ pub(super) struct Walk {
     /// How many blocks had arrived at all when it last moved.
     moved: u32,
     pub pass: Pass,
+    /// Its pass before it last wrapped around, and the last block of that.
+    pub previous: Pass,
+    wrapped_at: u32,
+}
+
+impl Walk {
+    /// Whether its previous pass went as far as `block`.
+    pub fn reached_before(self, block: u32) -> bool {
+        if self.backwards { block >= self.wrapped_at } else { block <= self.wrapped_at }
+    }
 }
 
 /// What a walk has shown since it began or last wrapped around.
@@ -92,19 +102,21 @@ impl Walks {
         let direction = |walk: &Walk| self.direction(*walk, block);
         let found = self.walks.iter().enumerate().rev().find_map(|(index, walk)| Some((index, direction(walk)?)));
         let came_back = self.away.remove(block);
-        let (index, walk) = match found {
+        let (index, mut walk) = match found {
             Some((index, backwards)) => (index, Walk { backwards, ..self.walks[index] }),
             None => (0, Walk::default()),
         };
         self.arrivals = self.arrivals.wrapping_add(1);
         let has_wrapped = (block < walk.at) != walk.backwards;
-        let pass = if has_wrapped { Pass::default() } else { walk.pass };
+        if has_wrapped {
+            (walk.previous, walk.wrapped_at) = (std::mem::take(&mut walk.pass), walk.at);
+        }
         self.walks[index] = Walk {
             at: block,
             blocks: walk.blocks.saturating_add(1),
             repeated: walk.repeated.saturating_add(u32::from(came_back)),
             moved: self.arrivals,
-            pass: Pass { refetched: pass.refetched.saturating_add(u32::from(came_back)), ..pass },
+            pass: Pass { refetched: walk.pass.refetched.saturating_add(u32::from(came_back)), ..walk.pass },
             ..walk
         };
         self.walks[index..].rotate_left(1);
@@ -121,6 +133,12 @@ impl Walks {
     pub fn distance(&self, block: u32) -> Option<u32> {
         let is_ahead = |walk: &Walk| block != walk.at && (block < walk.at) == walk.backwards;
         self.active().filter(is_ahead).map(|walk| walk.at.abs_diff(block)).min()
+    }
+
+    /// Whether another walk comes behind this one, in the same direction.
+    pub fn is_followed(&self, walk: Walk) -> bool {
+        let is_behind = |other: Walk| other.at != walk.at && (other.at > walk.at) == walk.backwards;
+        self.active().any(|other| other.backwards == walk.backwards && is_behind(other))
     }
 
     /// The last block of the window that a walk reaches.
