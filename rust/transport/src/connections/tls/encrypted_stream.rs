@@ -35,11 +35,11 @@ const RECORD_BYTES_MAX: usize = 16 << 10;
 const OVERHEAD_BYTES: usize = 256;
 /// The initial size of the input buffer; the longest record fits.
 const INPUT_BYTES_MIN: usize = RECORD_BYTES_MAX + 2 * OVERHEAD_BYTES;
-/// The size to which it grows while receives fill it: few system calls for bulk data, and small enough for the cache.
-const INPUT_BYTES_MAX: usize = 256 << 10;
-/// Most bytes that one send encrypts: enough to make the system call cheap in comparison, and few enough that the peer
-/// can decrypt in parallel.
-const SEND_BYTES_MAX: usize = 64 << 10;
+/// The size to which it grows while receives fill it: what one send carries, which is small enough for the cache.
+const INPUT_BYTES_MAX: usize = SEND_BYTES_MAX + RECORD_BYTES_MAX;
+/// Most bytes that one send encrypts: a batch of 64 pages with its header, in one system call. Paging takes about a
+/// quarter more CPU time with 64 KiB, and with 512 KiB too.
+const SEND_BYTES_MAX: usize = (256 << 10) + RECORD_BYTES_MAX;
 /// Most encrypted bytes kept while the kernel has no room. They are ready when it has, and small enough for the cache.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// Most bytes kept of a plain-text refusal's explanation.
