@@ -154,6 +154,11 @@ pub trait PageChannel: Send {
     fn shares_cpu(&self) -> bool {
         true
     }
+
+    /// A number for the lender that the last read was sent to.
+    fn last_lender(&self) -> usize {
+        0
+    }
 }
 
 /// A channel that fails every read.

@@ -14,6 +14,8 @@ use crate::dialers::Dialers;
 const WAKER: u64 = 0;
 /// Most descriptors that one wait reports. The others are reported by the next.
 const READY_MAX: usize = 64;
+/// Direct receives between two calls of epoll, which finds all other events.
+const RECEIVES_PER_POLL: u32 = 8;
 
 /// The events of one thread.
 pub struct Reactor {
@@ -25,6 +27,7 @@ pub struct Reactor {
     /// When the last wait ended, and when the next one must.
     now: Instant,
     timer: Option<Instant>,
+    is_polling: bool,
 }
 
 /// A descriptor that a reactor watches.
@@ -59,7 +62,16 @@ impl Reactor {
         let poller = Arc::new(Poller::new()?);
         poller.add(&*waker, WAKER, Interest::READ)?;
         let ready = Ready::with_capacity(READY_MAX);
-        Ok(Self { poller, waker, dialers, ready, next_token: WAKER + 1, now: clock::now(), timer: None })
+        Ok(Self {
+            poller,
+            waker,
+            dialers,
+            ready,
+            next_token: WAKER + 1,
+            now: clock::now(),
+            timer: None,
+            is_polling: false,
+        })
     }
 
     /// Watches a descriptor until [`Watch::end`].
@@ -76,6 +88,11 @@ impl Reactor {
     /// Whether the last wait found the descriptor ready.
     pub fn is_ready(&self, watch: &Watch) -> bool {
         self.ready.tokens().any(|token| token == watch.token)
+    }
+
+    /// Whether a channel should try to receive the replies that it expects, although no descriptor was reported as ready.
+    pub fn is_polling(&self) -> bool {
+        self.is_polling
     }
 
     /// When the last wait ended. Deadlines are compared with this, so that a stop of the process is noticed first.
@@ -117,13 +134,26 @@ impl Reactor {
     }
 
     /// Waits for an event or the timer, and polls first for as long as `spin` allows. Returns how long it waited.
-    pub(crate) fn wait(&mut self, mut spin: Option<&mut Spin>) -> io::Result<Duration> {
+    pub(crate) fn wait(&mut self, spin: Option<&mut Spin>) -> io::Result<Duration> {
+        self.wait_or_receive(spin, None)
+    }
+
+    /// As [`wait`](Self::wait), but it polls mostly by calling `receive`, and ends when that returns `true`. A reply is in
+    /// hand about 5 µs sooner than if epoll has to report it first.
+    pub(crate) fn wait_or_receive(
+        &mut self,
+        mut spin: Option<&mut Spin>,
+        mut receive: Option<&mut dyn FnMut(&mut Self) -> bool>,
+    ) -> io::Result<Duration> {
         let (began, timer) = (clock::now(), self.timer.take());
         spin.take_if(|_| timer.is_some_and(|timer| timer <= began));
         let allowance = spin.as_mut().map_or(Duration::ZERO, |spin| spin.allowance(began));
         self.now = began;
         loop {
             let spins = self.now.saturating_duration_since(began) < allowance;
+            if spins && receive.as_mut().is_some_and(|receive| self.poll_directly(receive)) {
+                break;
+            }
             let limit =
                 if spins { Some(Duration::ZERO) } else { timer.map(|timer| timer.saturating_duration_since(self.now)) };
             self.poller.wait(&mut self.ready, limit)?;
@@ -140,5 +170,16 @@ impl Reactor {
             spin.waited(waited);
         }
         Ok(waited)
+    }
+
+    /// Calls `receive` a few times. Returns whether it got something, or has more to do at once.
+    fn poll_directly(&mut self, receive: &mut dyn FnMut(&mut Self) -> bool) -> bool {
+        self.ready.clear();
+        self.is_polling = true;
+        let is_over =
+            (0..RECEIVES_PER_POLL).any(|_| receive(self) || self.timer.is_some_and(|timer| timer <= self.now));
+        self.is_polling = false;
+        self.now = clock::now();
+        is_over
     }
 }

@@ -73,6 +73,8 @@ pub struct Spin {
     crowding: Crowding,
     /// Whether the thread shares its CPU with the thread that waits for it, so that the two take turns.
     takes_turns: bool,
+    /// Whether the caller checks the other end's CPU when asked to.
+    checks_cpu: bool,
 }
 
 /// Whether other threads want the CPU of a waiting thread.
@@ -120,6 +122,7 @@ impl Spin {
             affinity_read_at: None,
             crowding: Crowding::default(),
             takes_turns: false,
+            checks_cpu: false,
         }
     }
 
@@ -127,6 +130,12 @@ impl Spin {
     /// the CPU, and does not spin. So only in the middle of transfers does it matter how long it has waited.
     pub fn that_takes_turns(self) -> Self {
         Self { takes_turns: true, ..self }
+    }
+
+    /// For a caller that acts on [`should_check_cpu`](Self::should_check_cpu). The length of a sleep is then no sign of where
+    /// the other end runs: an encrypted exchange on one CPU takes as long as waking another.
+    pub fn that_checks_cpu(self) -> Self {
+        Self { checks_cpu: true, ..self }
     }
 
     /// Sets whether the next wait is in the middle of a transfer.
@@ -266,7 +275,7 @@ impl Spin {
         if self.one_cpu {
             // How long it took does not matter: the other end's CPU is checked after the first of these sleeps.
             self.sleeps_left = self.sleeps_left.checked_sub(1).unwrap_or(SLEEPS_MAX);
-        } else if waited * 2 > self.budget {
+        } else if !self.checks_cpu && waited * 2 > self.budget {
             self.sleeps_left = 0;
             self.useless_spins = 0;
         } else {
@@ -362,6 +371,20 @@ mod tests {
         spin.peer_has_other_cpu();
         assert!(!spin.should_check_cpu());
         assert_eq!(spin.allowance(clock::now()), may_spin);
+    }
+
+    #[test]
+    fn long_sleeps_do_not_resume_spinning_if_the_caller_checks_the_cpu() {
+        let mut spin = undisturbed().that_checks_cpu();
+        let may_spin = spin.allowance(clock::now());
+        for _ in 0..USELESS_SPINS_MAX + SLEEPS_PER_CPU_CHECK {
+            spin.waited(BUDGET + Duration::from_micros(9));
+            spin.allowance(clock::now());
+        }
+        assert_eq!(spin.allowance(clock::now()), Duration::ZERO);
+        assert!(spin.should_check_cpu() || may_spin.is_zero());
+        spin.peer_has_other_cpu();
+        assert_eq!(spin.allowance(clock::now()), BUDGET);
     }
 
     #[test]

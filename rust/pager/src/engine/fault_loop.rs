@@ -29,6 +29,8 @@ use crate::stall_clock::StallClock;
 
 /// How long without a fault the loop stays on the CPU of the thread that it served.
 const FOLLOWED_MAX: Duration = Duration::from_millis(20);
+/// Lenders whose reply times are kept apart. Further ones share a history.
+const LENDER_HISTORIES: usize = 8;
 
 /// Memory that a [`FaultLoop`] serves.
 pub trait Served: Memory<Reply = PageReply, Error = FetchError> {
@@ -76,8 +78,8 @@ pub struct FaultLoop<M> {
     table: FaultTable<PageReply>,
     reactor: Reactor,
     userfaultfd: Option<Watch>,
-    /// How soon replies and faults came lately, which decides whether polling for them pays.
-    reply_spin: Spin,
+    /// How soon each lender's replies and faults came lately, which decides whether polling for them pays.
+    reply_spins: [Spin; LENDER_HISTORIES],
     fault_spin: Spin,
     follower: CpuFollower,
     last_fault: Instant,
@@ -105,7 +107,7 @@ impl<M: Served> FaultLoop<M> {
             last_fault: reactor.now(),
             reactor,
             userfaultfd,
-            reply_spin: Spin::new(options.spin).that_takes_turns(),
+            reply_spins: std::array::from_fn(|_| Spin::new(options.spin).that_takes_turns().that_checks_cpu()),
             fault_spin: Spin::new(options.spin),
             follower: CpuFollower::new(Cpus::allowed().ok().filter(|_| options.follows)),
             faults: Vec::new(),
@@ -140,15 +142,11 @@ impl<M: Served> FaultLoop<M> {
         }
         // With several faults pending, the program's other threads need the CPUs. A thread on this CPU cannot fault while
         // the loop polls.
-        let spin = match self.table.waiting() {
-            0 if !self.follower.shares_cpu() => Some(&mut self.fault_spin),
-            1 => Some(&mut self.reply_spin),
-            _ => None,
-        };
-        let idle = self.reactor.wait(spin)?;
-        if self.reply_spin.should_check_cpu() && !self.channel.shares_cpu() {
-            self.reply_spin.peer_has_other_cpu();
-        }
+        let idle = match self.table.waiting() {
+            0 if !self.follower.shares_cpu() => self.reactor.wait(Some(&mut self.fault_spin)),
+            1 => self.await_reply(),
+            _ => self.reactor.wait(None),
+        }?;
         // No step blocks, so one that takes long means that the process was stopped, which must not count for deadlines.
         clock::asleep(Duration::ZERO, || {
             let is_readable = self.userfaultfd.as_ref().is_some_and(|watch| self.reactor.is_ready(watch));
@@ -170,6 +168,20 @@ impl<M: Served> FaultLoop<M> {
             self.turn(None)?;
         }
         Ok(())
+    }
+
+    /// Waits while a single fault is pending, and polls its lender first if that has paid lately.
+    fn await_reply(&mut self) -> io::Result<Duration> {
+        let spin = &mut self.reply_spins[self.channel.last_lender() % LENDER_HISTORIES];
+        let receive = &mut |reactor: &mut Reactor| {
+            self.channel.advance(reactor, &mut self.done);
+            !self.done.is_empty()
+        };
+        let waited = self.reactor.wait_or_receive(Some(spin), Some(receive))?;
+        if spin.should_check_cpu() && !self.channel.shares_cpu() {
+            spin.peer_has_other_cpu();
+        }
+        Ok(waited)
     }
 
     fn step(&mut self) {

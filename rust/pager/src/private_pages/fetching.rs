@@ -72,6 +72,10 @@ impl PageChannel for PrivateChannel {
     fn shares_cpu(&self) -> bool {
         self.channels[self.last].as_ref().is_none_or(|channel| channel.shares_cpu())
     }
+
+    fn last_lender(&self) -> usize {
+        self.channels[self.last].as_ref().map_or(0, |channel| channel.last_lender())
+    }
 }
 
 impl PrivatePages {

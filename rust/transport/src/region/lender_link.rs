@@ -233,7 +233,8 @@ impl Link {
 
     fn receive(&mut self, reactor: &mut Reactor, has_sent: bool, ended: &mut Vec<Ended>) -> Result<(), FetchError> {
         let State::Connected(ReadConnection { lane, .. }, watch) = &mut self.state else { return Ok(()) };
-        if !has_sent && !self.has_more && watch.as_ref().is_some_and(|watch| !reactor.is_ready(watch)) {
+        let is_polled = reactor.is_polling() && !self.is_bulk && lane.outstanding() > 0;
+        if !has_sent && !self.has_more && !is_polled && watch.as_ref().is_some_and(|watch| !reactor.is_ready(watch)) {
             return Ok(());
         }
         let before = lane.outstanding();

@@ -295,6 +295,10 @@ impl PageChannel for Channel {
     fn shares_cpu(&self) -> bool {
         self.links.get(&self.last_link).is_none_or(Link::shares_cpu)
     }
+
+    fn last_lender(&self) -> usize {
+        self.links.get(&self.last_link).map_or(0, |link| link.lender)
+    }
 }
 
 fn timed_out(lender: &str) -> FetchError {
