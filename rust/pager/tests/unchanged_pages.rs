@@ -49,14 +49,10 @@ fn reading_leaves_nothing_to_send() {
 }
 
 /// New pages are always dirty, which must not make the pager expect writes to the pages that it fetches later.
-#[test]
-fn read_only_scan_after_a_random_fill_writes_nothing_back() {
+fn assert_scan_after_fill_writes_nothing_back(page_at: impl Fn(u64, u64) -> u64) {
     let pages = 4 * PAGES;
     let Some(pager) = window(&Home::fresh(pages), RegionMode::Exclusive, &small()) else { return };
-    // Out of order, so that each page is created by its own write and none by readahead.
-    (0..pages)
-        .map(|step| step.reverse_bits() >> (u64::BITS - pages.ilog2()))
-        .for_each(|page| write_word(&pager, page, page));
+    (0..pages).map(|step| page_at(step, pages)).for_each(|page| write_word(&pager, page, page));
     pager.flush(soon()).expect("flush");
     let filled = pager.counters().bytes_evicted.get();
     assert!((0..pages).all(|page| touch(&pager, page) == page));
@@ -64,6 +60,18 @@ fn read_only_scan_after_a_random_fill_writes_nothing_back() {
     let again = pager.counters().pages_brought_back.get() * PAGE as u64;
     let written = pager.counters().bytes_evicted.get() - filled;
     assert!(written <= again, "{written} bytes were written back");
+}
+
+#[test]
+fn read_only_scan_after_a_random_fill_writes_nothing_back() {
+    // Each page is created by its own write.
+    assert_scan_after_fill_writes_nothing_back(|step, pages| step.reverse_bits() >> (u64::BITS - pages.ilog2()));
+}
+
+#[test]
+fn read_only_scan_after_a_sequential_fill_writes_nothing_back() {
+    // Most pages are created by readahead.
+    assert_scan_after_fill_writes_nothing_back(|step, _| step);
 }
 
 /// The checksum that a page arrived with says nothing any more once its home has other content.

@@ -38,6 +38,8 @@ pub(crate) struct Staging {
     places: Mutex<Places>,
     /// Whether the kernel moves the shared page of zeros too. Linux 6.8 does not, and such pages would stay for ever.
     pub moves_zeros: bool,
+    /// The checksum of a page of zeros.
+    pub zeros_checksum: u64,
 }
 
 /// The places that hold no page on its way.
@@ -84,7 +86,7 @@ impl Staging {
         uffd.register(memory.span(), false)?;
         let moves_zeros = moves_zeros(&uffd, memory.span())?;
         let places = Places { empty: (0..PLACES).collect(), full: Vec::with_capacity(LANDINGS_MAX), landings: 0 };
-        Ok(Self { uffd, memory, places: Mutex::new(places), moves_zeros })
+        Ok(Self { uffd, memory, places: Mutex::new(places), moves_zeros, zeros_checksum: checksum(&[0; PAGE]) })
     }
 
     /// Takes an empty place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].

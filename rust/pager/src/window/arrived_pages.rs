@@ -282,7 +282,7 @@ impl WindowState {
         let mut sums = [0; BLOCK_PAGES as usize];
         let wanted = &mut sums[..count as usize];
         match content {
-            Content::Zeros => wanted.fill(checksum_of(self.zeros(PAGE))),
+            Content::Zeros => wanted.fill(staging.zeros_checksum),
             Content::Pages(pages) => fill_each(wanted, pages, |page| staging.checksum(page)),
             Content::Bytes(pages) => fill_each(wanted, pages, checksum_of),
         }
