@@ -96,9 +96,9 @@ impl Evictor {
         }
         drop(unsent);
         // New pages are always dirty, and say nothing about those that return. Readahead installs them as watched zeros.
-        let had_content = |index: &u32| sums[*index as usize] != staging.zeros_checksum;
-        let watched =
-            bits_of(moved & (known | unwritten)).filter(had_content).fold(0u64, |bits, index| bits | 1 << index);
+        let was_zero = |index: &u32| sums[*index as usize] == staging.zeros_checksum;
+        let filled = bits_of(changed).filter(was_zero).fold(0, |bits, index| bits | 1 << index);
+        let watched = moved & (known | unwritten) & !filled;
         local.forecast.left(block, watched.count_ones(), (changed & watched).count_ones());
         Ok(Staged { block, place, pages: moved, changed })
     }
