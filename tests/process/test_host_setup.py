@@ -1,4 +1,4 @@
-"""The manual's commands for firewalls, udev and Podman, run as written; `make test-hosts` runs these.
+"""The manual's commands for firewalls, udev, sysctl and Podman, run as written; `make test-hosts` runs these.
 
 They run on simulated machines, with their own /etc, /run and container storage, so the host keeps its configuration.
 """
@@ -84,6 +84,25 @@ def test_udev_rule_gives_the_group_userfaultfd(tmp_path: Path) -> None:
     """
     with machines(tmp_path, "ada") as (ada,):
         assert administer(ada, script).split() == ["no", "yes", "no"]
+
+
+def test_sysctl_enables_userfaultfd_now_and_at_boot(tmp_path: Path) -> None:
+    require("sysctl")
+    setting = "/proc/sys/vm/unprivileged_userfaultfd"
+    if not Path(setting).exists():
+        pytest.skip("this kernel has no userfaultfd")
+    # The setting has no namespace, so a file is mounted over it, and the host keeps its value.
+    script = f"""
+        echo 0 >setting && mount --bind setting {setting}
+        sudo() {{ "$@" >/dev/null; }}
+        {block("recipes/run-any-program.md", "", "sudo tee")}
+        cat {setting}
+        echo 0 >{setting}
+        sysctl --system --pattern unprivileged_userfaultfd >/dev/null
+        cat {setting}
+    """
+    with machines(tmp_path, "ada") as (ada,):
+        assert administer(ada, script).split() == ["1", "1"]
 
 
 @contextmanager
