@@ -34,7 +34,7 @@ class Peer(Closeable):
         After a failure, the buffers hold the bytes that had arrived.
         """
         self.writev_now: Final = native.writev_now
-        """Vectored write. Nothing is written unless the owner accepts the adverts of all parts."""
+        """Vectored write. Nothing is written unless the owner accepts the descriptors of all parts."""
 
     def __repr__(self) -> str:
         return f"<Peer {self.name!r}, {'closed' if self.is_closed else f'by {self.transport}'}>"

@@ -42,7 +42,7 @@ impl Advert {
         Ok(Self { right: Arc::new(right) })
     }
 
-    /// Create an advert for a region's extent from an access grant. Such an advert cannot be serialized.
+    /// Create a descriptor for a region's extent from an access grant. Such a descriptor cannot be serialized.
     #[staticmethod]
     fn of_extent(region_id: String, index: u32, incarnation: u64, size_bytes: u64, grant: &[u8]) -> PyResult<Self> {
         let number = weft_sys::random::number().map_err(|error| errors::system("no randomness", &error))?;
@@ -50,7 +50,7 @@ impl Advert {
         Ok(Self { right: Arc::new(Right::of_extent(number, name, incarnation, size_bytes, grant.into())) })
     }
 
-    /// Serialize the advert. `Advert(data)` deserializes it.
+    /// Serialize the descriptor. `Advert(data)` deserializes it.
     fn encode(&self) -> PyResult<Vec<u8>> {
         if self.right.extent.is_some() {
             return Err(errors::argument("an extent's advert cannot be serialized; send its grant instead"));
@@ -74,7 +74,7 @@ impl Advert {
         self.right.size_bytes
     }
 
-    /// Whether the advert allows writes.
+    /// Whether the descriptor allows writes.
     #[getter]
     fn writable(&self) -> bool {
         self.right.writable
