@@ -147,7 +147,8 @@ pub trait PageChannel: Send {
     fn submit(&mut self, read: PageRead);
 
     /// Sends and receives what it can without blocking, and appends the reads that have ended. It is called after every
-    /// wait of `reactor`, always the same one, and tells that what to wait for next.
+    /// wait of `reactor`, always the same one, and tells that what to wait for next. It is also called repeatedly during a wait,
+    /// while [`Reactor::is_polling`].
     fn advance(&mut self, reactor: &mut Reactor, done: &mut Vec<Completion>);
 
     /// Whether the last reply was processed on the calling thread's CPU, so that polling for the next would delay it.
@@ -155,7 +156,7 @@ pub trait PageChannel: Send {
         true
     }
 
-    /// A number for the lender that the last read was sent to.
+    /// The index of the lender that the last read was sent to, so that the caller can keep reply times for each lender.
     fn last_lender(&self) -> usize {
         0
     }

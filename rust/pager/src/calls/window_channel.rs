@@ -99,6 +99,10 @@ impl PageChannel for WindowChannel {
     fn shares_cpu(&self) -> bool {
         self.lenders.shares_cpu()
     }
+
+    fn last_lender(&self) -> usize {
+        self.lenders.last_lender()
+    }
 }
 
 fn refusal(error: &PagerError) -> FetchError {
