@@ -6,7 +6,8 @@
 //!
 //! What if there is no room for the working set? Then each block would only push out another that is needed as much, and
 //! the fault after it would wait for 64 pages. So blocks are left alone while the recent faults are spread over more
-//! memory than there is room for, and for a while after a block was needed again soon.
+//! memory than there is room for, and for a while after several blocks were needed again soon. One such block proves
+//! nothing: eviction cannot see reads, so it takes a block of the working set now and then.
 
 use super::per_thread::PerThread;
 use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
@@ -17,6 +18,8 @@ const RECENT_MAX: usize = 1024;
 const DENSE_FAULTS: usize = 6;
 /// Fetched blocks that are remembered, to notice that one is needed again soon.
 const FETCHED_MAX: usize = 256;
+/// How many of the last 64 dense blocks must have been needed again soon for a pause.
+const THRASHING_REFETCHES: u32 = 3;
 /// Faults for which blocks are left alone after that.
 const PAUSE_FAULTS: u64 = 16 * RECENT_MAX as u64;
 
@@ -44,6 +47,8 @@ pub struct DenseReadahead {
     /// Faults and fetched blocks so far.
     faults: u64,
     fetches: usize,
+    /// A bit for each of the last dense blocks: whether it was among the fetched ones.
+    refetches: u64,
     /// The fault until which blocks are left alone.
     paused_until: u64,
 }
@@ -61,6 +66,7 @@ impl DenseReadahead {
             fetched: [NONE; FETCHED_MAX],
             faults: 0,
             fetches: 0,
+            refetches: 0,
             paused_until: 0,
         }
     }
@@ -121,7 +127,9 @@ impl Prefetcher for DenseReadahead {
                 self.forget_one(block);
             }
         }
-        if self.fetched.contains(&block) {
+        self.refetches = self.refetches << 1 | u64::from(self.fetched.contains(&block));
+        if self.refetches.count_ones() >= THRASHING_REFETCHES {
+            self.refetches = 0;
             self.paused_until = self.faults + PAUSE_FAULTS;
             return advice;
         }

@@ -212,6 +212,14 @@ mod tests {
     }
 
     #[test]
+    fn one_refetched_block_does_not_pause_block_readahead() {
+        let mut prefetcher = DenseReadahead::new(PAGES);
+        let dense_faults = |block: u64| [3, 40, 17, 58, 9, 31].map(|page| block * 64 + page);
+        let fetched = [0, 20, 0, 50, 7].map(|block| blocks_fetched(&dense_faults(block), &mut prefetcher));
+        assert_eq!(fetched, [1; 5]);
+    }
+
+    #[test]
     fn blocks_are_left_alone_when_the_working_set_has_no_room() {
         let in_half: Vec<u64> = shuffled(PAGES / 2);
         let mut prefetcher = DenseReadahead::new(PAGES * 5 / 8);
