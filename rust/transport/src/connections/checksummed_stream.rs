@@ -14,6 +14,7 @@ use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
 use weft_wire::ChecksummedHead as Head;
 
+use crate::connections::aligned_bytes::AlignedBytes;
 use crate::connections::damage::ChecksumMismatch;
 use crate::connections::record_buffers::{Output, Room, Source};
 use crate::connections::spans::spans_bytes;
@@ -29,7 +30,7 @@ const SEND_BYTES_MAX: usize = 4 * Head::CONTENT_BYTES_MAX;
 pub(crate) struct ChecksummedStream {
     socket: TcpStream,
     /// `start..verified` is content that was not returned yet, and `verified..end` are records that follow it.
-    input: Vec<u8>,
+    input: AlignedBytes,
     start: usize,
     verified: usize,
     end: usize,
@@ -45,7 +46,7 @@ impl ChecksummedStream {
     pub fn new(socket: TcpStream) -> Self {
         Self {
             socket,
-            input: vec![0; INPUT_BYTES_MIN],
+            input: AlignedBytes::zeroed(INPUT_BYTES_MIN),
             start: 0,
             verified: 0,
             end: 0,
@@ -158,7 +159,7 @@ impl ChecksummedStream {
     /// Receives once more, after less than a record. Returns how many bytes came.
     fn pull(&mut self, wait: Wait) -> io::Result<usize> {
         if self.end == self.input.len() {
-            self.input.resize((2 * self.input.len()).min(INPUT_BYTES_MAX), 0);
+            self.input.grow_to((2 * self.input.len()).min(INPUT_BYTES_MAX));
         }
         if self.start > 0 {
             self.input.copy_within(self.start..self.end, 0);

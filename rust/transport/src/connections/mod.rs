@@ -8,6 +8,7 @@
 //! tcp_answers         the socket                               compression: fewer bytes on slow links
 //! ```
 
+pub(crate) mod aligned_bytes;
 pub(crate) mod batch;
 pub(crate) mod checksummed_stream;
 pub(crate) mod compression;

@@ -7,10 +7,12 @@ use std::net::TcpStream;
 use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
 
+use crate::connections::aligned_bytes::AlignedBytes;
+
 /// Records on their way to the kernel.
 #[derive(Default)]
 pub(crate) struct Output {
-    bytes: Vec<u8>,
+    bytes: AlignedBytes,
     start: usize,
     end: usize,
 }
@@ -49,9 +51,7 @@ impl Output {
                 self.bytes.copy_within(self.start..self.end, 0);
                 (self.start, self.end) = (0, self.end - self.start);
             }
-            if self.bytes.len() < self.end + needed {
-                self.bytes.resize(self.end + needed, 0);
-            }
+            self.bytes.grow_to(self.end + needed);
             match write(&mut self.bytes[self.end..]) {
                 Ok(0) => break,
                 Ok(written) => {

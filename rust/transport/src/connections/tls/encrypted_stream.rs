@@ -27,6 +27,7 @@ use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
 use super::verify::names;
 use super::{CertificateFault, Encryption, Tls, TlsFault};
 use crate::TransportError;
+use crate::connections::aligned_bytes::AlignedBytes;
 use crate::connections::record_buffers::{Output, Room, Source};
 
 /// Most bytes in one record (RFC 8446, section 5.1).
@@ -84,13 +85,13 @@ pub(crate) struct TlsStream {
     over: bool,
     /// Whether an error ended the connection.
     ended: bool,
-    input: Vec<u8>,
+    input: AlignedBytes,
     start: usize,
     end: usize,
     /// Decrypted bytes for which a receive had no room.
     surplus: Vec<u8>,
     surplus_taken: usize,
-    stage: Vec<u8>,
+    stage: AlignedBytes,
     output: Output,
     peer_names: Vec<String>,
     /// Whether the certificates are derived from the secret, and so name no machine.
@@ -183,7 +184,8 @@ impl TlsStream {
     /// The same for a client that has announced derived certificates. `arrived` came with its hello.
     pub fn accept_derived(socket: TcpStream, encryption: &Encryption, arrived: &[u8]) -> Self {
         let accepted = Self::accept(socket, encryption.tls()).expect("the derived configuration is valid");
-        let input = [arrived, &accepted.input].concat();
+        let mut input = AlignedBytes::zeroed(arrived.len() + INPUT_BYTES_MIN);
+        input[..arrived.len()].copy_from_slice(arrived);
         Self { is_derived: true, begun: true, input, end: arrived.len(), ..accepted }
     }
 
@@ -195,12 +197,12 @@ impl TlsStream {
             begun: false,
             over: false,
             ended: false,
-            input: vec![0; INPUT_BYTES_MIN],
+            input: AlignedBytes::zeroed(INPUT_BYTES_MIN),
             start: 0,
             end: 0,
             surplus: Vec::new(),
             surplus_taken: 0,
-            stage: Vec::new(),
+            stage: AlignedBytes::default(),
             output: Output::default(),
             peer_names: Vec::new(),
             is_derived: false,
@@ -273,7 +275,7 @@ impl TlsStream {
             }
         }
         let mut stage = std::mem::take(&mut self.stage);
-        stage.resize(RECORD_BYTES_MAX, 0);
+        stage.grow_to(RECORD_BYTES_MAX);
         let (mut taken, mut source) = (0, Source::new(spans));
         let encrypted = loop {
             let length = source.take(&mut stage[..RECORD_BYTES_MAX.min(SEND_BYTES_MAX - taken)])?;
@@ -396,7 +398,7 @@ impl TlsStream {
         self.end += got;
         (self.over, self.is_socket_empty) = (got == 0, self.end < self.input.len());
         if self.end == self.input.len() && self.input.len() < INPUT_BYTES_MAX {
-            self.input.resize((self.input.len() * 2).min(INPUT_BYTES_MAX), 0);
+            self.input.grow_to((self.input.len() * 2).min(INPUT_BYTES_MAX));
         }
         Ok(())
     }

@@ -1,0 +1,75 @@
+//! A growing buffer that begins at a cache line, for bytes that the kernel copies.
+//!
+//! A large `Vec` begins 16 bytes into a page, and the kernel's socket buffers begin at a page. On AMD's Zen 3, the
+//! `rep movsb` between them is up to 30 times slower when the two offsets differ by 1 to 31 bytes.
+
+use std::ops::{Deref, DerefMut};
+
+const LINE_BYTES: usize = 64;
+
+/// Bytes whose first one is aligned to a cache line.
+#[derive(Default)]
+pub(crate) struct AlignedBytes {
+    padded: Vec<u8>,
+    padding: usize,
+}
+
+impl AlignedBytes {
+    pub fn zeroed(len: usize) -> Self {
+        let mut bytes = Self::default();
+        bytes.grow_to(len);
+        bytes
+    }
+
+    /// Appends zeros until there are `len` bytes.
+    pub fn grow_to(&mut self, len: usize) {
+        let old = self.padding..self.padded.len();
+        if len <= old.len() {
+            return;
+        }
+        self.padded.reserve(LINE_BYTES + len - old.end);
+        self.padding = self.padded.as_ptr().addr().wrapping_neg() % LINE_BYTES;
+        self.padded.resize(LINE_BYTES + len, 0);
+        if self.padding != old.start {
+            self.padded.copy_within(old.clone(), self.padding);
+            self.padded[self.padding + old.len()..].fill(0);
+        }
+        self.padded.truncate(self.padding + len);
+    }
+}
+
+impl Deref for AlignedBytes {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.padded[self.padding..]
+    }
+}
+
+impl DerefMut for AlignedBytes {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.padded[self.padding..]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn growing_keeps_content_and_alignment(lengths in prop::collection::vec(1..300_000_usize, 1..8)) {
+            let (mut bytes, mut expected) = (AlignedBytes::default(), Vec::new());
+            for len in lengths {
+                bytes.grow_to(len);
+                expected.resize(len.max(expected.len()), 0);
+                prop_assert!(*bytes == *expected);
+                prop_assert!(bytes.as_ptr().addr().is_multiple_of(LINE_BYTES));
+                expected = (len..len + expected.len()).map(|index| index as u8).collect();
+                bytes.copy_from_slice(&expected);
+            }
+        }
+    }
+}
