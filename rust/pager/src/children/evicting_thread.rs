@@ -79,7 +79,7 @@ impl ChildEvictor {
                     let content = self.staging.pages(place, index, count);
                     self.staging.read(content, |bytes| parent.write_all(&bytes[..count as usize * PAGE]))?;
                 }
-                self.staging.left(place, false)
+                self.staging.free(1 << place)
             }
         }
     }

@@ -213,10 +213,14 @@ impl Evictor {
             // No thread copies from staging once the pages count as arrived.
             self.target.in_flight().have_left(first_of(left.block));
         }
+        let mut places = 0;
         for (left, refused) in blocks {
-            // A place that cannot be emptied is not used again, and eviction fails once none is left.
-            let _ = round.staging.left(left.place, receives && left.pages == u64::MAX && *refused == 0);
+            if !(receives && left.pages == u64::MAX && *refused == 0 && round.staging.keep(left.place)) {
+                places |= 1 << left.place;
+            }
         }
+        // A place that cannot be emptied is not used again, and eviction fails once none is left.
+        let _ = round.staging.free(places);
         round.local.budget.give_back(pages);
         round.evicted += pages - blocks.iter().map(|(_, refused)| u64::from(refused.count_ones())).sum::<u64>();
     }

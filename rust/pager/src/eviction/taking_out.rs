@@ -180,7 +180,7 @@ impl Evictor {
         if let Some(local) = self.target.local() {
             local.budget.give_back(u64::from(moved.count_ones()));
         }
-        staging.left(place, false)?;
+        staging.free(1 << place)?;
         Ok(moved)
     }
 

@@ -14,13 +14,14 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use weft_paging::inflight::low_bits;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Features, Uffd, Why};
 
-use crate::page_bits::bits_between;
+use crate::page_bits::{bits_between, bits_of, runs_of};
 use crate::page_hash::checksum;
 
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
@@ -29,6 +30,7 @@ pub(crate) const STAGED_BLOCKS: usize = 16;
 const LANDINGS_MAX: usize = STAGED_BLOCKS;
 /// One batch is being written while the next is taken out.
 const PLACES: usize = 2 * STAGED_BLOCKS + LANDINGS_MAX;
+const _: () = assert!(PLACES <= u64::BITS as usize, "sets of places are bits");
 const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
 /// Memory for pages that are leaving, in places of one block each.
@@ -44,7 +46,8 @@ pub(crate) struct Staging {
 
 /// The places that hold no page on its way.
 struct Places {
-    empty: Vec<usize>,
+    /// As bits. The lowest is taken first, so that a batch gets neighbours.
+    empty: u64,
     /// Those that have all their pages.
     full: Vec<usize>,
     /// How many are used as landings.
@@ -67,7 +70,7 @@ impl Landing {
 impl Drop for Landing {
     fn drop(&mut self) {
         // A place that cannot be emptied is not used again.
-        if self.staging.free(self.place).is_ok() {
+        if self.staging.free(1 << self.place).is_ok() {
             self.staging.places.lock_unpoisoned().landings -= 1;
         }
     }
@@ -85,7 +88,7 @@ impl Staging {
         memory.span().keep_small()?;
         uffd.register(memory.span(), false)?;
         let moves_zeros = moves_zeros(&uffd, memory.span())?;
-        let places = Places { empty: (0..PLACES).collect(), full: Vec::with_capacity(LANDINGS_MAX), landings: 0 };
+        let places = Places { empty: low_bits(PLACES as u32), full: Vec::with_capacity(LANDINGS_MAX), landings: 0 };
         Ok(Self { uffd, memory, places: Mutex::new(places), moves_zeros, zeros_checksum: checksum(&[0; PAGE]) })
     }
 
@@ -96,29 +99,39 @@ impl Staging {
     pub fn place(&self) -> io::Result<usize> {
         let full = {
             let places = &mut *self.places.lock_unpoisoned();
-            match places.empty.pop() {
-                Some(place) => return Ok(place),
-                None => places.full.pop(),
+            if let Some(place) = bits_of(places.empty).next() {
+                places.empty &= !(1 << place);
+                return Ok(place as usize);
             }
+            places.full.pop()
         };
         let place = full.ok_or_else(|| io::Error::other("their memory could not be freed"))?;
         self.pages(place, 0, BLOCK_PAGES as u32).unlock_and_discard()?;
         Ok(place)
     }
 
-    /// Ends the use of a place whose pages have left. If all its pages are there, others may be received into them.
+    /// Keeps a place that has all its pages, to receive others into. Returns `false` if enough are kept: it must be freed.
+    pub fn keep(&self, place: usize) -> bool {
+        let full = &mut self.places.lock_unpoisoned().full;
+        let is_kept = full.len() < LANDINGS_MAX;
+        full.extend(is_kept.then_some(place));
+        is_kept
+    }
+
+    /// Ends the use of `places`, given as bits, whose pages have left. Neighbours are freed by one call, because each call
+    /// interrupts the other CPUs to flush their TLBs.
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn left(&self, place: usize, is_full: bool) -> io::Result<()> {
-        {
-            let full = &mut self.places.lock_unpoisoned().full;
-            if is_full && full.len() < LANDINGS_MAX {
-                full.push(place);
-                return Ok(());
+    /// The kernel's. Places that it could not free are not used again.
+    pub fn free(&self, places: u64) -> io::Result<()> {
+        let mut result = Ok(());
+        for (first, count) in runs_of(places) {
+            match self.pages(first as usize, 0, count * BLOCK_PAGES as u32).unlock_and_discard() {
+                Ok(()) => self.places.lock_unpoisoned().empty |= low_bits(count) << first,
+                Err(error) => result = Err(error),
             }
         }
-        self.free(place)
+        result
     }
 
     /// Pages to receive others into, if any are there.
@@ -191,12 +204,6 @@ impl Staging {
         })?;
         Ok(bits)
     }
-
-    fn free(&self, place: usize) -> io::Result<()> {
-        self.pages(place, 0, BLOCK_PAGES as u32).unlock_and_discard()?;
-        self.places.lock_unpoisoned().empty.push(place);
-        Ok(())
-    }
 }
 
 /// Tries it with the first two pages of empty memory.
@@ -216,11 +223,25 @@ mod tests {
         let Ok(staging) = Staging::new().map(Arc::new) else { return };
         let take_all = || (0..2 * STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
         for _ in 0..2 {
-            take_all().into_iter().for_each(|place| staging.left(place, true).expect("left"));
+            let rest = take_all().into_iter().filter(|&place| !staging.keep(place));
+            staging.free(rest.map(|place| 1 << place).sum()).expect("freed");
             let landings: Vec<_> = std::iter::from_fn(|| staging.landing()).collect();
             assert_eq!(landings.len(), LANDINGS_MAX);
-            take_all().into_iter().for_each(|place| staging.left(place, false).expect("left"));
+            staging.free(take_all().into_iter().map(|place| 1 << place).sum()).expect("freed");
         }
+    }
+
+    #[test]
+    fn freeing_spares_the_places_in_between() {
+        let Ok(staging) = Staging::new() else { return };
+        let places = [(); 5].map(|()| staging.place().expect("a place"));
+        for place in places {
+            let memory = staging.pages(place, 0, BLOCK_PAGES as u32);
+            staging.uffd.zero(memory.base() as u64, memory.len()).expect("missing pages");
+        }
+        staging.free(1 << places[0] | 1 << places[1] | 1 << places[3]).expect("freed");
+        let pagemap = Pagemap::open().expect("page map");
+        assert_eq!(places.map(|place| staging.here(&pagemap, place).expect("scan")), [0, 0, u64::MAX, 0, u64::MAX]);
     }
 
     #[test]
