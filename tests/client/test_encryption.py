@@ -1,5 +1,6 @@
 """When a client wraps its requests in TLS, and what it passes on to the data plane."""
 
+import os
 import secrets
 import ssl
 from collections.abc import Iterator
@@ -70,6 +71,17 @@ def test_stored_setting_applies_to_its_own_secret_only(secret: bytes, tmp_path: 
     own, other = CoordinatorEncryption(URL), CoordinatorEncryption(URL, b"another")
     assert (own.needs_probe(request_with(http_token(secret))), own.wraps(URL)) == (False, True)
     assert (other.needs_probe(request_with(http_token(b"another"))), other.wraps(URL)) == (True, False)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root writes into another user's directory")
+def test_root_stores_the_setting_for_the_coordinators_user(secret: bytes, tmp_path: Path) -> None:
+    (directory := tmp_path / "data").mkdir()
+    os.chown(directory, 65534, -1)
+    (other := tmp_path / "other").write_text("kept")
+    (directory / f"encryption.{os.getpid()}").symlink_to(other)
+    config.store_encryption(directory, secret, is_on=True)
+    assert [path.lstat().st_uid for path in directory.iterdir()] == [65534]
+    assert (other.read_text(), other.stat().st_uid) == ("kept", 0)
 
 
 def test_rdma_needs_an_explicit_choice_in_an_encrypted_cluster() -> None:

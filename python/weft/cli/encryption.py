@@ -79,7 +79,7 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
     """Change the file that the coordinator follows. If it does not, the file is restored. Raises CommandFailed."""
     directory = config.data_directory(os.environ)
     machine = config.read_machine(directory)
-    remedy = "run this on the coordinator's machine, as its user and with its WEFT_DATA_DIR"
+    remedy = "run this on the coordinator's machine, as root or its user, with its WEFT_DATA_DIR"
     if machine is not None and machine.coordinator is not None:
         raise CommandFailed(f"the coordinator is at {machine.coordinator}; {remedy}")
     with closing(SyncHttpxHttp(cluster.url)) as http:

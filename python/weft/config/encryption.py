@@ -7,6 +7,7 @@ its first request in clear text. It names the secret that it applies to, because
 """
 
 import hashlib
+import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -48,10 +49,18 @@ def is_encrypted(env: Mapping[str, str], secret: bytes, directory: Path | None =
 def store_encryption(directory: Path, secret: bytes, *, is_on: bool) -> None:
     """Replace the file. Raises `Misconfigured`."""
     if is_on:
-        replace_private_file(directory / ENCRYPTION_FILE, _content(secret))
+        replace_private_file(directory / ENCRYPTION_FILE, _content(secret), owner=_service_user(directory))
     else:
         with suppress(FileNotFoundError):
             (directory / ENCRYPTION_FILE).unlink()
+
+
+def _service_user(directory: Path) -> int | None:
+    """The directory's owner, if root writes on its behalf. A coordinator that runs as that user must read the file."""
+    with suppress(OSError):
+        if os.geteuid() == 0 and (owner := directory.stat().st_uid) != 0:
+            return owner
+    return None
 
 
 def _content(secret: bytes) -> bytes:

@@ -83,14 +83,18 @@ def store_machine(directory: Path, settings: MachineSettings | None) -> None:
         replace_private_file(directory / MACHINE_FILE, msgspec.json.encode(settings) + b"\n")
 
 
-def replace_private_file(path: Path, content: bytes) -> None:
-    """Write a file that only this user can read, whole or not at all. Raises `Misconfigured`."""
+def replace_private_file(path: Path, content: bytes, *, owner: int | None = None) -> None:
+    """Write a file that only this user or `owner` can read, whole or not at all. Raises `Misconfigured`."""
     check_disk(path.parent)
     draft = path.with_name(f"{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        # The directory's owner may have put a link there, which root must not follow.
+        draft.unlink(missing_ok=True)
+        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
+            if owner is not None:
+                os.fchown(descriptor, owner, -1)
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
