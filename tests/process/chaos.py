@@ -226,7 +226,7 @@ def main(arguments: list[str] | None = None) -> int:
         return 0
     for line in wrong[:20]:
         print(f"WRONG: {line}")
-    print(f"all output is in {directory}; again: python -m tests.process.chaos --seed {seed}")
+    print(f"all output is in {directory}; to rerun: python -m tests.process.chaos --seed {seed}")
     return 1
 
 

@@ -198,7 +198,7 @@ def invariant_one_writer_per_region(judge: Judge) -> None:
         if len(modes) != len(region.attachment_ids):
             raise BrokenError(f"region {region.name} names an attachment that is not there")
         if Mode.EXCLUSIVE in modes and (len(modes) > 1 or region.sealed):
-            raise BrokenError(f"region {region.name} is attached by {len(modes)}, one of them exclusive")
+            raise BrokenError(f"region {region.name} has {len(modes)} attachments, one of them exclusive")
     listed = sum(len(region.attachment_ids) for region in state.regions.values())
     if listed != len(state.attachments):
         raise BrokenError(f"{len(state.attachments)} attachments are open and regions name {listed}")

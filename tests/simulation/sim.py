@@ -417,7 +417,7 @@ def _run(seed: int, flags: argparse.Namespace) -> tuple[bool, str]:
         if flags.last:
             report += [f"    {line}" for line in error.last[-flags.last :]]
         report.append(
-            f"    again: python -m tests.simulation.sim --seed {seed} --agents {flags.agents} --steps {flags.steps}"
+            f"    reproduce: python -m tests.simulation.sim --seed {seed} --agents {flags.agents} --steps {flags.steps}"
             + (" --regions" if flags.regions else "")
         )
         return False, "\n".join(report)
