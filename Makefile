@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-zswap test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -290,9 +290,9 @@ test-slurm: build $(BUILD)/tools $(BUILD)/slurm  ## weft job under Debian's Slur
 	@$(PYTHON) -m pytest -q -m long tests/process/test_slurm.py
 
 $(BUILD)/hosts:
-	@$(call NEED,command -v ufw && command -v udevadm && command -v podman && command -v runc,ufw udev podman runc,host setup)
+	@$(call NEED,command -v ufw && command -v udevadm && command -v nginx && command -v podman && command -v runc,ufw udev nginx-light podman runc,host setup)
 
-test-hosts: build $(BUILD)/tools $(BUILD)/hosts  ## the manual's commands for ufw, udev and Podman on simulated machines; as root
+test-hosts: build $(BUILD)/tools $(BUILD)/hosts  ## the manual's commands for ufw, udev, nginx and Podman on simulated machines; as root
 	@$(PYTHON) -m pytest -q -m long tests/process/test_host_setup.py
 
 $(BUILD)/verbs:
@@ -310,6 +310,13 @@ $(BUILD)/modules:
 test-zswap: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules  ## weft run --swap with and without zswap, in a guest with cgroup v2
 	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
+
+$(BUILD)/systemd:
+	@$(call NEED,test -x /lib/systemd/systemd && command -v openssl,systemd openssl,services)
+
+test-systemd: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/systemd  ## the manual's systemd services, in a guest
+	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.systemd_services
 
 # Without a GPU, everything but the kernel's hardware tests runs on a double of CUDA's driver.
 test-gpu: build $(BUILD)/gpu  ## GPU memory of 8 B to 1 GiB between two processes; on a GPU where there is one

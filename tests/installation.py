@@ -10,9 +10,11 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 from tests.process.ordinary_user import as_ordinary_user
+from tests.process.test_documentation import BLOCK
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 ROOT = Path(__file__).parents[1]
@@ -72,7 +74,23 @@ def check(wheel: Path, version: str) -> None:
     shutil.rmtree(environment)
 
 
+def check_documented_commands(wheel: Path) -> None:
+    """Install the wheel with the commands of the README and of the manual, each in an empty home directory."""
+    for page in ("README.md", "docs/install.md"):
+        [text] = [text for _, text in BLOCK.findall((ROOT / page).read_text()) if "python3 -m venv" in text]
+        commands = text.removeprefix("make wheel && ")
+        with tempfile.TemporaryDirectory() as home:
+            Path(home, "dist").mkdir()
+            for folder in (home, Path(home, "dist")):
+                shutil.copy(wheel, folder)
+            # Only the shell's ~ moves, so that pip keeps its configuration.
+            script = f"cd {home}\n{commands.replace('~', home)}\nweft --help >&2; command -v weft"
+            assert run("sh", "-ec", script).endswith(f"{home}/weft/bin/weft")
+        print(f"{page}: its installation commands work", flush=True)
+
+
 def main(wheel: str, *versions: str) -> int:
+    check_documented_commands(Path(wheel).absolute())
     failed = []
     for version in versions or VERSIONS:
         try:

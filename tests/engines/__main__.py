@@ -1,6 +1,7 @@
 """Two vLLM engines, one after the other, each with an LMCache of its own: the second finds what the first computed.
 
-Then SGLang's host pool, and two NIXL agents. `make test-engines ENGINES=sglang` selects.
+Then SGLang's host pool, two NIXL agents, and two vLLM servers over NIXL.
+`make test-engines ENGINES=sglang` selects.
 """
 
 import json
@@ -13,6 +14,7 @@ from typing import Any
 from benches.peers.timing import free_port
 
 import weft
+from tests.engines.disaggregated import prefill_and_decode
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
 from weft.cli.demo.crew import Child, Crew
 
@@ -82,11 +84,18 @@ def nixl(crew: Crew, _: weft.Cluster) -> None:
             print(f"NIXL, {backend}: skipped; `make nixl NIXL_VERSION=1.4.0 WITH_UCCL=1` builds it")
 
 
+def disaggregated(crew: Crew, _: weft.Cluster) -> None:
+    if Path(os.environ["NIXL_PLUGIN_DIR"], "libplugin_WEFT.so").exists():
+        print(prefill_and_decode(crew, MODEL))
+    else:
+        print("vLLM over NIXL: skipped; `make nixl NIXL_VERSION=1.4.0` builds the backend")
+
+
 with Crew({"WEFT_SECRET": SECRET, **QUIET, **ON_CPUS}, without=OWN_SETTINGS) as processes:
     url = start_coordinator(processes)
     for name in ("ada", "grace"):
         start_node(processes, name, url, 512 << 20)
     with weft.connect(url, secret=SECRET) as pool:
-        for check in (vllm, sglang, nixl):
+        for check in (vllm, sglang, nixl, disaggregated):
             if check.__name__ in sys.argv[1:] or not sys.argv[1:]:
                 check(processes, pool)

@@ -62,7 +62,7 @@ def test_listed_tests_exist() -> None:
     for page, entries in LISTED.items():
         assert ROOT / page in PAGES
         for key, (check, test) in entries.items():
-            assert check in ("run", "similar", "static", "none")
+            assert check in ("run", "similar", "none")
             assert check == "none" or exists(test), f"{page}: {key}: {test} does not exist"
 
 

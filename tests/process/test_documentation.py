@@ -15,7 +15,6 @@ import time
 from pathlib import Path
 
 import pytest
-import yaml
 
 import weft
 from tests.process.conftest import MIB, Pool
@@ -32,7 +31,6 @@ BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 RECEIPTS = ROOT / "docs" / "receipts.md"
 GUESTS = ROOT / "docs" / "guests.md"
 """Its commands need a VMM, so they have their own test."""
-KUBERNETES = ROOT / "docs" / "kubernetes.md"
 JOIN = re.compile(r"--join (\S+)")
 NEED_MORE = {"tcpx.md": "a GPU, and a connection from a bounce pool", RECEIPTS.name: "a committee: see below"}
 """Documents whose snippets do not run on one machine, and what they need."""
@@ -146,14 +144,6 @@ def test_documented_firecracker_commands_work(pool: Pool, tmp_path: Path) -> Non
     assert server.wait(DEADLINE_S) == 0, server.lines
 
 
-def test_documented_pod_variables_match_manifest() -> None:
-    [text] = [text for language, text in BLOCK.findall(KUBERNETES.read_text()) if language == "yaml"]
-    manifests = yaml.safe_load_all((ROOT / "containers" / "kubernetes.yaml").read_text())
-    [nodes] = [manifest for manifest in manifests if manifest["kind"] == "DaemonSet"]
-    [container] = nodes["spec"]["template"]["spec"]["containers"]
-    assert [variable for variable in yaml.safe_load(text)["env"] if variable not in container["env"]] == []
-
-
 def test_receipt_documentation_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     secret = secrets.token_hex(32)
     with Crew({"WEFT_SECRET": secret}, without=OWN_SETTINGS) as crew:
@@ -179,7 +169,7 @@ def test_receipt_documentation_works(tmp_path: Path, monkeypatch: pytest.MonkeyP
                 assert done.returncode == 0, f"{shlex.join(words)}: {done.stdout}{done.stderr}"
         for language, text in BLOCK.findall(RECEIPTS.read_text()):
             if language == "python":
-                exec(text, names := {"weft": weft, "key": key})
+                exec(text, names := {})
                 names["client"].close()
 
 

@@ -50,21 +50,42 @@ def test_kubernetes_manifests_match_schema() -> None:
 
 
 def test_kubernetes_containers_form_cluster(tmp_path: Path) -> None:
-    """Run what the manifests run, with the variables that Kubernetes sets for their service."""
+    """Run what the manifests run, with the variables that Kubernetes sets for their service, and the page's steps."""
     containers = {
         container["name"]: container
         for manifest in yaml.safe_load_all(MANIFESTS.read_text())
         if "template" in manifest.get("spec", {})
         for container in manifest["spec"]["template"]["spec"]["containers"]
     }
-    with machines(tmp_path, "ada", "bob") as (ada, bob):
+    with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
         known = {"weft": secrets.token_hex(32) + "\n", "spec.nodeName": "bob"}
         linked = {"WEFT_PORT": f"tcp://{ada.address}:8080", "COORDINATOR_PORT": f"tcp://{ada.address}:8080"}
         with (
             started(ada, containers["coordinator"], known, linked, "listening on"),
             started(bob, containers["node"], known, linked, " lending ", ada.address),
         ):
-            assert "bob" in ada.run("env", f"WEFT_SECRET={known['weft']}", "weft", "status")
+            in_coordinator = in_pod(variables_of(containers["coordinator"], known, linked))
+            application = yaml.safe_load(block("kubernetes.md", "yaml", "secretKeyRef"))
+            in_application = in_pod(variables_of(application, known, linked, ada.address))
+            assert "bob" in ada.run(*in_coordinator, "weft", "status")
+            eve.run(*in_application, "python", "-c", "import weft; weft.connect().array('x', (100,), 'i8')[:] = 3")
+            assert "encryption: on" in ada.run(*in_coordinator, "weft", "encryption", "on")
+            total = eve.run(*in_application, "python", "-c", "import weft; print(weft.connect().array('x')[:].sum())")
+            assert int(total) == 300
+
+
+def variables_of(container: Any, known: dict[str, str], linked: dict[str, str], host: str = "weft") -> dict[str, str]:
+    """Resolve a container's `env` as the kubelet does. `host` stands for the service's name."""
+    values = dict(linked)
+    for variable in container["env"]:
+        source = variable.get("valueFrom", {})
+        name = source.get("secretKeyRef", {}).get("name") or source.get("fieldRef", {}).get("fieldPath")
+        values[variable["name"]] = known[name] if name else variable["value"].replace("//weft:", f"//{host}:")
+    return values
+
+
+def in_pod(variables: dict[str, str]) -> list[str]:
+    return ["env", *(f"{name}={value}" for name, value in variables.items())]
 
 
 @contextmanager
@@ -72,14 +93,10 @@ def started(
     machine: Machine, container: Any, known: dict[str, str], linked: dict[str, str], ready: str, host: str = "weft"
 ) -> Iterator[None]:
     """Run a container's command on a machine, from when it is ready."""
-    values = dict(linked)
-    for variable in container["env"]:
-        source = variable.get("valueFrom", {})
-        name = source.get("secretKeyRef", {}).get("name") or source.get("fieldRef", {}).get("fieldPath")
-        values[variable["name"]] = known[name] if name else variable["value"].replace("//weft:", f"//{host}:")
+    values = variables_of(container, known, linked, host)
     words = [re.sub(r"\$\((\w+)\)", lambda match: values[match[1]], str(word)) for word in container["args"]]
     words = ["256MiB" if word == "4GiB" else word for word in words]
-    with machine.start("env", *(f"{name}={value}" for name, value in values.items()), "weft", *words) as process:
+    with machine.start(*in_pod(values), "weft", *words) as process:
         try:
             assert process.stdout is not None
             assert any(ready in line for line in process.stdout), f"{container['name']} did not start"

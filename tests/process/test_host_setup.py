@@ -1,4 +1,4 @@
-"""The manual's commands for firewalls, udev, sysctl and Podman, run as written; `make test-hosts` runs these.
+"""The manual's commands for firewalls, udev, sysctl, nginx and Podman, run as written; `make test-hosts` runs these.
 
 They run on simulated machines, with their own /etc, /run and container storage, so the host keeps its configuration.
 """
@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -103,6 +104,32 @@ def test_sysctl_enables_userfaultfd_now_and_at_boot(tmp_path: Path) -> None:
     """
     with machines(tmp_path, "ada") as (ada,):
         assert administer(ada, script).split() == ["1", "1"]
+
+
+def test_nginx_serves_the_cluster_over_https(tmp_path: Path) -> None:
+    require("nginx")
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        [invitation] = JOIN.findall(ada.run("weft", "up", "--lend", "64MiB"))
+        (ada.home / "weft.conf").write_text(block("nginx.md", "nginx", "proxy_pass"))
+        script = """
+            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=weft -addext subjectAltName=DNS:weft.example.com \\
+                -keyout /etc/ssl/private/weft.key -out /etc/ssl/certs/weft.pem
+            cp /etc/ssl/certs/weft.pem .
+            cp weft.conf /etc/nginx/conf.d
+            mount -t tmpfs tmpfs /var/log/nginx && mount -t tmpfs tmpfs /var/lib/nginx
+            nginx && cat /run/nginx.pid
+        """
+        nginx = int(administer(ada, script))
+        try:
+            client = f"""
+                echo {ada.address} weft.example.com >>/etc/hosts
+                export WEFT_COORDINATOR=https://weft.example.com WEFT_SECRET={invitation.partition("@")[0]}
+                export SSL_CERT_FILE={ada.home}/weft.pem no_proxy='*'
+                python -c "{WRITE}" && python -c "{READ}"
+            """
+            assert int(administer(bob, client)) == 3 << 22
+        finally:
+            os.kill(nginx, signal.SIGTERM)
 
 
 @contextmanager
