@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[1]
 STEP_S = 900.0
 IMPORT_ALL = """
 import importlib, pkgutil, weft
-optional = {"asyncpg", "fsspec", "nats", "sglang"}
+optional = {"asyncpg", "fsspec", "nats", "pandas", "polars", "pyarrow", "sglang", "torch"}
 for module in pkgutil.walk_packages(weft.__path__, "weft."):
     try:
         if not module.name.endswith(("__main__", ".libweft_preload")):

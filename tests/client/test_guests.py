@@ -12,6 +12,7 @@ from weft.client.guest.memory import passing_bytes
 from weft.client.guest.memory_file import MemoryFile
 from weft.client.guest.qemu_arguments import memory_bytes
 from weft.model.errors import BadArgument, Unreachable
+from weft.runtime.memfd import create_memfd
 
 MIB = 1 << 20
 
@@ -75,7 +76,7 @@ def process_with_file(user: int) -> Iterator[int]:
     if process == 0:
         os.close(end)
         os.setuid(user)
-        os.truncate(os.memfd_create("weft-copies-a-test"), 4096)
+        os.truncate(create_memfd("weft-copies-a-test"), 4096)
         os.write(has_file, b"!")
         os.read(ends, 1)
         os._exit(0)

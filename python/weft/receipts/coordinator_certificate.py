@@ -4,6 +4,7 @@ import os
 import ssl
 
 from weft import _native
+from weft.runtime.memfd import create_memfd
 
 
 def server_context(secret: bytes) -> ssl.SSLContext:
@@ -13,7 +14,7 @@ def server_context(secret: bytes) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0
     # `ssl` reads keys only from paths, and this one must not reach a disk.
-    with os.fdopen(os.memfd_create("weft-certificate", os.MFD_CLOEXEC), "w") as file:
+    with os.fdopen(create_memfd("weft-certificate"), "w") as file:
         file.write(certificate + key)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -171,7 +171,7 @@ def map_ring() -> None:
     libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long]
     libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
     access, private = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
-    at, file = libc.mmap(None, both, access, private, -1, 0), os.memfd_create("ring")
+    at, file = libc.mmap(None, both, access, private, -1, 0), libc.memfd_create(b"ring", 0)
     os.ftruncate(file, size)
     for place in (at, at + size):
         assert libc.mmap(place, size, access, mmap.MAP_SHARED | MAP_FIXED, file, 0) == place

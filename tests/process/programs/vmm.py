@@ -38,7 +38,7 @@ def checked(result: int) -> int:
 
 def main(path: str, size_mib: str, kind: str) -> None:
     size = int(size_mib) << 20
-    memfd = os.memfd_create("guest_mem")
+    memfd = libc.memfd_create(b"guest_mem", 0)
     os.truncate(memfd, size if kind != "a short memfd" else size // 2)
     memory = (
         mmap.mmap(-1, size, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)

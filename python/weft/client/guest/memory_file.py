@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
 
+from weft.runtime.memfd import create_memfd
+
 # Looking for the file of another copy takes milliseconds. Another user may hold the name for ever, and must not matter.
 _TURN_S: Final = 2.0
 _PAUSE_S: Final = 0.005
@@ -28,7 +30,7 @@ class MemoryFile:
     @classmethod
     def create(cls, name: str, size_bytes: int) -> Self:
         """Make an empty one. The name is only for people who look at a process."""
-        descriptor = os.memfd_create(name, os.MFD_CLOEXEC)
+        descriptor = create_memfd(name)
         os.fchmod(descriptor, 0o600)
         os.ftruncate(descriptor, size_bytes)
         return cls(descriptor, size_bytes)
