@@ -84,7 +84,7 @@ class CapacityExceeded(Conflict, code="CAPACITY_EXCEEDED"):
 
 
 class ArrayTooLarge(CapacityExceeded, MemoryError, code="array_too_large"):  # noqa: N818 - named like its siblings.
-    """An array or a shared value does not fit in cluster memory, or a copy does not fit in local memory."""
+    """An array or a value passed to `share` does not fit in cluster memory, or a copy does not fit in local memory."""
 
 
 class NotYet(Conflict, code="NOT_YET"):

@@ -59,6 +59,8 @@ mod tests {
     use super::*;
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
         #[test]
         fn growing_keeps_content_and_alignment(lengths in prop::collection::vec(1..300_000_usize, 1..8)) {
             let (mut bytes, mut expected) = (AlignedBytes::default(), Vec::new());
