@@ -37,7 +37,7 @@ ask POST /object/register "{\"hash\": \"$hash\", \"size\": 4}"
 ask POST /replica/mark_healed "{\"hash\": \"$hash\", \"node_id\": \"tour-1\"}"
 ask GET "/object/$hash"
 
-title 'The availability layer: post a blob ("hello world") and read it'
+title 'The data availability layer: post a blob ("hello world") and read it'
 ask POST /da/post '{"data_hex": "68656c6c6f20776f726c64"}'
 ask GET /da/routing
 ask GET /fallback/status

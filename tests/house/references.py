@@ -190,7 +190,7 @@ as `error.region` and `error.node_id`. HTTP responses contain the code and statu
 (`error.temporary`), the same request may succeed later.
 
 {GLOSSARY} region, attachment and journal. A *grant* is a signed capability.
-An *availability layer* is a data availability (DA) layer, which replicates the coordinator's log.
+A *data availability (DA) layer* replicates the coordinator's log.
 
 {table(("Code", "Class", "Status", "Retryable", "Cause", "Fix"), rows)}
 
@@ -252,7 +252,7 @@ def commands_page() -> str:
 Run any command with `--help` to see its options. Many support `--json` for machine-readable output.
 
 {GLOSSARY} extent and receipt. The *ledger* is the coordinator's event log.
-An *availability layer* is a data availability (DA) layer, which replicates that log.
+A *journal* stores that log, and a *data availability layer* replicates it as *blobs*.
 
 {table(("Command", "Description"), rows)}
 """

@@ -157,7 +157,7 @@ RoleInCluster = Literal["writer", "follower", "stopping"]
 class HealthBody(msgspec.Struct, frozen=True, kw_only=True):
     """The health of the coordinator, with the fields of all APIs. `status` uses the storage API's words.
 
-    Without an availability layer, `da_available` is false, `da_health` and `da_state` are None, and the counts are
+    Without a data availability layer, `da_available` is false, `da_health` and `da_state` are None, and the counts are
     zero. The same holds for a follower, which does not check the layers: ask the `writer`, the address of the last
     writer that this coordinator knows. A follower that sees no sign of a living writer reports `degraded
     (following)`.

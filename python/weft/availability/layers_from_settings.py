@@ -76,7 +76,7 @@ def choose_layers(layers: Mapping[Role, Layer], names: str) -> list[Layer]:
     """The layers with these names or roles. Raises `InvalidField` and `NoLayer`."""
     if not layers:
         raise NoLayer(
-            "no availability layer is configured, and the log is only in the journal; use `journal` as the source"
+            "no data availability layer is configured, and the log is only in the journal; use `journal` as the source"
         )
     if names == ALL:
         return list(layers.values())

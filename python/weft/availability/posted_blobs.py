@@ -85,7 +85,7 @@ class PostedBlobs:
         """
         loop = asyncio.get_running_loop()
         ends_s = loop.time() + within_ms / 1_000
-        last: LayerFailed = NoLayer("no availability layer can accept a write now; try again")
+        last: LayerFailed = NoLayer("no data availability layer can accept a write now; try again")
         while (left_s := ends_s - loop.time()) > 0:
             if (role := self._state.now.active) is None:
                 await self._state.until(lambda now: now.active is not None, left_s)

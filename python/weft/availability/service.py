@@ -93,7 +93,10 @@ class LogAvailability:
         self.branches = BranchWatch(layers, journal, key.public, self.notes, state, log)
         self._checkpoint = None if shared is None else ShippingCheckpoint(shared, self._primary.identity, log)
         metrics.gauges(
-            "weft_layer_requests", "Requests to availability layers, by role and kind.", ("role", "kind"), self._counted
+            "weft_layer_requests",
+            "Requests to data availability layers, by role and kind.",
+            ("role", "kind"),
+            self._counted,
         )
         self._task: asyncio.Task[None] | None = None
 

@@ -88,7 +88,7 @@ class Shipping:
     def check(self) -> None:
         """Raise `NoLayer` when no write could be acknowledged now."""
         if self._waits and self._state.now.active is None:
-            raise NoLayer("no availability layer can accept a write now, and nothing was done; try again")
+            raise NoLayer("no data availability layer can accept a write now, and nothing was done; try again")
 
     async def has_room(self, within_ms: int) -> bool:
         """Wait until another batch may be committed, at most this long."""
@@ -103,8 +103,8 @@ class Shipping:
         ):
             reason = f" ({self.last_error})" if self.last_error else ""
             raise NotAvailableYet(
-                f"position {position} is committed, but no availability layer has it yet{reason}; it will be shipped. "
-                "Repeat the request under its Weft-Request-Id to wait longer",
+                f"position {position} is committed, but no data availability layer has it yet{reason}; "
+                "replication continues. Retry with the same Weft-Request-Id to wait longer",
                 position=position,
             )
 

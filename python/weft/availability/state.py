@@ -163,7 +163,9 @@ class AvailabilityState:
             failover_count=int(watched.standing is not LayerStanding.HEALTHY),
         )
         self._checks = metrics.counter(
-            "weft_layer_checks_total", "Health checks of availability layers, by role and result.", ("role", "health")
+            "weft_layer_checks_total",
+            "Health checks of data availability layers, by role and result.",
+            ("role", "health"),
         )
         self._failovers = metrics.counter("weft_failovers_total", "Failovers from the primary layer.")
         metrics.gauge("weft_pending_blobs", "Blobs not confirmed in the primary layer.", lambda: self.now.unconfirmed)

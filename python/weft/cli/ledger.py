@@ -48,7 +48,7 @@ def status(client: Client, as_json: bool) -> None:
         return
     click.echo(f"committed up to position {shown.committed_position}, available up to {shown.available_position}")
     if shown.da_state is None:
-        click.echo("no availability layer is configured: responses wait only for the journal")
+        click.echo("no data availability layer is configured: responses wait only for the journal")
         return
     click.echo(f"availability is {shown.da_state}{_since(shown.since)}; responses wait for {shown.acknowledgement}")
     click.echo(
@@ -75,7 +75,7 @@ def layers(client: Client, as_json: bool) -> None:
             if layer.trouble:
                 click.echo(f"{layer.role} ({layer.name}) is not accepting writes: {layer.trouble}")
     else:
-        click.echo("no availability layer is configured; set DA_RPC_URL and DA_NAMESPACE, or USE_MOCK_DA=true")
+        click.echo("no data availability layer is configured; set DA_RPC_URL and DA_NAMESPACE, or USE_MOCK_DA=true")
 
 
 def layer_table(shown: list[Any]) -> Table:
@@ -189,7 +189,7 @@ def _pending_table(lines: list[Any]) -> Table:
     help="Discard acknowledged batches that are missing or damaged; a copy of the old data is kept.",
 )
 def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) -> None:
-    """Rebuild this machine's journal and snapshots from the availability layers, or repair the journal.
+    """Rebuild this machine's journal and snapshots from the data availability layers, or repair the journal.
 
     Stop the coordinator first. Fails if the log lacks a batch that this machine recorded as acknowledged. The old data
     is kept under another name. Prints the final position and state digest.
@@ -203,8 +203,8 @@ def rebuild(source: str, *, only_lists: bool, force: bool, **place: str | None) 
 def begin(**place: str | None) -> None:
     """Start a new, empty log; any existing log is kept, but no longer used. Stop the coordinator first.
 
-    A coordinator without a journal restores the log from its availability layers. This command starts a new cluster
-    instead. The old journal is renamed, and the old log stays in the layers.
+    A coordinator without a journal restores the log from its data availability layers. This command starts a new
+    cluster instead. The old journal is renamed, and the old log stays in the layers.
     """
     _run_offline(["--begin-log"], place)
 
@@ -270,7 +270,7 @@ def state(client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def verify(source: str, client: Client, as_json: bool) -> None:
-    """Replay the journal or availability layers, and compare the result with the live state byte for byte."""
+    """Replay the journal or data availability layers, and compare the result with the live state byte for byte."""
     report = client.rebuild_state(source=source)
     if as_json:
         print_json(report, on_one_line=True)

@@ -149,7 +149,7 @@ class Operations:
     def delete_cache(self, name: str | int, *, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.caches.CacheDeletedBody:
         """Delete a cache and its entries. (DELETE /caches/{name})"""
     def post_blob(self, *, data_hex: str, receipt: bool = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobPosted:
-        """Store bytes in an availability layer. (POST /da/post)"""
+        """Store bytes in a data availability layer. (POST /da/post)"""
     def show_blob(self, commitment: str | int, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.ledger.BlobInfo:
         """Read a blob by its commitment, from any layer that has it, and verify it. (GET /da/blob/{commitment})"""
     def show_da_metrics(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.ledger.DaMetrics:

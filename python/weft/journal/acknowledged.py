@@ -76,7 +76,7 @@ class AcknowledgedTail:
         return JournalDamaged(
             f"{self._shown} {what}, but batches up to position {noted.position} were acknowledged, according to "
             f"{self._path}. A lagging standby may have been promoted, or an older copy restored. Bring back the "
-            "server that has them, or start when the availability layers are reachable, to catch up from them. To "
+            "server that has them, or start when the data availability layers are reachable, to catch up from them. To "
             "discard the missing batches: weft ledger rebuild --from journal --force",
             path=self._shown,
             position=min(noted.position, tail + 1),

@@ -42,7 +42,7 @@ class DemoChain(Struct, frozen=True, kw_only=True):
 
 @click.command()
 def ledger() -> None:
-    """Kill the primary availability layer while the log is being written, restart it, and verify every byte."""
+    """Kill the primary data availability layer while the log is being written, restart it, and verify every byte."""
     with demo_failures():
         run(Console(highlight=False))
 

@@ -57,7 +57,7 @@ _STATUS: Final[dict[LayerStanding, StatusName]] = {
     LayerStanding.UNAVAILABLE: "unavailable",
 }
 _FOLLOWING: Final = {True: "healthy (following)", False: "degraded (following)"}
-_UNCONFIGURED: Final = "no availability layer is configured; set USE_MOCK_DA=true, or DA_RPC_URL and DA_NAMESPACE"
+_UNCONFIGURED: Final = "no data availability layer is configured; set USE_MOCK_DA=true, or DA_RPC_URL and DA_NAMESPACE"
 
 Certify = Callable[[bytes, bytes, tuple[str, ...], Cause], Awaitable[int]]
 """Requests a receipt for a workload, a blob and the places where it is; returns the receipt's number."""
@@ -92,7 +92,7 @@ class AvailabilityHandlers:
                 f"the blob size limit is {bytes_max} bytes, and this one has {len(blob)}", limit_bytes=bytes_max
             )
         if availability.state.now.active is None:
-            raise NoLayer("no availability layer can accept a blob now, and this one was not stored; try again")
+            raise NoLayer("no data availability layer can accept a blob now, and this one was not stored; try again")
         if self._posting >= BLOBS_AT_ONCE_MAX:
             raise Unavailable(f"{self._posting} blobs are already being posted; try again", reason="busy")
         if call.body.receipt:

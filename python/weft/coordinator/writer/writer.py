@@ -533,7 +533,9 @@ class Writer:
                 pending.answer(answer)
                 continue
             self._commands.add(1, "unavailable")
-            pending.refuse(NoLayer("no availability layer has accepted the last batches yet, and nothing was done"))
+            pending.refuse(
+                NoLayer("no data availability layer has accepted the last batches yet, and nothing was done")
+            )
 
 
 def _always() -> bool:

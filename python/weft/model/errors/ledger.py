@@ -1,4 +1,4 @@
-"""Errors of journals and availability layers."""
+"""Errors of journals and DA layers."""
 
 from weft.model.errors.tree import Conflict, Failed, Invalid
 
@@ -48,34 +48,34 @@ class SnapshotDamaged(SnapshotFailed, code="snapshot_damaged"):
 
 
 class LayerFailed(Failed, code="DA_LAYER_FAILED", temporary=True):
-    """A request to an availability layer failed and changed nothing. Facts: layer."""
+    """A request to a DA layer failed and changed nothing. Facts: layer."""
 
 
 class LayerUnknown(LayerFailed, code="DA_OUTCOME_UNKNOWN"):
-    """An availability layer may or may not have stored the blob. Facts: layer, commitment."""
+    """A DA layer may or may not have stored the blob. Facts: layer, commitment."""
 
 
 class LayerRefused(LayerFailed, code="DA_LAYER_REFUSED", temporary=False):
-    """An availability layer permanently rejected a request (permissions, configuration, blob size). Facts: layer."""
+    """A DA layer permanently rejected a request (permissions, configuration, blob size). Facts: layer."""
 
 
 class BlobTooLarge(LayerRefused, code="DA_BLOB_TOO_LARGE"):
-    """The blob exceeds an availability layer's size limit. Facts: layer, size_bytes, and limit_bytes if known."""
+    """The blob exceeds a DA layer's size limit. Facts: layer, size_bytes, and limit_bytes if known."""
 
 
 class BlobMissing(LayerFailed, code="DA_BLOB_NOT_FOUND", temporary=False):
-    """An availability layer has no such blob. Facts: layer, commitment."""
+    """A DA layer has no such blob. Facts: layer, commitment."""
 
 
 class BlobPruned(BlobMissing, code="DA_BLOB_PRUNED"):
-    """An availability layer has pruned a blob because of its age; an archive may have it.
+    """A DA layer has pruned a blob because of its age; an archive may have it.
 
     Facts: layer, height, and for a scan `after`, the cursor after the pruned blobs.
     """
 
 
 class BlobDamaged(LayerFailed, code="DA_BLOB_DAMAGED", temporary=False):
-    """A blob read from an availability layer is corrupt. Facts: layer, commitment."""
+    """A blob read from a DA layer is corrupt. Facts: layer, commitment."""
 
 
 class BlobForeign(LayerFailed, code="DA_BLOB_FOREIGN", temporary=False):
@@ -83,11 +83,11 @@ class BlobForeign(LayerFailed, code="DA_BLOB_FOREIGN", temporary=False):
 
 
 class NoLayer(LayerFailed, code="DA_UNAVAILABLE"):
-    """No availability layer can accept a write now: each is unhealthy or none is configured."""
+    """No DA layer can accept a write now: each is unhealthy or none is configured."""
 
 
 class NotAvailableYet(LayerFailed, code="DA_NOT_AVAILABLE_YET"):
-    """The write is committed, but no availability layer has it yet; replication continues. Facts: position."""
+    """The write is committed, but no DA layer has it yet; replication continues. Facts: position."""
 
 
 class PrimaryUnhealthy(LayerFailed, code="DA_PRIMARY_UNHEALTHY"):
