@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -294,6 +294,13 @@ $(BUILD)/hosts:
 
 test-hosts: build $(BUILD)/tools $(BUILD)/hosts  ## the manual's commands for ufw, udev, nginx and Podman on simulated machines; as root
 	@$(PYTHON) -m pytest -q -m long tests/process/test_host_setup.py
+
+$(BUILD)/deployment:
+	@$(call NEED,command -v debootstrap,debootstrap,the container image)
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/kubernetes --channel conda-forge kubernetes-server kubernetes-client etcd || { rm $@; exit 1; }
+
+test-deployment: wheel $(BUILD)/tools $(BUILD)/hosts $(BUILD)/deployment  ## the manual's commands for the container image and for Kubernetes; as root, needs micromamba
+	@PATH="$$PATH:$(CURDIR)/$(BUILD)/kubernetes/bin" $(PYTHON) -m pytest -q -m long tests/process/test_deployment.py
 
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)

@@ -50,15 +50,19 @@ def test_kubernetes_manifests_match_schema() -> None:
 
 
 def test_kubernetes_containers_form_cluster(tmp_path: Path) -> None:
+    run_manifests(tmp_path, list(yaml.safe_load_all(MANIFESTS.read_text())), secrets.token_hex(32) + "\n")
+
+
+def run_manifests(tmp_path: Path, manifests: list[Any], secret: str) -> None:
     """Run what the manifests run, with the variables that Kubernetes sets for their service, and the page's steps."""
     containers = {
         container["name"]: container
-        for manifest in yaml.safe_load_all(MANIFESTS.read_text())
+        for manifest in manifests
         if "template" in manifest.get("spec", {})
         for container in manifest["spec"]["template"]["spec"]["containers"]
     }
     with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
-        known = {"weft": secrets.token_hex(32) + "\n", "spec.nodeName": "bob"}
+        known = {"weft": secret, "spec.nodeName": "bob"}
         linked = {"WEFT_PORT": f"tcp://{ada.address}:8080", "COORDINATOR_PORT": f"tcp://{ada.address}:8080"}
         with (
             started(ada, containers["coordinator"], known, linked, "listening on"),

@@ -18,6 +18,7 @@ import pytest
 import weft
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, state_of
 from tests.process.machines import machines, shell
+from tests.process.test_environment_pages import block
 from tests.process.test_replicas import holders
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR
@@ -124,6 +125,21 @@ def test_guest_survives_lender_hand_over_and_copying(
     for copy in copies:
         copy.end()
     wait_until(lambda: not pool.cluster.describe().vm_running)
+
+
+@needs_qemu
+@pytest.mark.long
+def test_documented_command_boots_a_guest(pool: Pool, linux: SmallLinux) -> None:
+    pool.lend("large", 4200)
+    (pool.crew.folder / "web.qcow2").write_bytes(bytes(1 << 20))
+    *words, placeholder = block("guests.md", "", "weft guest qemu").split()[2:]
+    assert placeholder == "…"
+    machine = linux.arguments(MEMORY_MIB, FILES)
+    del machine[machine.index("-smp") : machine.index("-m") + 2]  # The documented command has these.
+    guest = start(pool, *words, *machine)
+    guest.line_with("filled", BOOTED_S)
+    await_checks(guest, 2)
+    guest.end()
 
 
 @needs_qemu

@@ -132,16 +132,10 @@ def test_nginx_serves_the_cluster_over_https(tmp_path: Path) -> None:
             os.kill(nginx, signal.SIGTERM)
 
 
-@contextmanager
-def podman(machine: Machine) -> Iterator[tuple[str, ...]]:
-    """Yield a command that runs a script with an image named `weft`.
-
-    The Containerfile's base image needs a registry. So the image has only its settings, and the programs are mounted.
-    """
-    home = machine.home
-    volumes = [f"{path}:{path}:ro" for path in dict.fromkeys(("/usr", sys.base_prefix, sys.prefix, ROOT))]
+def podman_shell(home: Path, volumes: list[str]) -> tuple[str, ...]:
+    """Return a command that runs a script with a Podman whose storage is in `home`."""
     (home / "containers.conf").write_text(
-        f"[containers]\ndefault_ulimits = []\nvolumes = {json.dumps(volumes)}\n"
+        f"[containers]\ndefault_ulimits = []\nnetns = 'host'\nvolumes = {json.dumps(volumes)}\n"
         f'[engine]\nruntime = "runc"\ncgroup_manager = "cgroupfs"\nevents_logger = "none"\ntmp_dir = "{home}/podman"\n'
     )
     (home / "storage.conf").write_text(
@@ -150,8 +144,18 @@ def podman(machine: Machine) -> Iterator[tuple[str, ...]]:
     # `ip netns exec` hides /sys/fs/cgroup, which the container runtime needs. So return to this mount namespace.
     enter = ("nsenter", f"--mount=/proc/{os.getpid()}/ns/mnt", f"--wdns={home}")
     files = (f"CONTAINERS_CONF={home}/containers.conf", f"CONTAINERS_STORAGE_CONF={home}/storage.conf")
-    shell = (*enter, "env", *files, "sh", "-ec")
+    return (*enter, "env", *files, "sh", "-ec")
 
+
+@contextmanager
+def podman(machine: Machine) -> Iterator[tuple[str, ...]]:
+    """Yield a command that runs a script with an image named `weft`.
+
+    To save time, the image has only the Containerfile's settings, and the programs are mounted.
+    """
+    home = machine.home
+    folders = dict.fromkeys(("/usr", sys.base_prefix, sys.prefix, ROOT))
+    shell = podman_shell(home, [f"{path}:{path}:ro" for path in folders])
     (image := home / "image").mkdir()
     for name in ("bin", "lib", "lib64"):
         (image / name).symlink_to(f"usr/{name}")
