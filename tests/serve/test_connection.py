@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from weft.coordinator.tls_context import server_context
 from weft.dataplane.encryption import coordinator_authority
-from weft.receipts.coordinator_certificate import server_context
 from weft.serve import connection, server
 from weft.serve.connection import HEAD_BYTES_MAX
 from weft.serve.server import HttpServer, bind

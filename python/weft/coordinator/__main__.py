@@ -50,6 +50,7 @@ from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.scheduling.local_engines import HandoffWatch
 from weft.coordinator.scheduling.waiting_jobs import Admission, Policy
+from weft.coordinator.tls_context import server_context
 from weft.coordinator.tokens import TokenFile
 from weft.core.engine_choice import Strategy
 from weft.engine_files import HandoffDirectory, process_is_alive
@@ -61,7 +62,6 @@ from weft.model.availability import Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
 from weft.receipts import Domain, SigningKey
-from weft.receipts.coordinator_certificate import server_context
 from weft.runtime.http import HttpxHttp
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import keep_running

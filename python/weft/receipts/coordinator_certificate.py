@@ -1,21 +1,9 @@
 """The coordinator's TLS certificate. It is derived from the cluster's secret, so clients verify it without any file."""
 
-import os
-import ssl
-
 from weft import _native
-from weft.runtime.memfd import create_memfd
 
 
-def server_context(secret: bytes) -> ssl.SSLContext:
-    """A TLS 1.3 server that presents it."""
+def certificate_and_key(secret: bytes) -> str:
+    """Both as PEM."""
     _, certificate, key = _native.coordinator_certificate(secret)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.num_tickets = 0
-    # `ssl` reads keys only from paths, and this one must not reach a disk.
-    with os.fdopen(create_memfd("weft-certificate"), "w") as file:
-        file.write(certificate + key)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
-    return context
+    return certificate + key

@@ -1,0 +1,20 @@
+"""The TLS configuration with which the coordinator serves HTTPS."""
+
+import os
+import ssl
+
+from weft.receipts.coordinator_certificate import certificate_and_key
+from weft.runtime.memfd import create_memfd
+
+
+def server_context(secret: bytes) -> ssl.SSLContext:
+    """A TLS 1.3 server that presents the certificate derived from the secret."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.num_tickets = 0
+    # `ssl` reads keys only from paths, and this one must not reach a disk.
+    with os.fdopen(create_memfd("weft-certificate"), "w") as file:
+        file.write(certificate_and_key(secret))
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    return context
