@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.process.test_environment_pages import block
+from tests.waiting import wait_until
 
 DEADLINE_S = 600
 PROGRAMS = Path(sys.executable).parent
@@ -70,9 +71,7 @@ def booted() -> Iterator[System]:
     """Boot systemd in a PID namespace, and shut it down afterwards. Files outside /run survive."""
     with subprocess.Popen(INIT, env={"container": "weft", "PATH": os.environ["PATH"]}) as unshare:
         children = Path(f"/proc/{unshare.pid}/task/{unshare.pid}/children")
-        while not (pid := children.read_text()):
-            assert unshare.poll() is None
-        system = System(int(pid))
+        system = System(int(wait_until(children.read_text, deadline_s=DEADLINE_S)))
         system.wait_for("systemctl is-active multi-user.target")
         yield system
         os.kill(system.pid, signal.SIGRTMIN + 4)  # Power off; see systemd(1).

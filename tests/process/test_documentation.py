@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 import pytest
+import yaml
 
 import weft
 from tests.process.conftest import MIB, Pool
@@ -31,6 +32,7 @@ BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 RECEIPTS = ROOT / "docs" / "receipts.md"
 GUESTS = ROOT / "docs" / "guests.md"
 """Its commands need a VMM, so they have their own test."""
+KUBERNETES = ROOT / "docs" / "kubernetes.md"
 JOIN = re.compile(r"--join (\S+)")
 NEED_MORE = {"tcpx.md": "a GPU, and a connection from a bounce pool", RECEIPTS.name: "a committee: see below"}
 """Documents whose snippets do not run on one machine, and what they need."""
@@ -142,6 +144,14 @@ def test_documented_firecracker_commands_work(pool: Pool, tmp_path: Path) -> Non
     vmm.line_with("all written", DEADLINE_S)
     vmm.end()
     assert server.wait(DEADLINE_S) == 0, server.lines
+
+
+def test_documented_pod_variables_match_manifest() -> None:
+    [text] = [text for language, text in BLOCK.findall(KUBERNETES.read_text()) if language == "yaml"]
+    manifests = yaml.safe_load_all((ROOT / "containers" / "kubernetes.yaml").read_text())
+    [nodes] = [manifest for manifest in manifests if manifest["kind"] == "DaemonSet"]
+    [container] = nodes["spec"]["template"]["spec"]["containers"]
+    assert [variable for variable in yaml.safe_load(text)["env"] if variable not in container["env"]] == []
 
 
 def test_receipt_documentation_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
