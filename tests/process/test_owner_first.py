@@ -192,6 +192,7 @@ def test_cache_gives_way_to_owners_program(pool: Pool, machine: ControlGroup) ->
     with pool.cluster.cache("guest", patience_ms=20_000) as cache:
         wait_until(lambda: cache.put(keys, blocks) and cache.stats().lenders["owners"].used_bytes > LIMIT - OWNERS)
         with owners_program(machine):
+            assert node.child.process.poll() is None, "the node was OOM-killed"
             assert cache.stats().lenders["owners"].used_bytes < LIMIT - OWNERS
         assert node.child.process.poll() is None
         assert all(cache.read(key) in (None, blocks[0]) for key in keys)

@@ -10,6 +10,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -211,6 +212,11 @@ impl Caches {
     /// The memory that the caches take.
     pub fn backed_bytes(&self) -> usize {
         self.pages.lock_unpoisoned().backed_bytes()
+    }
+
+    /// Signals `waker`, for as long as it exists, whenever [`backed_bytes`](Self::backed_bytes) rises from 0.
+    pub fn signal_first_use(&self, waker: &Arc<SyncSender<()>>) {
+        self.pages.lock_unpoisoned().first_use = Arc::downgrade(waker);
     }
 
     /// Removes the caches that are not to be kept, and frees their memory.
@@ -463,6 +469,19 @@ mod tests {
     fn size(caches: &Caches, epoch: u64, since: u64) -> Option<u64> {
         let found = caches.find(CacheHead { epoch, ..HEAD }, &[BlockName { key: b"k", size: 0, since }], |_, _| true);
         found[0].as_ref().map(|block| block.size)
+    }
+
+    #[test]
+    fn first_use_of_memory_is_signalled_each_time() {
+        let (caches, (waker, woken)) = (caches(), std::sync::mpsc::sync_channel(1));
+        let waker = Arc::new(waker);
+        caches.signal_first_use(&waker);
+        for _ in 0..2 {
+            let blocks = [(); 2].map(|()| (replace(&caches, 10), woken.try_recv().is_ok()));
+            assert_eq!(blocks.map(|(_, is_signalled)| is_signalled), [true, false]);
+            assert!(caches.give_back(1 << 20));
+            caches.set_limit(1 << 20);
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //! Pages are the kernel's, which may have 16 or 64 KiB: the kernel discards whole pages, so two blocks must not share one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, Mutex, Weak};
 
 use smallvec::SmallVec;
 use weft_sys::lock::MutexExt;
@@ -54,6 +55,8 @@ pub struct Pages {
     /// What blocks have taken.
     taken_bytes: usize,
     limit_bytes: usize,
+    /// Signalled when the pages take memory after they took none.
+    pub first_use: Weak<SyncSender<()>>,
 }
 
 impl Pages {
@@ -136,6 +139,12 @@ impl Block {
         }
         while pages.backed.bytes + pages.unbacked.bytes < bytes {
             pages.grow()?;
+        }
+        if pages.backed_bytes() == 0
+            && let Some(waker) = pages.first_use.upgrade()
+        {
+            // If the channel is full, its reader wakes up anyway.
+            let _ = waker.try_send(());
         }
         let is_unbacked = pages.backed.bytes < bytes;
         let (mut runs, mut spans, mut at) = (SmallVec::new(), SmallVec::new(), 0);

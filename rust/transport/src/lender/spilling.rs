@@ -168,7 +168,8 @@ pub struct SpillReport {
 /// The thread of one lender. It ends when this is dropped.
 pub(crate) struct Spiller {
     shared: Arc<Shared>,
-    waker: SyncSender<()>,
+    /// Signalled by whatever lends new memory, because the thread sleeps long while there is nothing to give back.
+    waker: Arc<SyncSender<()>>,
 }
 
 struct Shared {
@@ -193,6 +194,8 @@ impl Spiller {
         let extents = Mutex::default();
         let shared = Arc::new(Shared { disk, caches, extents, ahead, careful, spilled_bytes: 0.into() });
         let (waker, woken) = sync_channel(1);
+        let waker = Arc::new(waker);
+        shared.caches.signal_first_use(&waker);
         let own = Arc::clone(&shared);
         std::thread::Builder::new().name("weft-spill".to_owned()).spawn(move || own.run(&woken))?;
         Ok(Self { shared, waker })
