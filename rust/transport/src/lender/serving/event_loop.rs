@@ -126,7 +126,7 @@ impl EventLoop {
             token_next: TOKEN_FIRST,
             hot: Vec::with_capacity(HOT_MAX),
             unfinished: Vec::new(),
-            spin: Spin::new(spin),
+            spin: Spin::new(spin).that_checks_cpu(),
             idle_since: clock::now(),
             handshake_deadline,
             drain_deadline,
