@@ -20,6 +20,10 @@ const REMOTE_FAULT_EXTRA_US: f64 = 10.0;
 /// One of so many rejected blocks enters anyway, to keep the estimates current: more of them if only the hit rate is too low.
 const HIT_RATE_SAMPLE_BLOCKS: u32 = 8;
 const COST_SAMPLE_BLOCKS: u32 = 64;
+/// After this many consecutive pages that did not compress, only one of so many blocks is tried. Each try costs a hand-over to
+/// another thread, even if that thread gives up early.
+const INCOMPRESSIBLE_PAGES_MAX: u64 = 1024;
+const INCOMPRESSIBLE_SAMPLE_BLOCKS: u32 = 13;
 /// A transfer or a compression of fewer pages says little about the cost of each.
 const MEASURED_PAGES_MIN: u64 = 16;
 /// The faults by which it is judged how many threads take turns, and over which their cost is averaged.
@@ -75,6 +79,8 @@ pub struct Admission {
     compression: Estimate,
     /// The part of a page that compression saves, on average.
     saving: Option<f64>,
+    /// Pages that were tried since the last one that compressed.
+    incompressible: u64,
     restored: u64,
     unused: u64,
     rejected: u32,
@@ -101,11 +107,19 @@ impl Admission {
 
     /// `pages` were compressed to `bytes`, and stored.
     pub fn compressed(&mut self, pages: u64, bytes: u64, took: Duration) {
+        if pages > 0 {
+            self.incompressible = 0;
+        }
         if pages >= MEASURED_PAGES_MIN {
             let saving = 1.0 - bytes as f64 / (pages * PAGE_BYTES) as f64;
             self.saving = Some(self.saving.map_or(saving, |old| old + (saving - old) / 8.0));
             self.compression.add(micros(took) / pages as f64);
         }
+    }
+
+    /// None of the `pages` of an admitted block compressed.
+    pub fn failed(&mut self, pages: u64) {
+        self.incompressible += pages;
     }
 
     /// Pages left the tier: `restored` ones for the window, `unused` ones for their lenders.
@@ -149,11 +163,15 @@ impl Admission {
         let hits = (self.restored + ASSUMED_HITS) as f64;
         let hit_rate = if is_full { hits / (hits + self.unused as f64) } else { 1.0 };
         let cost_us = f64::from(block.pages) * self.tier_us();
-        if hit_rate * hit_us + (1.0 - hit_rate) * f64::from(u8::from(packs)) * transfers_us >= cost_us {
-            return true;
-        }
+        let pays = hit_rate * hit_us + (1.0 - hit_rate) * f64::from(u8::from(packs)) * transfers_us >= cost_us;
+        let sample_blocks = match (pays, self.incompressible >= INCOMPRESSIBLE_PAGES_MAX) {
+            (true, false) => return true,
+            (true, true) => INCOMPRESSIBLE_SAMPLE_BLOCKS,
+            (false, _) if hit_us >= cost_us => HIT_RATE_SAMPLE_BLOCKS,
+            (false, _) => COST_SAMPLE_BLOCKS,
+        };
         self.rejected = self.rejected.wrapping_add(1);
-        self.rejected.is_multiple_of(if hit_us >= cost_us { HIT_RATE_SAMPLE_BLOCKS } else { COST_SAMPLE_BLOCKS })
+        self.rejected.is_multiple_of(sample_blocks)
     }
 }
 
@@ -202,6 +220,17 @@ mod tests {
         let mut admission = measured(35);
         (0..200).for_each(|_| admission.left(0, 64));
         assert_eq!([false, true].map(|packs| admitted(&mut admission, SCANNED, packs)), [80, 640]);
+    }
+
+    #[test]
+    fn only_samples_are_tried_until_one_compresses() {
+        let mut admission = measured(35);
+        let mut admitted_after = |failed_blocks, compressed_pages| {
+            (0..failed_blocks).for_each(|_| admission.failed(64));
+            admission.compressed(compressed_pages, 100 * compressed_pages, Duration::ZERO);
+            admitted(&mut admission, SCANNED, false)
+        };
+        assert_eq!([admitted_after(15, 0), admitted_after(1, 0), admitted_after(1, 1)], [640, 49, 640]);
     }
 
     #[test]

@@ -163,6 +163,11 @@ impl Tier {
         self.admission.compressed(pages, bytes, took);
     }
 
+    /// None of the `pages` of an admitted block compressed.
+    pub fn note_failed(&mut self, pages: u64) {
+        self.admission.failed(pages);
+    }
+
     /// A lender has returned `pages` in this time.
     pub fn note_read(&mut self, pages: u32, took: Duration) {
         if pages == 1 || !self.has_sent_packed {

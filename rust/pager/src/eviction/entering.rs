@@ -118,6 +118,9 @@ impl Compression {
         let Staged { block, changed, .. } = self.from;
         let compressed = self.entering.pages.iter().fold(0, |bits, (index, ..)| bits | 1 << index);
         if compressed == 0 {
+            if let Some(mut tier) = local.tier() {
+                tier.note_failed(self.pages.count_ones().into());
+            }
             return 0;
         }
         let first = first_of(block);
