@@ -20,6 +20,9 @@
 //! If other threads of this machine want its CPU, spinning costs a thread and the other end their share of the CPUs: a
 //! thread that sleeps gets a CPU as soon as it is woken, and one that has spun waits for its turn. So a thread that waits
 //! much for a CPU does not spin, and tries again after a while.
+//!
+//! A server spins only while most of its spins succeed. Its next request may go to another server, and if that one runs on the
+//! same machine, it finds this CPU busy and is woken on the client's.
 
 use std::thread::{self, ThreadId};
 use std::time::{Duration, Instant};
@@ -75,6 +78,33 @@ pub struct Spin {
     takes_turns: bool,
     /// Whether the caller checks the other end's CPU when asked to.
     checks_cpu: bool,
+    /// Of a server, for which it replaces the credit.
+    hit_rate: Option<HitRate>,
+}
+
+/// Whether at least two thirds of recent spins ended with an event. If not, one short wait in 32 tries again.
+#[derive(Clone, Copy, Debug)]
+struct HitRate(u32);
+
+impl HitRate {
+    const HIT: u32 = 16;
+    const MISS: u32 = 2 * Self::HIT;
+    /// It survives four misses in a row.
+    const FULL: Self = Self(5 * Self::MISS);
+
+    fn is_enough(self) -> bool {
+        self.0 >= Self::MISS
+    }
+
+    fn record(&mut self, granted: Duration, waited: Duration, is_short: bool) {
+        self.0 = match (granted.is_zero(), waited <= granted) {
+            (true, _) if is_short => self.0 + 1,
+            (true, _) => self.0.saturating_sub(2),
+            (false, true) => self.0 + Self::HIT,
+            (false, false) => self.0.saturating_sub(Self::MISS),
+        }
+        .min(Self::FULL.0);
+    }
 }
 
 /// Whether other threads want the CPU of a waiting thread.
@@ -123,6 +153,7 @@ impl Spin {
             crowding: Crowding::default(),
             takes_turns: false,
             checks_cpu: false,
+            hit_rate: None,
         }
     }
 
@@ -136,6 +167,11 @@ impl Spin {
     /// the other end runs: an encrypted exchange on one CPU takes as long as waking another.
     pub fn that_checks_cpu(self) -> Self {
         Self { checks_cpu: true, ..self }
+    }
+
+    /// For a thread that waits for requests. A request that narrowly misses a spin is no reason to spin again.
+    pub fn that_serves(self) -> Self {
+        Self { hit_rate: Some(HitRate::FULL), ..self }
     }
 
     /// Sets whether the next wait is in the middle of a transfer.
@@ -221,7 +257,7 @@ impl Spin {
             Duration::ZERO
         } else if self.mid_transfer {
             self.budget * FLOW_TIMES
-        } else if self.credit * 2 < CREDIT_MAX {
+        } else if !self.hit_rate.map_or(self.credit * 2 >= CREDIT_MAX, HitRate::is_enough) {
             Duration::ZERO
         } else {
             self.budget
@@ -244,7 +280,9 @@ impl Spin {
             return;
         }
         let short = self.budget * if self.granted.is_zero() { SLEPT_TIMES } else { 2 };
-        if waited <= short {
+        if let Some(hit_rate) = &mut self.hit_rate {
+            hit_rate.record(self.granted, waited, waited <= short);
+        } else if waited <= short {
             self.credit = (self.credit + 1).min(CREDIT_MAX);
         } else {
             self.credit = self.credit.saturating_sub(2);
@@ -456,6 +494,26 @@ mod tests {
             spin.waited(Duration::from_micros(7));
             assert_eq!(spin.allowance(clock::now()), may_spin);
         }
+    }
+
+    #[test]
+    fn server_spins_only_while_most_spins_succeed() {
+        let now = clock::now();
+        let mut server = Spin { affinity_read_at: Some(now), ..undisturbed().that_serves() };
+        // Of 1000 waits, how many spin if one request in `period` is late. It comes soon enough for a client's credit.
+        let mut spins = |period: u32| {
+            let spun = (1..=1000u32).filter(|wait| {
+                let allowance = server.allowance(now);
+                server.waited(if wait.is_multiple_of(period) { BUDGET * 3 / 2 } else { BUDGET / 2 });
+                !allowance.is_zero()
+            });
+            spun.count()
+        };
+        let [mostly_early, half_late, early_again] = [4, 2, 4].map(&mut spins);
+        assert!(
+            mostly_early == 1000 && half_late < 150 && early_again > 900,
+            "{mostly_early} {half_late} {early_again}"
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The loop sleeps in epoll. After serving a request it polls the recently active connections directly, for at most the
 //! spin allowance, so that a client that sends one request after the other is answered without a wake-up on either
-//! side. If recent waits were longer than the allowance, it does not spin. When idle it sleeps without a time-out.
+//! side. If a third of recent waits outlasted the allowance, it does not spin. When idle it sleeps without a time-out.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -126,7 +126,7 @@ impl EventLoop {
             token_next: TOKEN_FIRST,
             hot: Vec::with_capacity(HOT_MAX),
             unfinished: Vec::new(),
-            spin: Spin::new(spin).that_checks_cpu(),
+            spin: Spin::new(spin).that_serves().that_checks_cpu(),
             idle_since: clock::now(),
             handshake_deadline,
             drain_deadline,
