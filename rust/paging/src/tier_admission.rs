@@ -118,7 +118,7 @@ impl Admission {
     }
 
     /// None of the `pages` of an admitted block compressed.
-    pub fn failed(&mut self, pages: u64) {
+    pub fn did_not_compress(&mut self, pages: u64) {
         self.incompressible += pages;
     }
 
@@ -226,7 +226,7 @@ mod tests {
     fn only_samples_are_tried_until_one_compresses() {
         let mut admission = measured(35);
         let mut admitted_after = |failed_blocks, compressed_pages| {
-            (0..failed_blocks).for_each(|_| admission.failed(64));
+            (0..failed_blocks).for_each(|_| admission.did_not_compress(64));
             admission.compressed(compressed_pages, 100 * compressed_pages, Duration::ZERO);
             admitted(&mut admission, SCANNED, false)
         };

@@ -164,8 +164,8 @@ impl Tier {
     }
 
     /// None of the `pages` of an admitted block compressed.
-    pub fn note_failed(&mut self, pages: u64) {
-        self.admission.failed(pages);
+    pub fn note_incompressible(&mut self, pages: u64) {
+        self.admission.did_not_compress(pages);
     }
 
     /// A lender has returned `pages` in this time.

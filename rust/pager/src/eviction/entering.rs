@@ -119,7 +119,7 @@ impl Compression {
         let compressed = self.entering.pages.iter().fold(0, |bits, (index, ..)| bits | 1 << index);
         if compressed == 0 {
             if let Some(mut tier) = local.tier() {
-                tier.note_failed(self.pages.count_ones().into());
+                tier.note_incompressible(self.pages.count_ones().into());
             }
             return 0;
         }
