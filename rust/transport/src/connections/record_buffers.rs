@@ -42,17 +42,27 @@ impl Output {
         if self.is_empty() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
     }
 
+    /// The `length` bytes after the waiting ones. They keep their content for a call that asks for no more.
+    pub fn room(&mut self, length: usize) -> &mut [u8] {
+        if self.bytes.len() < self.end + length && self.start > 0 {
+            self.bytes.copy_within(self.start..self.end, 0);
+            (self.start, self.end) = (0, self.end - self.start);
+        }
+        self.bytes.grow_to(self.end + length);
+        &mut self.bytes[self.end..][..length]
+    }
+
+    /// Adds the first `length` bytes of the [`room`](Self::room) to the waiting ones.
+    pub fn filled(&mut self, length: usize) {
+        self.end += length;
+    }
+
     /// Lets `write` append after the waiting bytes; it returns how much it wrote, or how much room it needs. Returns
     /// whether anything was written.
     pub fn append(&mut self, likely: usize, mut write: impl FnMut(&mut [u8]) -> Result<usize, usize>) -> bool {
         let mut needed = likely;
         for _ in 0..2 {
-            if self.bytes.len() < self.end + needed && self.start > 0 {
-                self.bytes.copy_within(self.start..self.end, 0);
-                (self.start, self.end) = (0, self.end - self.start);
-            }
-            self.bytes.grow_to(self.end + needed);
-            match write(&mut self.bytes[self.end..]) {
+            match write(self.room(needed)) {
                 Ok(0) => break,
                 Ok(written) => {
                     self.end += written;
@@ -129,6 +139,10 @@ pub(crate) struct Source<'a> {
 impl<'a> Source<'a> {
     pub fn new(spans: &'a [Span]) -> Self {
         Self { spans, index: 0, offset: 0 }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.index == self.spans.len()
     }
 
     /// Copies the next bytes into `stage`; returns how many. Fails if they cannot be read.

@@ -129,6 +129,7 @@ impl Tls {
         // that was withdrawn or has expired.
         client.resumption = Resumption::disabled();
         client.enable_sni = false;
+        client.enable_secret_extraction = true;
         client.alpn_protocols = vec![PROTOCOL.to_vec()];
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .build()
@@ -141,6 +142,7 @@ impl Tls {
             .map_err(mismatched)?;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
+        server.enable_secret_extraction = true;
         server.alpn_protocols = vec![PROTOCOL.to_vec()];
         let current = Current { client: Arc::new(client), server: Arc::new(server), chain, signed };
         Ok(Self { names, current: Mutex::new(current) })

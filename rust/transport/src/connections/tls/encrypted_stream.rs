@@ -13,34 +13,29 @@
 
 use std::io;
 use std::net::TcpStream;
+use std::ops::Range;
 use std::time::Instant;
 
-use rustls::client::UnbufferedClientConnection;
-use rustls::pki_types::{CertificateDer, DnsName, ServerName};
-use rustls::server::UnbufferedServerConnection;
-use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedStatus};
+use rustls::{AlertDescription, Error};
 use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::socket::{self, Wait};
 use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
 
-use super::verify::names;
+use super::handshake::Handshake;
+use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records};
 use super::{CertificateFault, Encryption, Tls, TlsFault};
 use crate::TransportError;
 use crate::connections::aligned_bytes::AlignedBytes;
 use crate::connections::record_buffers::{Output, Room, Source};
 
-/// Most bytes in one record (RFC 8446, section 5.1).
-const RECORD_BYTES_MAX: usize = 16 << 10;
-/// What a record adds to its content, with room for a key change before it.
-const OVERHEAD_BYTES: usize = 256;
 /// The initial size of the input buffer; the longest record fits.
-const INPUT_BYTES_MIN: usize = RECORD_BYTES_MAX + 2 * OVERHEAD_BYTES;
+const INPUT_BYTES_MIN: usize = RECORD_BYTES_MAX;
 /// The size to which it grows while receives fill it: what one send carries, which is small enough for the cache.
-const INPUT_BYTES_MAX: usize = SEND_BYTES_MAX + RECORD_BYTES_MAX;
+const INPUT_BYTES_MAX: usize = SEND_BYTES_MAX + CONTENT_BYTES_MAX;
 /// Most bytes that one send encrypts: a batch of 64 pages with its header, in one system call. Paging takes about a
 /// quarter more CPU time with 64 KiB, and with 512 KiB too.
-const SEND_BYTES_MAX: usize = (256 << 10) + RECORD_BYTES_MAX;
+const SEND_BYTES_MAX: usize = (256 << 10) + CONTENT_BYTES_MAX;
 /// Most encrypted bytes kept while the kernel has no room. They are ready when it has, and small enough for the cache.
 const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// Most bytes kept of a plain-text refusal's explanation.
@@ -48,50 +43,24 @@ const DETAIL_BYTES_MAX: usize = 4096;
 /// The first bytes of TLS records; anything else is not TLS.
 const RECORD_KINDS: std::ops::RangeInclusive<u8> = 20..=23;
 
-enum Side {
-    Client(Box<UnbufferedClientConnection>),
-    Server(Box<UnbufferedServerConnection>),
-}
-
-/// The result of one step of rustls's state machine.
-enum Progress {
-    /// There is more to do with the bytes at hand.
-    Again,
-    /// Application data arrived.
-    Arrived,
-    /// The handshake needs more bytes from the peer.
-    Blocked,
-    /// The handshake is complete, all received bytes were processed, and the requested write was done.
-    Ready,
-    /// The peer has closed its side.
-    Over,
-}
-
-/// What to write once the state machine is ready for it.
-enum Work<'a> {
-    Nothing,
-    Bytes(&'a [u8]),
-    Goodbye,
+enum Phase {
+    Handshake(Handshake),
+    Traffic(Box<Records>),
+    Failed,
 }
 
 /// A connection under TLS.
 pub(crate) struct TlsStream {
     socket: TcpStream,
-    side: Side,
-    /// Whether the handshake is complete.
-    ready: bool,
+    phase: Phase,
     /// Whether any bytes of the peer were accepted as TLS yet.
     begun: bool,
     over: bool,
-    /// Whether an error ended the connection.
-    ended: bool,
     input: AlignedBytes,
     start: usize,
     end: usize,
-    /// Decrypted bytes for which a receive had no room.
-    surplus: Vec<u8>,
-    surplus_taken: usize,
-    stage: AlignedBytes,
+    /// Decrypted bytes of `input`, before `start`, for which a receive had no room.
+    surplus: Range<usize>,
     output: Output,
     peer_names: Vec<String>,
     /// Whether the certificates are derived from the secret, and so name no machine.
@@ -135,15 +104,13 @@ impl TlsStream {
     }
 
     fn client(socket: TcpStream, tls: &Tls, label: &str) -> Result<Self, TransportError> {
-        // This name is not checked: the server names itself in its hello.
-        let name = ServerName::DnsName(DnsName::try_from("weft").expect("a name"));
-        let client = UnbufferedClientConnection::new(tls.client(), name)
+        let handshake = Handshake::client(tls)
             .map_err(|error| TransportError::Tls { peer: label.to_owned(), fault: error.into() })?;
-        Ok(Self::new(socket, Side::Client(Box::new(client))))
+        Ok(Self::new(socket, handshake))
     }
 
     fn shake_hands(mut self, label: &str, deadline: Instant) -> Result<Self, TransportError> {
-        while !self.ready {
+        while !self.is_ready() {
             // Check even if something arrived: a peer that sends a byte now and then must not extend the wait.
             if clock::now() >= deadline {
                 return Err(TransportError::TimedOut { peer: label.to_owned(), doing: "performing the TLS handshake" });
@@ -176,9 +143,7 @@ impl TlsStream {
     /// # Errors
     /// None that a valid configuration can cause; otherwise rustls's message.
     pub fn accept(socket: TcpStream, tls: &Tls) -> io::Result<Self> {
-        let server =
-            UnbufferedServerConnection::new(tls.server()).map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(Self::new(socket, Side::Server(Box::new(server))))
+        Ok(Self::new(socket, Handshake::server(tls).map_err(|error| io::Error::other(error.to_string()))?))
     }
 
     /// The same for a client that has announced derived certificates. `arrived` came with its hello.
@@ -189,20 +154,16 @@ impl TlsStream {
         Self { is_derived: true, begun: true, input, end: arrived.len(), ..accepted }
     }
 
-    fn new(socket: TcpStream, side: Side) -> Self {
+    fn new(socket: TcpStream, handshake: Handshake) -> Self {
         Self {
             socket,
-            side,
-            ready: false,
+            phase: Phase::Handshake(handshake),
             begun: false,
             over: false,
-            ended: false,
             input: AlignedBytes::zeroed(INPUT_BYTES_MIN),
             start: 0,
             end: 0,
-            surplus: Vec::new(),
-            surplus_taken: 0,
-            stage: AlignedBytes::default(),
+            surplus: 0..0,
             output: Output::default(),
             peer_names: Vec::new(),
             is_derived: false,
@@ -240,17 +201,16 @@ impl TlsStream {
     /// # Errors
     /// The socket's; `WouldBlock` if no whole record has arrived; `InvalidData` with a [`TlsFault`] inside.
     pub fn receive(&mut self, spans: &[Span], wait: Wait) -> io::Result<usize> {
-        if !self.ready {
+        if !self.is_ready() {
             self.agree(wait)?;
-            if !self.ready {
+            if !self.is_ready() {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
         }
         let mut room = Room::new(spans);
-        self.take_surplus(&mut room);
         self.decrypt(&mut room)?;
         room.check()?;
-        if room.filled == 0 && !self.over {
+        if room.filled == 0 && self.surplus.is_empty() && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(wait)?;
             self.decrypt(&mut room)?;
@@ -274,21 +234,11 @@ impl TlsStream {
                 flushed?;
             }
         }
-        let mut stage = std::mem::take(&mut self.stage);
-        stage.grow_to(RECORD_BYTES_MAX);
+        let Phase::Traffic(records) = &mut self.phase else { return Err(io::ErrorKind::NotConnected.into()) };
         let (mut taken, mut source) = (0, Source::new(spans));
-        let encrypted = loop {
-            let length = source.take(&mut stage[..RECORD_BYTES_MAX.min(SEND_BYTES_MAX - taken)])?;
-            if length == 0 {
-                break Ok(taken);
-            }
-            if let Err(error) = self.write(&Work::Bytes(&stage[..length])) {
-                break Err(error);
-            }
-            taken += length;
-        };
-        self.stage = stage;
-        let taken = encrypted?;
+        while taken < SEND_BYTES_MAX && !source.is_empty() {
+            taken += records.seal_data(&mut source, SEND_BYTES_MAX - taken, &mut self.output)?;
+        }
         // Do not wait for the kernel here: there may be more to encrypt.
         match self.flush(Wait::No) {
             Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => Err(error),
@@ -306,16 +256,21 @@ impl TlsStream {
 
     /// Sends the closing alert, if that is possible without waiting.
     pub fn send_close_alert(&mut self) {
-        if self.ready && !self.is_unflushed() && self.write(&Work::Goodbye).is_ok() {
+        if !self.is_unflushed() {
+            self.seal_alert(AlertDescription::CloseNotify);
             let _ = self.flush(Wait::No);
         }
+    }
+
+    fn is_ready(&self) -> bool {
+        matches!(self.phase, Phase::Traffic(_))
     }
 
     /// Continues the handshake by one system call.
     fn agree(&mut self, wait: Wait) -> io::Result<()> {
         self.advance_handshake()?;
         self.flush(wait)?;
-        if self.ready {
+        if self.is_ready() {
             return Ok(());
         }
         self.pull(wait)?;
@@ -342,49 +297,58 @@ impl TlsStream {
         if !self.begun && self.end > self.start {
             return Ok(());
         }
-        loop {
-            match self.advance(&Work::Nothing, &mut Room::new(&[]))? {
-                Progress::Again | Progress::Arrived => {}
-                Progress::Blocked => return Ok(()),
-                Progress::Ready => {
-                    self.ready = true;
-                    let shown = match &self.side {
-                        Side::Client(client) => client.peer_certificates(),
-                        Side::Server(server) => server.peer_certificates(),
-                    };
-                    let shown: Option<&CertificateDer<'_>> = shown.and_then(<[_]>::first);
-                    self.peer_names = shown.and_then(|shown| names(shown).ok()).unwrap_or_default();
-                    return Ok(());
+        let Phase::Handshake(mut handshake) = std::mem::replace(&mut self.phase, Phase::Failed) else {
+            return Err(io::ErrorKind::NotConnected.into());
+        };
+        let next =
+            handshake.advance(&mut self.input[..self.end], &mut self.start, &mut self.output).and_then(|is_done| {
+                if !is_done {
+                    return Ok(Phase::Handshake(handshake));
                 }
-                Progress::Over => return Err(io::ErrorKind::UnexpectedEof.into()),
-            }
-        }
+                self.peer_names = handshake.peer_names();
+                Ok(Phase::Traffic(Box::new(handshake.finish()?)))
+            });
+        self.phase = next.map_err(|error| self.fail(error))?;
+        Ok(())
     }
 
     /// Decrypts received bytes into `room`, and stops when that is full.
     fn decrypt(&mut self, room: &mut Room<'_>) -> io::Result<()> {
-        while self.start < self.end && !room.is_full() {
-            match self.advance(&Work::Nothing, room)? {
-                Progress::Again | Progress::Arrived => {}
-                Progress::Blocked | Progress::Ready => return Ok(()),
-                Progress::Over => {
-                    self.over = true;
-                    return Ok(());
+        let Phase::Traffic(records) = &mut self.phase else { return Err(io::ErrorKind::NotConnected.into()) };
+        loop {
+            self.surplus.start += room.put(&self.input[self.surplus.clone()]);
+            if room.is_full() || self.over {
+                return Ok(());
+            }
+            match records.open(&mut self.input[self.start..self.end]) {
+                Ok(None) => return Ok(()),
+                Ok(Some((Opened::Data(data), length))) => {
+                    self.surplus = self.start + data.start..self.start + data.end;
+                    self.start += length;
                 }
+                Ok(Some((Opened::Closed, _))) => self.over = true,
+                Err(error) => return Err(self.fail(error)),
             }
         }
-        Ok(())
     }
 
-    /// Encrypts. Received data that the state machine must process first becomes surplus, which is never more than the
-    /// input buffer holds.
-    fn write(&mut self, work: &Work<'_>) -> io::Result<()> {
-        loop {
-            match self.advance(work, &mut Room::new(&[]))? {
-                Progress::Again | Progress::Arrived => {}
-                Progress::Ready => return Ok(()),
-                Progress::Blocked | Progress::Over => return Err(io::ErrorKind::BrokenPipe.into()),
-            }
+    /// Ends the connection and drops its keys. The peer gets an alert, if that is possible without waiting.
+    fn fail(&mut self, error: Error) -> io::Error {
+        match error {
+            Error::AlertReceived(_) => {}
+            Error::DecryptError => self.seal_alert(AlertDescription::BadRecordMac),
+            Error::PeerSentOversizedRecord => self.seal_alert(AlertDescription::RecordOverflow),
+            _ => self.seal_alert(AlertDescription::UnexpectedMessage),
+        }
+        self.phase = Phase::Failed;
+        let _ = self.flush(Wait::No);
+        TlsFault::from(error).into_io()
+    }
+
+    /// Does nothing before the handshake is complete: that writes its own alerts.
+    fn seal_alert(&mut self, alert: AlertDescription) {
+        if let Phase::Traffic(records) = &mut self.phase {
+            let _ = records.seal_alert(alert, &mut self.output);
         }
     }
 
@@ -401,44 +365,6 @@ impl TlsStream {
             self.input.grow_to((self.input.len() * 2).min(INPUT_BYTES_MAX));
         }
         Ok(())
-    }
-
-    fn take_surplus(&mut self, room: &mut Room<'_>) {
-        if self.surplus_taken < self.surplus.len() {
-            self.surplus_taken += room.put(&self.surplus[self.surplus_taken..]);
-            if self.surplus_taken == self.surplus.len() {
-                self.surplus.clear();
-                self.surplus_taken = 0;
-            }
-        }
-    }
-
-    /// One step of the state machine over the received bytes. After an error there are no further steps.
-    fn advance(&mut self, work: &Work<'_>, room: &mut Room<'_>) -> io::Result<Progress> {
-        if self.ended {
-            return Err(io::ErrorKind::NotConnected.into());
-        }
-        self.advance_now(work, room).map_err(|fault| {
-            self.ended = true;
-            // The state machine has an alert ready for the peer. Write it once: later ones would only concern the
-            // consequences.
-            let _ = self.advance_now(&Work::Nothing, &mut Room::new(&[]));
-            let _ = self.flush(Wait::No);
-            fault.into_io()
-        })
-    }
-
-    /// The state machine remembers positions in the input between steps, so it must always be given everything it has
-    /// not released.
-    fn advance_now(&mut self, work: &Work<'_>, room: &mut Room<'_>) -> Result<Progress, TlsFault> {
-        let incoming = &mut self.input[self.start..self.end];
-        let (surplus, output) = (&mut self.surplus, &mut self.output);
-        let (discard, advance) = match &mut self.side {
-            Side::Client(client) => carry_out(client.process_tls_records(incoming), work, room, surplus, output),
-            Side::Server(server) => carry_out(server.process_tls_records(incoming), work, room, surplus, output),
-        };
-        self.start += discard;
-        advance
     }
 
     /// Explains an error of the handshake. If the peer uses no TLS, adds what it said about that.
@@ -473,109 +399,14 @@ impl TlsStream {
     }
 }
 
-/// Does what the state machine asks for.
-fn carry_out<Data>(
-    status: UnbufferedStatus<'_, '_, Data>,
-    work: &Work<'_>,
-    room: &mut Room<'_>,
-    surplus: &mut Vec<u8>,
-    output: &mut Output,
-) -> (usize, Result<Progress, TlsFault>) {
-    let UnbufferedStatus { mut discard, state } = status;
-    let advance = match state {
-        Err(error) => Err(error.into()),
-        Ok(ConnectionState::ReadTraffic(mut traffic)) => loop {
-            match traffic.next_record() {
-                None => break Ok(Progress::Arrived),
-                Some(Err(error)) => break Err(error.into()),
-                Some(Ok(record)) => {
-                    discard += record.discard;
-                    let put = room.put(record.payload);
-                    surplus.extend_from_slice(&record.payload[put..]);
-                }
-            }
-        },
-        Ok(ConnectionState::EncodeTlsData(mut encode)) => {
-            let encoded = output.append(RECORD_BYTES_MAX, |room| match encode.encode(room) {
-                Ok(written) => Ok(written),
-                Err(EncodeError::InsufficientSize(InsufficientSizeError { required_size })) => Err(required_size),
-                Err(EncodeError::AlreadyEncoded) => Ok(0),
-            });
-            if encoded { Ok(Progress::Again) } else { Err(exhausted()) }
-        }
-        Ok(ConnectionState::TransmitTlsData(transmit)) => {
-            // The output buffer sends it before anything else.
-            transmit.done();
-            Ok(Progress::Again)
-        }
-        Ok(ConnectionState::BlockedHandshake) => Ok(Progress::Blocked),
-        Ok(ConnectionState::WriteTraffic(mut traffic)) => {
-            let written = match work {
-                Work::Nothing => true,
-                Work::Bytes(bytes) => {
-                    output.append(bytes.len() + OVERHEAD_BYTES, |room| too_small(traffic.encrypt(bytes, room)))
-                }
-                Work::Goodbye => output.append(OVERHEAD_BYTES, |room| too_small(traffic.queue_close_notify(room))),
-            };
-            if written { Ok(Progress::Ready) } else { Err(exhausted()) }
-        }
-        Ok(ConnectionState::PeerClosed | ConnectionState::Closed) => Ok(Progress::Over),
-        Ok(_) => Err(TlsFault::Damaged("an unexpected TLS state".to_owned())),
-    };
-    (discard, advance)
-}
-
-fn exhausted() -> TlsFault {
-    TlsFault::Damaged("its encryption keys are exhausted".to_owned())
-}
-
-/// Returns how much was written, or how much room is needed.
-fn too_small(written: Result<usize, EncryptError>) -> Result<usize, usize> {
-    match written {
-        Ok(written) => Ok(written),
-        Err(EncryptError::InsufficientSize(InsufficientSizeError { required_size })) => Err(required_size),
-        // A connection that may not encrypt any more reports it by writing nothing, which the caller notices.
-        Err(EncryptError::EncryptExhausted) => Ok(0),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-    use rustls::crypto::CipherSuiteCommon;
-    use rustls::{SupportedCipherSuite, Tls13CipherSuite};
+    use std::time::Duration;
 
     use super::super::config::provider;
+    use super::super::records::tests::{RECORDS_PER_KEY, tls_with_short_lived_keys};
     use super::*;
-    use crate::Authority;
-
-    /// How many records the keys of these test suites may encrypt before they are changed, instead of some sixteen
-    /// million.
-    const RECORDS_PER_KEY: u64 = 64;
-
-    fn tls_that_changes_keys_often() -> Tls {
-        let now_s = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()).unwrap();
-        let root = Authority::make(now_s, 86_400).unwrap();
-        let issued = Authority::of_key(&root.key).unwrap().issue(&["a".to_owned()], now_s, 86_400).unwrap();
-        let mut provider = provider();
-        let usual = provider.cipher_suites[0].tls13().expect("a suite of TLS 1.3");
-        let common = CipherSuiteCommon { confidentiality_limit: RECORDS_PER_KEY, ..copy(&usual.common) };
-        let hasty =
-            Tls13CipherSuite { common, hkdf_provider: usual.hkdf_provider, aead_alg: usual.aead_alg, quic: usual.quic };
-        provider.cipher_suites = vec![SupportedCipherSuite::Tls13(Box::leak(Box::new(hasty)))];
-        let (authority, certificate) = (root.certificate.as_bytes(), issued.certificate.as_bytes());
-        Tls::from_pem_with(authority, certificate, issued.key.as_bytes(), provider).unwrap()
-    }
-
-    fn copy(common: &CipherSuiteCommon) -> CipherSuiteCommon {
-        CipherSuiteCommon {
-            suite: common.suite,
-            hash_provider: common.hash_provider,
-            confidentiality_limit: common.confidentiality_limit,
-        }
-    }
 
     /// Two ends after the handshake; calls on the sockets block for one slice at most.
     fn pair(tls: &Tls) -> (TlsStream, TlsStream) {
@@ -589,7 +420,7 @@ mod tests {
         let deadline = clock::now() + Duration::from_secs(10);
         let (client, server) = std::thread::scope(|scope| {
             let client = scope.spawn(|| TlsStream::connect(client, tls, "server", deadline).unwrap());
-            while !server.ready {
+            while !server.is_ready() {
                 assert!(clock::now() < deadline);
                 let _ = server.receive(&[], Wait::Yes);
             }
@@ -629,10 +460,10 @@ mod tests {
 
     #[test]
     fn key_changes_are_transparent() {
-        let (mut client, mut server) = pair(&tls_that_changes_keys_often());
+        let (mut client, mut server) = pair(&tls_with_short_lived_keys(provider().cipher_suites[0]));
         let bytes: Vec<u8> = (0..10_000_000u32).map(|index| (index / 7) as u8).collect();
-        // Ten times as many records, in each direction, as one key may encrypt.
-        assert!(bytes.len() as u64 > 9 * RECORDS_PER_KEY * RECORD_BYTES_MAX as u64);
+        // Many times as many records, in each direction, as one key may encrypt.
+        assert!(bytes.len() as u64 > 9 * RECORDS_PER_KEY * CONTENT_BYTES_MAX as u64);
         for _ in 0..2 {
             std::thread::scope(|scope| {
                 scope.spawn(|| send_all(&mut server, &bytes));

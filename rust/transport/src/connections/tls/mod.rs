@@ -9,7 +9,7 @@
 //! machine it is.
 //!
 //! Code above does not know whether a connection is plain or under TLS: see
-//! [`Stream`](crate::connections::stream::Stream). Reading order: [`Tls`], [`TlsStream`];
+//! [`Stream`](crate::connections::stream::Stream). Reading order: [`Tls`], [`TlsStream`], `handshake`, `records`;
 //! [`Authority`] creates certificates.
 
 mod authority;
@@ -17,6 +17,8 @@ mod config;
 mod derived;
 mod encrypted_stream;
 mod fault;
+mod handshake;
+mod records;
 pub(crate) mod verify;
 
 pub use authority::{Authority, Issued};
