@@ -23,7 +23,7 @@ use weft_sys::socket::{self, Wait};
 use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
 
 use super::handshake::Handshake;
-use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records};
+use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records, alert_for};
 use super::{CertificateFault, Encryption, Tls, TlsFault};
 use crate::TransportError;
 use crate::connections::aligned_bytes::AlignedBytes;
@@ -210,7 +210,7 @@ impl TlsStream {
         let mut room = Room::new(spans);
         self.decrypt(&mut room)?;
         room.check()?;
-        if room.filled == 0 && self.surplus.is_empty() && !self.over {
+        if room.filled == 0 && !room.is_full() && !self.over {
             // One system call at most, because waiting callers check their deadline in between.
             self.pull(wait)?;
             self.decrypt(&mut room)?;
@@ -256,8 +256,8 @@ impl TlsStream {
 
     /// Sends the closing alert, if that is possible without waiting.
     pub fn send_close_alert(&mut self) {
-        if !self.is_unflushed() {
-            self.seal_alert(AlertDescription::CloseNotify);
+        if let (true, Phase::Traffic(records)) = (self.output.is_empty(), &mut self.phase) {
+            records.seal_alert(AlertDescription::CloseNotify, &mut self.output);
             let _ = self.flush(Wait::No);
         }
     }
@@ -334,25 +334,16 @@ impl TlsStream {
 
     /// Ends the connection and drops its keys. The peer gets an alert, if that is possible without waiting.
     fn fail(&mut self, error: Error) -> io::Error {
-        match error {
-            Error::AlertReceived(_) => {}
-            Error::DecryptError => self.seal_alert(AlertDescription::BadRecordMac),
-            Error::PeerSentOversizedRecord => self.seal_alert(AlertDescription::RecordOverflow),
-            _ => self.seal_alert(AlertDescription::UnexpectedMessage),
+        // A handshake writes its own alerts.
+        if let (Phase::Traffic(records), Some(alert)) = (&mut self.phase, alert_for(&error)) {
+            records.seal_alert(alert, &mut self.output);
         }
         self.phase = Phase::Failed;
         let _ = self.flush(Wait::No);
         TlsFault::from(error).into_io()
     }
 
-    /// Does nothing before the handshake is complete: that writes its own alerts.
-    fn seal_alert(&mut self, alert: AlertDescription) {
-        if let Phase::Traffic(records) = &mut self.phase {
-            let _ = records.seal_alert(alert, &mut self.output);
-        }
-    }
-
-    /// Receives once more from the peer, and notes when it has closed.
+    /// Receives once more from the peer, and notes when it has closed. All complete records must have been used up.
     fn pull(&mut self, wait: Wait) -> io::Result<()> {
         if self.start > 0 {
             self.input.copy_within(self.start..self.end, 0);
@@ -478,5 +469,35 @@ mod tests {
                 assert!(back == bytes);
             });
         }
+    }
+
+    #[test]
+    fn data_before_the_close_arrives_whatever_room_receives_have() {
+        let (mut client, mut server) = pair(&tls_with_short_lived_keys(provider().cipher_suites[0]));
+        send_all(&mut client, b"hello");
+        drop(client);
+        for expected in b"hello" {
+            for _ in 0..2 {
+                assert_eq!(server.receive(&[], Wait::Yes).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+            }
+            let mut byte = [0];
+            receive_exact(&mut server, &mut byte);
+            assert_eq!(byte[0], *expected);
+        }
+    }
+
+    #[test]
+    fn closing_alert_ends_one_direction_only() {
+        let (mut client, mut server) = pair(&tls_with_short_lived_keys(provider().cipher_suites[0]));
+        client.send_close_alert();
+        assert_eq!(client.send(&[Span::of_const(b"late")], Wait::No).unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+        let deadline = clock::now() + Duration::from_secs(10);
+        while !matches!(server.receive(&[Span::of(&mut [0; 1])], Wait::Yes), Ok(0)) {
+            assert!(clock::now() < deadline, "the alert did not arrive");
+        }
+        send_all(&mut server, b"reply");
+        let mut reply = [0; 5];
+        receive_exact(&mut client, &mut reply);
+        assert_eq!(&reply, b"reply");
     }
 }

@@ -7,6 +7,8 @@
 //! A sequence number must never be used twice with one key. So only [`Records::seal`] encrypts, and a [`Keyed`] cipher
 //! is only ever replaced together with its count.
 
+mod messages;
+
 use std::io;
 use std::ops::Range;
 
@@ -16,10 +18,11 @@ use rustls::kernel::KernelConnection;
 use rustls::quic::PacketKey;
 use rustls::server::ServerConnectionData;
 use rustls::{
-    AlertDescription, ConnectionTrafficSecrets, ContentType, Error, ExtractedSecrets, InvalidMessage, ProtocolVersion,
-    Tls13CipherSuite,
+    AlertDescription, ConnectionTrafficSecrets, ContentType, Error, ExtractedSecrets, InvalidMessage, PeerMisbehaved,
+    ProtocolVersion, Tls13CipherSuite,
 };
 
+use self::messages::{Messages, OWN_KEY_UPDATE};
 use super::TlsFault;
 use crate::connections::record_buffers::{Output, Source};
 
@@ -28,11 +31,6 @@ pub(super) const CONTENT_BYTES_MAX: usize = 16 << 10;
 const HEADER_BYTES: usize = 5;
 /// The longest record, with its header (section 5.2).
 pub(super) const RECORD_BYTES_MAX: usize = HEADER_BYTES + CONTENT_BYTES_MAX + 256;
-/// `KeyUpdate` messages (section 4.6.3): one that announces a new key, and one that also requests one.
-const KEY_UPDATE: [u8; 5] = [24, 0, 0, 1, 0];
-const KEY_UPDATE_REQUEST: [u8; 5] = [24, 0, 0, 1, 1];
-/// The type of a message that clients ignore, because they never resume a session (section 4.6.1).
-const NEW_SESSION_TICKET: u8 = 4;
 /// Alert levels (section 6).
 const WARNING: u8 = 1;
 const FATAL: u8 = 2;
@@ -57,7 +55,7 @@ struct Keyed<Cipher: ?Sized> {
 
 /// What the first record of some received bytes held.
 pub(super) enum Opened {
-    /// Application data, now in this part of the bytes. It is empty if the record held a handshake message.
+    /// Application data, now in this part of the bytes. It is empty for other records.
     Data(Range<usize>),
     /// The peer has closed its side.
     Closed,
@@ -71,7 +69,9 @@ pub(super) struct Records {
     /// encrypts in place.
     sending: Keyed<dyn PacketKey>,
     receiving: Keyed<dyn MessageDecrypter>,
+    messages: Messages,
     is_key_update_requested: bool,
+    has_sent_alert: bool,
 }
 
 impl Records {
@@ -83,14 +83,26 @@ impl Records {
         };
         let suite = suite.tls13().ok_or_else(unsupported)?;
         let (sending, receiving) = (encrypter(suite, secrets.tx)?, decrypter(suite, secrets.rx)?);
-        Ok(Self { schedule, suite, sending, receiving, is_key_update_requested: false })
+        let messages = Messages::new(matches!(schedule, KeySchedule::Client(_)));
+        Ok(Self {
+            schedule,
+            suite,
+            sending,
+            receiving,
+            messages,
+            is_key_update_requested: false,
+            has_sent_alert: false,
+        })
     }
 
     /// Appends a record with the next bytes of `source`, `limit` at most. Returns how many it took.
     ///
     /// # Errors
-    /// The source cannot be read; or rustls's, as a [`TlsFault`].
+    /// The source cannot be read; `BrokenPipe` after an alert; rustls's, as a [`TlsFault`].
     pub fn seal_data(&mut self, source: &mut Source<'_>, limit: usize, output: &mut Output) -> io::Result<usize> {
+        if self.has_sent_alert {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         let failed = |error: Error| TlsFault::from(error).into_io();
         // The last record of a key announces the next key.
         if self.is_key_update_requested || self.sending.sequence >= self.suite.common.confidentiality_limit - 1 {
@@ -103,10 +115,13 @@ impl Records {
         Ok(length)
     }
 
-    /// Appends an alert, after which nothing may be sent.
-    pub fn seal_alert(&mut self, alert: AlertDescription, output: &mut Output) -> Result<(), Error> {
+    /// Appends an alert, unless there was one. It is the last record in this direction.
+    pub fn seal_alert(&mut self, alert: AlertDescription, output: &mut Output) {
         let level = if alert == AlertDescription::CloseNotify { WARNING } else { FATAL };
-        self.seal_message(ContentType::Alert, &[level, alert.into()], output)
+        if !std::mem::replace(&mut self.has_sent_alert, true) {
+            // Without the alert, the peer still sees the socket close.
+            let _ = self.seal_message(ContentType::Alert, &[level, alert.into()], output);
+        }
     }
 
     /// Authenticates and decrypts the first record of `input`. Also returns its length; `None` until it is complete.
@@ -115,6 +130,9 @@ impl Records {
     /// The record is corrupt, out of order or of an unexpected kind, or it is a fatal alert. None may be opened after it.
     pub fn open(&mut self, input: &mut [u8]) -> Result<Option<(Opened, usize)>, Error> {
         let Some(length) = record_length(input) else { return Ok(None) };
+        if ContentType::from(input[0]) != ContentType::ApplicationData {
+            return Err(InvalidMessage::UnexpectedMessage("an unencrypted record").into());
+        }
         // rustls authenticates the header that a record of this length must have, not the one that arrived.
         if input[..HEADER_BYTES] != make_tls13_aad(length - HEADER_BYTES) {
             return Err(Error::DecryptError);
@@ -126,28 +144,31 @@ impl Records {
         let record = InboundOpaqueMessage::new(ContentType::ApplicationData, ProtocolVersion::TLSv1_2, body);
         let message = self.receiving.cipher.decrypt(record, self.receiving.sequence)?;
         self.receiving.sequence += 1;
-        let opened = match (message.typ, message.payload) {
-            (ContentType::ApplicationData, data) => Opened::Data(HEADER_BYTES..HEADER_BYTES + data.len()),
+        let data_length = match (message.typ, message.payload) {
+            (ContentType::Handshake, content @ [_, ..]) => {
+                if let Some(update) = self.messages.add(content)? {
+                    self.is_key_update_requested |= update.is_request;
+                    self.update_receiving_key()?;
+                }
+                0
+            }
+            _ if self.messages.is_incomplete() => {
+                return Err(PeerMisbehaved::MessageInterleavedWithHandshakeMessage.into());
+            }
+            (ContentType::ApplicationData, data) => data.len(),
             (ContentType::Alert, &[_, alert]) => match AlertDescription::from(alert) {
-                AlertDescription::CloseNotify => Opened::Closed,
+                AlertDescription::CloseNotify => return Ok(Some((Opened::Closed, length))),
+                // `CloseNotify` follows it.
+                AlertDescription::UserCanceled => 0,
                 alert => return Err(Error::AlertReceived(alert)),
             },
-            (ContentType::Handshake, update) if update == KEY_UPDATE || update == KEY_UPDATE_REQUEST => {
-                self.is_key_update_requested |= update == KEY_UPDATE_REQUEST;
-                self.update_receiving_key()?;
-                Opened::Data(0..0)
-            }
-            (ContentType::Handshake, [NEW_SESSION_TICKET, ..]) if matches!(self.schedule, KeySchedule::Client(_)) => {
-                Opened::Data(0..0)
-            }
-            // Including a message that is split over several records, which no version of Weft sends.
-            _ => return Err(InvalidMessage::UnexpectedMessage("a record after the handshake").into()),
+            _ => return Err(InvalidMessage::UnexpectedMessage("an empty or unknown record").into()),
         };
-        Ok(Some((opened, length)))
+        Ok(Some((Opened::Data(HEADER_BYTES..HEADER_BYTES + data_length), length)))
     }
 
     fn update_sending_key(&mut self, output: &mut Output) -> Result<(), Error> {
-        self.seal_message(ContentType::Handshake, &KEY_UPDATE, output)?;
+        self.seal_message(ContentType::Handshake, &OWN_KEY_UPDATE, output)?;
         let secrets = match &mut self.schedule {
             KeySchedule::Client(client) => client.update_tx_secret(),
             KeySchedule::Server(server) => server.update_tx_secret(),
@@ -184,6 +205,18 @@ impl Records {
         output.filled(HEADER_BYTES + body_length);
         Ok(())
     }
+}
+
+/// The alert that tells the peer of an error of [`Records::open`] (section 6.2). Its own alerts get no answer.
+pub(super) fn alert_for(error: &Error) -> Option<AlertDescription> {
+    Some(match error {
+        Error::AlertReceived(_) => return None,
+        Error::DecryptError => AlertDescription::BadRecordMac,
+        Error::PeerSentOversizedRecord => AlertDescription::RecordOverflow,
+        Error::InvalidMessage(InvalidMessage::InvalidKeyUpdate) => AlertDescription::IllegalParameter,
+        Error::InvalidMessage(InvalidMessage::TrailingData(_)) => AlertDescription::DecodeError,
+        _ => AlertDescription::UnexpectedMessage,
+    })
 }
 
 /// Where the content of the next record goes. There is room for the rest of the record around it.

@@ -198,7 +198,7 @@ fn oversized_record_is_refused_by_its_header() {
 #[test]
 fn both_ends_understand_the_closing_alert() {
     for mut pair in pairs(b"") {
-        pair.records.seal_alert(AlertDescription::CloseNotify, &mut pair.output).unwrap();
+        pair.records.seal_alert(AlertDescription::CloseNotify, &mut pair.output);
         assert!(deliver(&mut pair.output, &mut pair.peer).unwrap().is_empty());
         assert!(pair.peer.process_new_packets().unwrap().peer_has_closed());
         pair.peer.send_close_notify();
@@ -211,7 +211,7 @@ fn both_ends_understand_the_closing_alert() {
 fn both_ends_understand_fatal_alerts() {
     let alert = Error::AlertReceived(AlertDescription::BadRecordMac);
     for mut pair in pairs(b"") {
-        pair.records.seal_alert(AlertDescription::BadRecordMac, &mut pair.output).unwrap();
+        pair.records.seal_alert(AlertDescription::BadRecordMac, &mut pair.output);
         assert_eq!(deliver(&mut pair.output, &mut pair.peer).unwrap_err(), alert);
     }
     for mut pair in pairs(b"") {
