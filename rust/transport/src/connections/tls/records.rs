@@ -1,8 +1,7 @@
 //! TLS 1.3 records after the handshake (RFC 8446, section 5), encrypted and decrypted in place.
 //!
-//! rustls derives every key and nonce, and runs the cipher. This file does what the kernel does under kTLS: it writes
-//! the headers, counts the records, and handles key updates and alerts. rustls's own record layer copies each byte three
-//! more times (decision 27).
+//! rustls derives every key and nonce, and runs the cipher. This file writes the headers, counts the records, and handles
+//! key updates and alerts. rustls's own record layer copies each byte three more times (decision 27).
 //!
 //! A sequence number must never be used twice with one key. So only [`Records::seal`] encrypts, and a [`Keyed`] cipher
 //! is only ever replaced together with its count.
