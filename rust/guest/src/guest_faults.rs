@@ -122,7 +122,8 @@ impl Memory for GuestFaults {
         let table = self.served.table.lock_unpoisoned();
         let limit = &|page: u64| table.pages().saturating_sub(page).min(RUN_PAGES_MAX.into()) as u32;
         let is_resident = &|mut pages: Range<u64>| pages.all(|page| table.place(page) != Place::Away);
-        let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident };
+        let is_thrashing = &|| table.is_thrashing();
+        let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident, is_thrashing };
         let advice = self.prefetcher.advise_touch(&touch);
         Advice { now: advice.now.max(NEIGHBOURS.min(limit(fault.page))), ..advice }
     }

@@ -150,6 +150,11 @@ impl Table {
         }
     }
 
+    /// Whether many recent faults were in blocks that had just been evicted.
+    pub fn is_thrashing(&self) -> bool {
+        self.policy.is_thrashing()
+    }
+
     /// Records that a page that was named to leave has stayed.
     pub fn stayed(&mut self, page: u64) {
         self.set(page..page + 1, Place::Here);

@@ -305,7 +305,8 @@ impl Memory for ChildFaults {
         let neighbours = if self.is_full { 1 } else { NEIGHBOURS };
         // A scan crosses the neighbours that its last fault brought.
         let is_resident = &|pages: std::ops::Range<u64>| pages.end - pages.start < neighbours.into();
-        let touch = Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident };
+        let touch =
+            Touch { page: fault.page, thread: fault.thread, under_way, limit, is_resident, is_thrashing: &|| false };
         let advice = self.prefetcher.advise_touch(&touch);
         Advice { now: advice.now.max(neighbours.min(limit(fault.page))), ..advice }
     }

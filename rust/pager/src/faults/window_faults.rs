@@ -11,6 +11,7 @@ use weft_paging::faults::{Event, Fault, LoadSplit, Memory, Need, Read};
 use weft_paging::inflight::{Slot, low_bits};
 use weft_paging::readahead::{Advice, BATCHES_AHEAD, Run, Touch};
 use weft_sys::clock;
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
 
@@ -240,6 +241,7 @@ impl Memory for WindowFaults {
             under_way,
             limit,
             is_resident,
+            is_thrashing: &|| target.local().is_some_and(|local| local.policy.lock_unpoisoned().is_thrashing()),
         })
     }
 

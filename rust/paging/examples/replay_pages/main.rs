@@ -12,7 +12,7 @@ use std::env;
 use std::fs;
 
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst, Fifo};
-use weft_paging::readahead::{DenseReadahead, NoReadahead, Prefetcher, WINDOW_PAGES_MAX};
+use weft_paging::readahead::{DenseReadahead, NoReadahead, Prefetcher, Touch, WINDOW_PAGES_MAX};
 
 use crate::tier::Spared;
 
@@ -116,7 +116,14 @@ fn replay(
         if is_here && !goes_on {
             continue;
         }
-        let advice = prefetcher.advise(page, goes_on, &limit);
+        let advice = prefetcher.advise_touch(&Touch {
+            page,
+            thread: 0,
+            under_way: goes_on,
+            limit: &limit,
+            is_resident: &|_| false,
+            is_thrashing: &|| local.policy.is_thrashing(),
+        });
         if !is_here {
             outcome.waits += 1;
             for page in page..page + u64::from(advice.now) {

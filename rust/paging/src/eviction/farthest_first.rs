@@ -20,6 +20,7 @@
 use super::EvictionPolicy;
 use super::arrival_order::Arrivals;
 use super::block_set::BlockSet;
+use super::refaults::Refaults;
 use super::walk_detection::{Walk, Walks};
 
 /// A block is far ahead of a walk if at least this part of the blocks that are here would fit between. Nearer ones will
@@ -37,6 +38,7 @@ pub struct FarthestFirst {
     passing: BlockSet,
     /// Blocks of which pages arrived after the first.
     in_use: BlockSet,
+    refaults: Refaults,
 }
 
 impl FarthestFirst {
@@ -47,6 +49,7 @@ impl FarthestFirst {
             walks: Walks::new(blocks),
             passing: BlockSet::new(blocks),
             in_use: BlockSet::new(blocks),
+            refaults: Refaults::new(),
         }
     }
 
@@ -102,6 +105,7 @@ impl FarthestFirst {
 
 impl EvictionPolicy for FarthestFirst {
     fn arrived(&mut self, block: u32) {
+        self.refaults.arrived(block);
         if !self.arrivals.insert(block) {
             self.in_use.insert(block);
         } else if self.walks.arrived(block) {
@@ -115,6 +119,7 @@ impl EvictionPolicy for FarthestFirst {
         self.in_use.remove(block);
         self.passing.remove(block);
         self.walks.left(block);
+        self.refaults.evicted(block);
         Some(block)
     }
 
@@ -127,6 +132,10 @@ impl EvictionPolicy for FarthestFirst {
         self.passing.remove(block);
         self.arrivals.remove(block);
         self.arrivals.insert(block);
+    }
+
+    fn is_thrashing(&self) -> bool {
+        self.refaults.is_thrashing()
     }
 }
 

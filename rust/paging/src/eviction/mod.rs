@@ -7,6 +7,7 @@ mod arrival_order;
 mod block_set;
 mod farthest_first;
 mod fifo;
+mod refaults;
 mod second_chance;
 mod walk_detection;
 
@@ -28,6 +29,11 @@ pub trait EvictionPolicy: Send {
     /// Pages of a block that was named could not leave. All others should be tried first.
     fn stayed(&mut self, block: u32) {
         self.arrived(block);
+    }
+
+    /// Whether many recent faults were in blocks that had just been evicted.
+    fn is_thrashing(&self) -> bool {
+        false
     }
 }
 

@@ -8,6 +8,9 @@
 //! the fault after it would wait for 64 pages. So blocks are left alone while the recent faults are spread over more
 //! memory than there is room for, and for a while after several blocks were needed again soon. One such block proves
 //! nothing: eviction cannot see reads, so it takes a block of the working set now and then.
+//!
+//! What if the working set is only a little larger than the room? Its resident part causes no faults, so the rest seems to
+//! fit. But then the blocks that are evicted for it fault too, which the eviction policy reports as thrashing.
 
 use super::per_thread::PerThread;
 use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
@@ -22,6 +25,9 @@ const FETCHED_MAX: usize = 256;
 const THRASHING_REFETCHES: u32 = 3;
 /// Faults for which blocks are left alone after that.
 const PAUSE_FAULTS: u64 = 16 * RECENT_MAX as u64;
+/// So many missing blocks are fetched in spite of thrashing. Eviction that passes through a working set that fits looks
+/// the same, and ends sooner with whole blocks.
+const THRASHING_ROOM: u64 = 128;
 
 /// Groups of blocks whose recent faults are counted, so that most faults need no look at all recent ones.
 const GROUPS: usize = 4096;
@@ -89,10 +95,10 @@ impl DenseReadahead {
         self.recent_count -= 1;
     }
 
-    /// Whether there is room for all blocks with recent faults. Of n faults spread evenly over b blocks, n² / 2b pairs lie
+    /// Whether all blocks with recent faults fit into `room`. Of n faults spread evenly over b blocks, n² / 2b pairs lie
     /// in one block. Few faults elsewhere hardly change that.
-    fn fits(&self) -> bool {
-        self.recent_count.pow(2) <= (2 * self.pairs).saturating_mul(self.room)
+    fn fits(&self, room: u64) -> bool {
+        self.recent_count.pow(2) <= (2 * self.pairs).saturating_mul(room)
     }
 }
 
@@ -102,7 +108,14 @@ fn group_of(block: u64) -> usize {
 
 impl Prefetcher for DenseReadahead {
     fn advise(&mut self, page: u64, under_way: bool, limit: &dyn Fn(u64) -> u32) -> Advice {
-        self.advise_touch(&Touch { page, thread: 0, under_way, limit, is_resident: &|_| false })
+        self.advise_touch(&Touch {
+            page,
+            thread: 0,
+            under_way,
+            limit,
+            is_resident: &|_| false,
+            is_thrashing: &|| false,
+        })
     }
 
     fn advise_touch(&mut self, touch: &Touch<'_>) -> Advice {
@@ -116,7 +129,8 @@ impl Prefetcher for DenseReadahead {
         self.remember(block);
         if self.faults < self.paused_until
             || usize::from(self.in_group[group_of(block)]) < DENSE_FAULTS
-            || !self.fits()
+            || !self.fits(self.room)
+            || !self.fits(THRASHING_ROOM) && (touch.is_thrashing)()
             || self.recent.iter().filter(|&&other| other == block).count() < DENSE_FAULTS
         {
             return advice;

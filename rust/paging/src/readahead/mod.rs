@@ -108,6 +108,8 @@ pub struct Touch<'a> {
     pub limit: &'a dyn Fn(u64) -> u32,
     /// Whether all pages of a range are resident, so that a scan crosses them without a fault.
     pub is_resident: &'a dyn Fn(Range<u64>) -> bool,
+    /// See [`crate::eviction::EvictionPolicy::is_thrashing`].
+    pub is_thrashing: &'a dyn Fn() -> bool,
 }
 
 /// A read-ahead policy.
@@ -269,7 +271,8 @@ mod tests {
             let page = u64::from(thread) * 2 * PAGES + step;
             if !resident(page) && !fetched.contains(&page) {
                 let (limit, is_resident) = (&|_| WINDOW_PAGES_MAX, &|mut pages: Range<u64>| pages.all(&resident));
-                let advice = prefetcher.advise_touch(&Touch { page, thread, under_way: false, limit, is_resident });
+                let touch = Touch { page, thread, under_way: false, limit, is_resident, is_thrashing: &|| false };
+                let advice = prefetcher.advise_touch(&touch);
                 fetched.extend((page..page + u64::from(advice.now)).chain(advice.ahead.runs().flat_map(Run::pages)));
                 faults += 1;
             }

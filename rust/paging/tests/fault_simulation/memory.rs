@@ -134,6 +134,7 @@ impl Memory for Model {
             under_way,
             limit: &run_at,
             is_resident,
+            is_thrashing: &|| false,
         })
     }
 
