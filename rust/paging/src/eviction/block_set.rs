@@ -1,5 +1,7 @@
 //! A set of block numbers that finds neighbours quickly.
 
+use std::ops::Range;
+
 /// One bit for each block, and one for each word of them that has any.
 #[derive(Debug)]
 pub(super) struct BlockSet {
@@ -46,6 +48,16 @@ impl BlockSet {
         })?;
         Some(index as u32 * 64 + bit)
     }
+
+    /// How many blocks of the set lie in a range.
+    pub fn count(&self, range: Range<u32>) -> u32 {
+        let (mut from, mut count) = (range.start, 0);
+        while let Some(block) = self.nearest(from, false).filter(|block| *block < range.end) {
+            from = range.end.min((block | 63).saturating_add(1));
+            count += (self.words[block as usize / 64] >> (block % 64) << (64 - (from - block))).count_ones();
+        }
+        count
+    }
 }
 
 fn place(block: u32) -> (usize, u64) {
@@ -87,5 +99,14 @@ mod tests {
         }
         assert!(set.remove(99_999) && !set.remove(99_999));
         assert_eq!((set.nearest(5002, false), set.nearest(99_999, true)), (None, Some(5001)));
+    }
+
+    #[test]
+    fn blocks_are_counted_in_any_range() {
+        let (mut set, blocks) = (BlockSet::new(256), [0, 3, 63, 64, 127, 200, 255]);
+        assert!(blocks.iter().all(|block| set.insert(*block)));
+        for range in (0..=256).flat_map(|start| (0..=256).map(move |end| start..end)) {
+            assert_eq!(set.count(range.clone()) as usize, blocks.iter().filter(|block| range.contains(block)).count());
+        }
     }
 }

@@ -10,7 +10,7 @@
 //! * What if there is no walk, or nothing far ahead of it? Then blocks leave in order of arrival. A block of which pages
 //!   keep arriving is in use, and goes to the end of the queue once for every time it is passed over.
 //! * What if a walk is longer than the room? It begins anew some time, so its beginning is worth most. What it has just
-//!   passed leaves.
+//!   passed leaves. Its length includes the resident blocks that it crossed.
 //! * What if it has begun anew? It will probably go as far as last time, so the blocks up to there stay.
 //! * What if several scans run side by side, as over the columns of a table? When nothing is far ahead of the first, what
 //!   it has just passed is still far ahead of the one behind it, and is evicted.
@@ -108,7 +108,7 @@ impl EvictionPolicy for FarthestFirst {
         self.refaults.arrived(block);
         if !self.arrivals.insert(block) {
             self.in_use.insert(block);
-        } else if self.walks.arrived(block) {
+        } else if self.walks.arrived(block, &self.passing) {
             self.passing.insert(block);
         }
     }
@@ -259,6 +259,17 @@ mod tests {
         // No policy refetches less than half.
         let second = passes(2) - passes(1);
         assert!(second < 0.55, "{second}");
+    }
+
+    #[test]
+    fn scan_that_crosses_resident_blocks_keeps_them_for_its_next_pass() {
+        let passes = |count| {
+            let trace = filled((0..count).flat_map(|_| 0..BLOCKS));
+            returns(&mut FarthestFirst::new(u64::from(BLOCKS)), &trace, BLOCKS as usize * 3 / 4)
+        };
+        // No policy refetches less than a quarter.
+        let fourth = passes(4) - passes(3);
+        assert!(fourth < 0.3, "{fourth}");
     }
 
     #[test]

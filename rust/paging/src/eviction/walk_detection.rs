@@ -21,7 +21,7 @@ pub(super) struct Walk {
     pub backwards: bool,
     /// How many there were.
     blocks: u32,
-    /// How many of them had been here before.
+    /// How many of them had been here before, plus the resident blocks that it crossed on its way to those.
     pub repeated: u32,
     /// How many blocks had arrived at all when it last moved.
     moved: u32,
@@ -97,8 +97,9 @@ impl Walks {
         self.away.remove(block);
     }
 
-    /// Records that a block arrived. Returns `false` if it came back, and not because a walk reached it.
-    pub fn arrived(&mut self, block: u32) -> bool {
+    /// Records that a block arrived beside the `resident` ones. Returns `false` if it came back, and not because a walk
+    /// reached it.
+    pub fn arrived(&mut self, block: u32, resident: &BlockSet) -> bool {
         let direction = |walk: &Walk| self.direction(*walk, block);
         let found = self.walks.iter().enumerate().rev().find_map(|(index, walk)| Some((index, direction(walk)?)));
         let came_back = self.away.remove(block);
@@ -111,10 +112,12 @@ impl Walks {
         if has_wrapped {
             (walk.previous, walk.wrapped_at) = (std::mem::take(&mut walk.pass), walk.at);
         }
+        let has_crossed = found.is_some() && came_back && !has_wrapped;
+        let crossed = if has_crossed { resident.count(walk.at.min(block) + 1..walk.at.max(block)) } else { 0 };
         self.walks[index] = Walk {
             at: block,
             blocks: walk.blocks.saturating_add(1),
-            repeated: walk.repeated.saturating_add(u32::from(came_back)),
+            repeated: walk.repeated.saturating_add(u32::from(came_back) + crossed),
             moved: self.arrivals,
             pass: Pass { refetched: walk.pass.refetched.saturating_add(u32::from(came_back)), ..walk.pass },
             ..walk
@@ -172,9 +175,9 @@ mod tests {
 
     #[test]
     fn interleaved_walks_are_told_apart() {
-        let mut walks = Walks::new(1000);
+        let (mut walks, resident) = (Walks::new(1000), BlockSet::new(1000));
         for step in 0..10 {
-            assert!([step, 100 - step, 200 + 2 * step].into_iter().all(|block| walks.arrived(block)));
+            assert!([step, 100 - step, 200 + 2 * step].into_iter().all(|block| walks.arrived(block, &resident)));
         }
         let active: Vec<_> = walks.active().map(|walk| (walk.at, walk.backwards)).collect();
         assert_eq!(active, [(218, false), (91, true), (9, false)]);
@@ -183,21 +186,21 @@ mod tests {
             [Some(21), Some(11), Some(86), Some(82), Some(86)]
         );
         (0..PAUSE_MAX).for_each(|step| {
-            walks.arrived(300 + 10 * step);
+            walks.arrived(300 + 10 * step, &resident);
         });
         assert_eq!((walks.active().count(), walks.distance(300)), (0, None));
     }
 
     #[test]
     fn walk_goes_on_behind_blocks_that_are_here() {
-        let mut walks = Walks::new(1000);
+        let (mut walks, resident) = (Walks::new(1000), BlockSet::new(1000));
         [10, 500, 700].into_iter().for_each(|block| walks.left(block));
         for (block, expected) in [(0, true), (1, true), (2, true), (700, false), (10, true), (500, true)] {
-            assert_eq!(walks.arrived(block), expected, "{block}");
+            assert_eq!(walks.arrived(block, &resident), expected, "{block}");
         }
         // After the last missing block of the window, the walk begins anew.
         walks.left(3);
-        assert!(walks.arrived(3));
+        assert!(walks.arrived(3, &resident));
         assert_eq!(walks.active().next().map(|walk| walk.repeated), Some(3));
     }
 }
