@@ -289,7 +289,9 @@ impl Memory for WindowFaults {
         let counting = touched.map(|_| target.tally().begin_fault());
         target.touches().fetched(read.run);
         let is_movable = self.landings.iter().any(|(id, _)| *id == read.id);
-        let written = read.run.count == 1 && touched.is_some_and(|fault| fault.write);
+        let is_trusted =
+            |fault: &Fault| target.local().is_some_and(|local| local.forecast.trusts_write_fault(fault.page));
+        let written = touched.is_some_and(|fault| fault.write && (read.run.count == 1 || is_trusted(fault)));
         target.install_reply(read.slot, read.run, &reply, is_movable, written)?;
         if let Some(fault) = touched {
             let waited_us = elapsed_us(fault);

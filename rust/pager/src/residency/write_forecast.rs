@@ -3,9 +3,10 @@
 //! Watching a page for writes costs a checksum when it arrives and one when it leaves, or a fault at the first write, which
 //! the kernel resolves by itself but which takes as long as copying the page. A program that changes nearly every page,
 //! such as a sort, needs no watching: its pages are taken as changed. Every 16th block is watched in any case, and tells
-//! when the program stops writing.
+//! when the program stops writing. Those blocks are evicted much later than they arrive, so until then, a write fault predicts that
+//! the other pages of its batch are written too.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use weft_paging::residency::BLOCK_PAGES;
 
@@ -21,12 +22,20 @@ const PAGES_MAX: u32 = 2048;
 pub(crate) struct WriteForecast {
     left: AtomicU32,
     changed: AtomicU32,
+    /// Whether any block was evicted. A window within its budget tracks writes exactly, to keep flushes small.
+    has_evicted: AtomicBool,
 }
 
 impl WriteForecast {
     /// Whether a page must be watched for writes.
     pub fn must_watch(&self, page: u64) -> bool {
         is_watched(page / BLOCK_PAGES) || !self.all_change()
+    }
+
+    /// Whether a batch counts as written because the first touch of it, on `page`, was a write.
+    pub fn trusts_write_fault(&self, page: u64) -> bool {
+        let has_forecast = self.left.load(Ordering::Relaxed) >= PAGES_MIN;
+        self.has_evicted.load(Ordering::Relaxed) && !has_forecast && !is_watched(page / BLOCK_PAGES)
     }
 
     /// Whether the program changes nearly all pages.
@@ -37,6 +46,7 @@ impl WriteForecast {
 
     /// Watched pages of a block were evicted, some of them changed. Only one thread calls this at a time.
     pub fn left(&self, block: u32, pages: u32, changed: u32) {
+        self.has_evicted.store(true, Ordering::Relaxed);
         if !is_watched(block.into()) {
             return;
         }
@@ -66,6 +76,17 @@ mod tests {
         assert!(forecast.must_watch(16 * 64));
         forecast.left(0, 64, 10);
         assert!(forecast.must_watch(100));
+    }
+
+    #[test]
+    fn write_faults_are_trusted_from_the_first_eviction_until_there_is_a_forecast() {
+        let forecast = WriteForecast::default();
+        assert!(!forecast.trusts_write_fault(100));
+        forecast.left(1, 0, 0);
+        assert!(forecast.trusts_write_fault(100));
+        assert!(!forecast.trusts_write_fault(16 * 64));
+        (0..4).for_each(|_| forecast.left(0, 64, 1));
+        assert!(!forecast.trusts_write_fault(100));
     }
 
     #[test]
