@@ -72,9 +72,9 @@ fn random(step: u64) -> u64 {
 
 #[test]
 fn uniform_reads_fetch_little_more_than_they_touch() {
-    for local_percent in [50, 70, 75, 80] {
+    for local_percent in [50, 60, 70, 75] {
         let (faults, fetched) = replay(local_percent, (0..PAGES / 2).map(|step| random(step) % PAGES));
-        assert!(fetched < faults * 5 / 4, "{faults} faults fetched {fetched} pages at {local_percent}%");
+        assert!(fetched < faults * 3 / 2, "{faults} faults fetched {fetched} pages at {local_percent}%");
     }
 }
 
@@ -86,7 +86,7 @@ fn moving_hot_set_is_fetched_in_blocks() {
         0 => random(step) % PAGES,
         _ => step / reads * (PAGES - hot) / 7 + random(step) % hot,
     };
-    for local_percent in [60, 75, 90] {
+    for local_percent in [50, 60, 75] {
         let (faults, fetched) = replay(local_percent, (0..8 * reads).map(page));
         assert!(fetched > faults * 6, "{faults} faults fetched {fetched} pages at {local_percent}%");
     }

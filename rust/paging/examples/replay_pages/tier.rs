@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
-use weft_paging::readahead::{DenseReadahead, Prefetcher, Run};
+use weft_paging::readahead::{DenseReadahead, Prefetcher, Run, Touch};
 use weft_paging::tier_size::TierSize;
 
 use crate::{BLOCK_PAGES, Trace};
@@ -125,7 +125,14 @@ pub fn waited_s(trace: &Trace, room: u64, spared: Spared) -> f64 {
         }
         memory.install(page, spared == Spared::Restored && matches!(place, Place::Tier(_)));
         if place != Place::Untouched {
-            let advice = prefetcher.advise(page as u64, false, &limit);
+            let advice = prefetcher.advise_touch(&Touch {
+                page: page as u64,
+                thread: 0,
+                under_way: false,
+                limit: &limit,
+                is_resident: &|_| false,
+                is_thrashing: &|| memory.policy.is_thrashing(),
+            });
             for run in advice.ahead.runs().chain([Run { first: page as u64, count: advice.now }]) {
                 for page in run.first as usize..run.first as usize + run.count as usize {
                     waited_us += AHEAD_US * u64::from(memory.install(page, false));

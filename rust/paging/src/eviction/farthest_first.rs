@@ -119,7 +119,7 @@ impl EvictionPolicy for FarthestFirst {
         self.in_use.remove(block);
         self.passing.remove(block);
         self.walks.left(block);
-        self.refaults.evicted(block);
+        self.refaults.evicted(block, self.arrivals.len());
         Some(block)
     }
 

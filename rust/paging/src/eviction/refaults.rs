@@ -1,29 +1,32 @@
 //! Detects thrashing: the program faults in blocks that were just evicted.
 
-/// How many evicted blocks count as recent.
-const EVICTED_MAX: usize = 64;
-/// The program is thrashing if this many of the last 128 arrivals are refaults. Uniform access to 512 missing blocks
-/// reaches this; faults spread over more blocks than that start no block readahead anyway.
-const THRASHING_REFAULTS: u32 = 16;
+use std::collections::VecDeque;
+
+/// How many evicted blocks count as recent: this part of the resident ones, within a limit.
+const RECENT_PART: usize = 8;
+const RECENT_MAX: usize = 64;
+/// The program is thrashing if this many of the last 128 arrivals are refaults. Uniform access reaches this unless clearly
+/// more blocks are missing than resident, or over 600. Such faults start little block readahead anyway.
+const THRASHING_REFAULTS: u32 = 12;
 
 /// The recently evicted blocks, and how often they return.
 #[derive(Debug)]
 pub(super) struct Refaults {
-    /// A ring.
-    evicted: [u32; EVICTED_MAX],
-    next: usize,
-    /// One bit for each of the last arrivals: whether its block was in the ring.
+    /// The latest is the first.
+    evicted: VecDeque<u32>,
+    /// One bit for each of the last arrivals: whether its block was recently evicted.
     refaults: u128,
 }
 
 impl Refaults {
     pub fn new() -> Self {
-        Self { evicted: [u32::MAX; EVICTED_MAX], next: 0, refaults: 0 }
+        Self { evicted: VecDeque::with_capacity(RECENT_MAX + 1), refaults: 0 }
     }
 
-    pub fn evicted(&mut self, block: u32) {
-        self.evicted[self.next] = block;
-        self.next = (self.next + 1) % EVICTED_MAX;
+    /// Records that a block was evicted, and `resident` others remain.
+    pub fn evicted(&mut self, block: u32, resident: usize) {
+        self.evicted.push_front(block);
+        self.evicted.truncate(RECENT_MAX.min(resident.div_ceil(RECENT_PART)));
     }
 
     /// Records that one or more pages of a block arrived.

@@ -6,11 +6,12 @@
 //!
 //! What if there is no room for the working set? Then each block would only push out another that is needed as much, and
 //! the fault after it would wait for 64 pages. So blocks are left alone while the recent faults are spread over more
-//! memory than there is room for, and for a while after several blocks were needed again soon. One such block proves
-//! nothing: eviction cannot see reads, so it takes a block of the working set now and then.
+//! memory than there is room for.
 //!
 //! What if the working set is only a little larger than the room? Its resident part causes no faults, so the rest seems to
-//! fit. But then the blocks that are evicted for it fault too, which the eviction policy reports as thrashing.
+//! fit. Two signs show that it does not: the blocks that were just evicted fault too (thrashing), or a block must be
+//! fetched again soon. Neither is proof. Eviction cannot see reads, so now and then it passes through a working set that
+//! fits, and whole blocks end that sooner. So each sign costs credit, and each block without one earns some.
 
 use super::per_thread::PerThread;
 use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
@@ -19,15 +20,14 @@ use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
 const RECENT_MAX: usize = 1024;
 /// Recent faults in one block after which it is fetched. Evenly spread ones reach this once in 1 700 times.
 const DENSE_FAULTS: usize = 6;
-/// Fetched blocks that are remembered, to notice that one is needed again soon.
+/// The credit in blocks, at first and at most.
+const CREDIT_INITIAL: i32 = 32;
+const CREDIT_MAX: i32 = 256;
+/// What it costs to fetch one of the last [`FETCHED_MAX`] blocks again.
+const REFETCH_COST: i32 = 16;
 const FETCHED_MAX: usize = 256;
-/// How many of the last 64 dense blocks must have been needed again soon for a pause.
-const THRASHING_REFETCHES: u32 = 3;
-/// Faults for which blocks are left alone after that.
-const PAUSE_FAULTS: u64 = 16 * RECENT_MAX as u64;
-/// So many missing blocks are fetched in spite of thrashing. Eviction that passes through a working set that fits looks
-/// the same, and ends sooner with whole blocks.
-const THRASHING_ROOM: u64 = 128;
+/// So many faults earn a block too, so that block readahead is tried again.
+const FAULTS_PER_CREDIT: u64 = 256;
 
 /// Groups of blocks whose recent faults are counted, so that most faults need no look at all recent ones.
 const GROUPS: usize = 4096;
@@ -53,10 +53,8 @@ pub struct DenseReadahead {
     /// Faults and fetched blocks so far.
     faults: u64,
     fetches: usize,
-    /// A bit for each of the last dense blocks: whether it was among the fetched ones.
-    refetches: u64,
-    /// The fault until which blocks are left alone.
-    paused_until: u64,
+    /// Blocks are fetched only while this is positive.
+    credit: i32,
 }
 
 impl DenseReadahead {
@@ -72,8 +70,7 @@ impl DenseReadahead {
             fetched: [NONE; FETCHED_MAX],
             faults: 0,
             fetches: 0,
-            refetches: 0,
-            paused_until: 0,
+            credit: CREDIT_INITIAL,
         }
     }
 
@@ -95,10 +92,10 @@ impl DenseReadahead {
         self.recent_count -= 1;
     }
 
-    /// Whether all blocks with recent faults fit into `room`. Of n faults spread evenly over b blocks, n² / 2b pairs lie
+    /// Whether there is room for all blocks with recent faults. Of n faults spread evenly over b blocks, n² / 2b pairs lie
     /// in one block. Few faults elsewhere hardly change that.
-    fn fits(&self, room: u64) -> bool {
-        self.recent_count.pow(2) <= (2 * self.pairs).saturating_mul(room)
+    fn fits(&self) -> bool {
+        self.recent_count.pow(2) <= (2 * self.pairs).saturating_mul(self.room)
     }
 }
 
@@ -127,10 +124,12 @@ impl Prefetcher for DenseReadahead {
         let block = page / u64::from(WINDOW_PAGES_MAX);
         self.faults += 1;
         self.remember(block);
-        if self.faults < self.paused_until
+        if self.faults.is_multiple_of(FAULTS_PER_CREDIT) {
+            self.credit = CREDIT_MAX.min(self.credit + 1);
+        }
+        if self.credit <= 0
             || usize::from(self.in_group[group_of(block)]) < DENSE_FAULTS
-            || !self.fits(self.room)
-            || !self.fits(THRASHING_ROOM) && (touch.is_thrashing)()
+            || !self.fits()
             || self.recent.iter().filter(|&&other| other == block).count() < DENSE_FAULTS
         {
             return advice;
@@ -141,12 +140,14 @@ impl Prefetcher for DenseReadahead {
                 self.forget_one(block);
             }
         }
-        self.refetches = self.refetches << 1 | u64::from(self.fetched.contains(&block));
-        if self.refetches.count_ones() >= THRASHING_REFETCHES {
-            self.refetches = 0;
-            self.paused_until = self.faults + PAUSE_FAULTS;
-            return advice;
-        }
+        let cost = if self.fetched.contains(&block) {
+            REFETCH_COST
+        } else if (touch.is_thrashing)() {
+            1
+        } else {
+            -1
+        };
+        self.credit = CREDIT_MAX.min(self.credit - cost);
         self.fetches += 1;
         self.fetched[self.fetches % FETCHED_MAX] = block;
         let first = block * u64::from(WINDOW_PAGES_MAX);
