@@ -3,8 +3,8 @@
 //! Watching a page for writes costs a checksum when it arrives and one when it leaves, or a fault at the first write, which
 //! the kernel resolves by itself but which takes as long as copying the page. A program that changes nearly every page,
 //! such as a sort, needs no watching: its pages are taken as changed. Every 16th block is watched in any case, and tells
-//! when the program stops writing. Those blocks are evicted much later than they arrive, so until then, a write fault predicts that
-//! the other pages of its batch are written too.
+//! when the program stops writing. Those blocks are evicted much later than they arrive, so until then, a write fault
+//! predicts that the other pages of its batch are written too.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
