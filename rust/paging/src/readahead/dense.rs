@@ -148,6 +148,10 @@ impl Prefetcher for DenseReadahead {
             -1
         };
         self.credit = CREDIT_MAX.min(self.credit - cost);
+        if self.credit < 0 {
+            // This refetch costs more than is left. The debt pauses block readahead.
+            return advice;
+        }
         self.fetches += 1;
         self.fetched[self.fetches % FETCHED_MAX] = block;
         let first = block * u64::from(WINDOW_PAGES_MAX);

@@ -210,8 +210,7 @@ mod tests {
         let mut prefetcher = DenseReadahead::new(PAGES);
         let pages = shuffled(PAGES);
         assert!((1..64).contains(&blocks_fetched(&pages, &mut prefetcher)));
-        let later = blocks_fetched(&pages, &mut prefetcher);
-        assert!(later <= 2, "{later}");
+        assert_eq!(blocks_fetched(&pages, &mut prefetcher), 0);
     }
 
     #[test]
