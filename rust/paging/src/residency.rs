@@ -15,7 +15,8 @@ pub struct Residency {
 impl Residency {
     /// No page of a window of `pages` pages is here.
     pub fn new(pages: u64) -> Self {
-        Self { blocks: (0..pages.div_ceil(BLOCK_PAGES)).map(|_| AtomicU64::new(0)).collect() }
+        // A window may be far larger than the machine's memory, and the table must take memory only where it is used.
+        Self { blocks: bytemuck::zeroed_slice_box(pages.div_ceil(BLOCK_PAGES) as usize) }
     }
 
     /// The pages of `block` that are here.
