@@ -306,6 +306,7 @@ impl Tier {
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
         } else {
             self.size.far_fault(self.left.wrapping_sub(stamp).into(), waited_us, self.ratio(), limit);
+            self.refaults.note(page, u64::MAX, limit.saturating_sub(self.charged));
         }
     }
 
