@@ -145,7 +145,9 @@ def run_command(url: str, secret: str, *arguments: str) -> Result:
 def lines_of_program(child: Child) -> list[str]:
     """What a program under `weft run` printed, without the warnings about the machine that runs these tests."""
     warnings = ("weft: no other machine lends memory", "weft: swapping can deadlock")
-    return [line for line in child.lines if not line.startswith(warnings)]
+    lines = [line for line in child.lines if not line.startswith(warnings)]
+    # Without -v, this advice means only that a busy machine made the run last 30 s.
+    return [line for line in lines if "-v" in child.process.args or " was stalled on memory for " not in line]
 
 
 @pytest.fixture(scope="package", autouse=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool
+from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, lines_of_program
 from tests.process.ordinary_user import HOME, as_ordinary_user
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import OWN_SETTINGS
@@ -154,7 +154,7 @@ def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: st
 @needs_root
 def test_children_drops_and_pipes_find_their_content_at_lenders(pool: Pool, churn: str) -> None:
     child = pool.run_module(*RUN[2:], "--remote", "120MiB", "--", churn, "40", "200", "2", "random")
-    assert (child.wait(WHOLE_S), child.last_line) == (0, "0 wrong words"), child.lines
+    assert (child.wait(WHOLE_S), lines_of_program(child)[-1]) == (0, "0 wrong words"), child.lines
 
 
 def test_lenders_hold_twice_what_a_program_may_take_of_them(pool: Pool) -> None:
@@ -166,7 +166,7 @@ def test_lenders_hold_twice_what_a_program_may_take_of_them(pool: Pool) -> None:
     )
     child = pool.run_module(*RUN[2:], "--remote", "56MiB", "--", sys.executable, "-c", fill)
     assert child.wait(WHOLE_S) == 0, child.lines
-    assert int(child.last_line) <= 44, child.lines
+    assert int(lines_of_program(child)[-1]) <= 44, child.lines
 
 
 @pytest.fixture

@@ -83,7 +83,7 @@ def test_small_objects_leave_too(pool: Pool) -> None:
     # They take 50 MiB, with the interpreter. Python maps the memory for them, and does not call `malloc`.
     child = start(pool, "python3", str(PROGRAMS / "objects.py"), "160000", "32")
     assert child.wait(WHOLE_S) == 0, child.lines
-    assert int(child.last_line.split()[0]) <= 32, child.lines
+    assert int(lines_of_program(child)[-1].split()[0]) <= 32, child.lines
 
 
 def test_plug_in_and_program_free_memory_of_each_other(pool: Pool, tmp_path: Path) -> None:
