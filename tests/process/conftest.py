@@ -146,8 +146,9 @@ def lines_of_program(child: Child) -> list[str]:
     """What a program under `weft run` printed, without the warnings about the machine that runs these tests."""
     warnings = ("weft: no other machine lends memory", "weft: swapping can deadlock")
     lines = [line for line in child.lines if not line.startswith(warnings)]
-    # Without -v, this advice means only that a busy machine made the run last 30 s.
-    return [line for line in lines if "-v" in child.process.args or " was stalled on memory for " not in line]
+    # A busy machine can stretch a run to 30 s, which adds this advice without -v. After a shorter run, it is a defect.
+    advice = re.compile(r"weft: \S+ was stalled on memory for \d+% of (the last 30|its ([3-9]\d|\d{3,})\.\d) s\.")
+    return [line for line in lines if "-v" in child.process.args or not advice.match(line)]
 
 
 @pytest.fixture(scope="package", autouse=True)
