@@ -98,6 +98,11 @@ impl Refaults {
         [&self.newer, &self.older].iter().filter_map(|each| each.blocks.get(&block)).fold(0, |all, bits| all | bits)
     }
 
+    /// Whether more than half of the `plain_pages` stay.
+    pub fn is_crowded(&self, plain_pages: u64) -> bool {
+        self.newer.pages + self.older.pages > plain_pages / 2
+    }
+
     /// Lets all pages leave again. Returns whether any had to stay.
     pub fn clear(&mut self) -> bool {
         std::mem::take(&mut self.newer).pages + std::mem::take(&mut self.older).pages > 0

@@ -268,12 +268,17 @@ impl Tier {
         }
     }
 
-    /// Gives unused memory back to the kernel, and has the budget count the rest.
+    /// Gives unused memory back to the kernel, and tells the budget of the rest, and of the pages that are in use.
     pub fn charge(&mut self, budget: &Budget) {
         self.memory.trim();
         let pages = self.memory.resident_frames() + self.heirs.used_pages() + self.pages * RECORD_BYTES / PAGE_BYTES;
         let before = std::mem::replace(&mut self.charged, pages);
-        if pages > before { budget.take_always(pages - before) } else { budget.give_back(before - pages) }
+        if pages > before {
+            budget.take_always(pages - before)
+        } else {
+            budget.give_back(before - pages)
+        }
+        budget.set_crowded(self.refaults.is_crowded(budget.limit().saturating_sub(pages)));
     }
 
     /// A fault is about to bring a page back.
@@ -299,8 +304,8 @@ impl Tier {
         }
         if has_passed {
             let distance = self.entered.wrapping_sub(stamp).into();
-            // A tier that is far below its size has not displaced the page.
-            if 2 * self.used_pages() > self.wanted_pages(limit) {
+            // Otherwise the page would have been evicted without a tier too.
+            if distance < self.used_pages() {
                 self.size.passed_fault(distance, waited_us, limit);
             }
             self.refaults.note(page, distance, limit.saturating_sub(self.charged));
@@ -496,6 +501,30 @@ mod tests {
         let fault = Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() };
         tier.note_far_fault(&fault, 50, pages == 1, LIMIT);
         tier.in_use(0, LIMIT)
+    }
+
+    /// The size that a tier of this many blocks wants after many pages that bypassed it were needed again at once.
+    fn wanted_after_refaults(blocks: u32) -> u64 {
+        let mut tier = Tier::new(false);
+        for block in 1..=blocks {
+            tier.insert(block, (0..BLOCK_PAGES as u32).map(|index| (index, &[1; 2000][..])), 0);
+        }
+        for _ in 0..1000 {
+            tier.note_passed(0, 1);
+            tier.arrived(0, 1, LIMIT);
+            tier.note_far_fault(
+                &Fault { page: 0, write: false, thread: 1, since: weft_sys::clock::now() },
+                50,
+                true,
+                LIMIT,
+            );
+        }
+        tier.wanted_pages(LIMIT)
+    }
+
+    #[test]
+    fn refaults_shrink_a_tier_that_is_far_below_its_size_but_not_an_empty_one() {
+        assert_eq!([0, 16].map(wanted_after_refaults), [LIMIT / 2, LIMIT / 32]);
     }
 
     #[test]

@@ -19,6 +19,8 @@ use weft_sys::readiness::Waker;
 const FREE_PART: u64 = 64;
 /// Fewest free pages it aims at: 2 MiB, which a fast network fills in a millisecond.
 const FREE_PAGES_MIN: u64 = 512;
+/// The same in a crowded room: two batches of readahead. With 512, GNU sort in a quarter of its memory faults three times as often.
+const CROWDED_FREE_PAGES_MIN: u64 = 128;
 /// A small room keeps fewer free than that, but this part.
 const SMALL_ROOM_FREE_PART: u64 = 16;
 /// Most free pages it aims at.
@@ -43,6 +45,7 @@ pub(crate) struct Budget {
     /// Room runs short.
     short: Condvar,
     evictor_asleep: AtomicBool,
+    is_crowded: AtomicBool,
 }
 
 impl Budget {
@@ -57,6 +60,7 @@ impl Budget {
             freed: Condvar::new(),
             short: Condvar::new(),
             evictor_asleep: AtomicBool::new(false),
+            is_crowded: AtomicBool::new(false),
         }
     }
 
@@ -71,6 +75,12 @@ impl Budget {
             self.announce_room();
             self.wake_evictor();
         }
+    }
+
+    /// Records whether most resident pages refault as soon as they are evicted. Each free page then costs faults, and those
+    /// are for single pages, which need little free room.
+    pub fn set_crowded(&self, is_crowded: bool) {
+        self.is_crowded.store(is_crowded, Ordering::Relaxed);
     }
 
     /// How many pages there may be now.
@@ -208,7 +218,8 @@ impl Budget {
 
     fn low_mark(&self) -> u64 {
         let limit = self.limit();
-        let least = FREE_PAGES_MIN.min(limit / SMALL_ROOM_FREE_PART);
+        let least = if self.is_crowded.load(Ordering::Relaxed) { CROWDED_FREE_PAGES_MIN } else { FREE_PAGES_MIN };
+        let least = least.min(limit / SMALL_ROOM_FREE_PART);
         (limit / FREE_PART).clamp(least, FREE_PAGES_MAX)
     }
 }
@@ -272,6 +283,19 @@ mod tests {
         assert_eq!((budget.excess(), budget.try_take(1)), (46, false));
         budget.set_limit(101);
         assert!(budget.try_take(1));
+    }
+
+    #[test]
+    fn crowded_room_keeps_fewer_pages_free_unless_it_is_large() {
+        let free_pages = |limit| {
+            let budget = Budget::new(limit);
+            budget.take_always(limit);
+            [false, true].map(|is_crowded| {
+                budget.set_crowded(is_crowded);
+                budget.excess()
+            })
+        };
+        assert_eq!([2048, 8192, 65_536].map(free_pages), [[256, 256], [1024, 256], [2048, 2048]]);
     }
 
     #[test]
