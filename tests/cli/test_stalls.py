@@ -19,3 +19,9 @@ def test_advice_has_headroom_above_the_peak() -> None:
         "would keep all of it local"
     )
     assert describe_stalls("sort", 0.7, "its 2 s", 40 * MIB, 30 * MIB).endswith("but this machine has 30.0 MiB free")
+
+
+def test_advice_for_a_running_job_covers_only_its_peak_so_far() -> None:
+    assert describe_stalls("sort", 0.7, "the last 30 s", 400 * MIB, 1000 * MIB, may_grow=True).endswith(
+        "The job's peak so far is 400.0 MiB, and `--local 500MiB` would keep that much local"
+    )

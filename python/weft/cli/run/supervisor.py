@@ -319,11 +319,11 @@ class _Process:
         part = self.stalls.note(self.use["stalled_us"] / 1e6, time.monotonic())
         if part >= STALLED_PART_MIN and not self._has_warned_of_stalls:
             self._has_warned_of_stalls = True
-            self._advise(part, f"the last {WINDOW_S:.0f} s")
+            self._advise(part, f"the last {WINDOW_S:.0f} s", may_grow=True)
 
-    def _advise(self, part: float, when: str) -> None:
+    def _advise(self, part: float, when: str, may_grow: bool = False) -> None:
         free_bytes = measure_memory().available_bytes + (self.here_bytes if self.is_connected else 0)
-        sentence = describe_stalls(self._name, part, when, self._supervisor.peak_bytes, free_bytes)
+        sentence = describe_stalls(self._name, part, when, self._supervisor.peak_bytes, free_bytes, may_grow)
         click.echo(f"weft: {sentence}", err=True)
 
     def _await_place(self) -> None:
