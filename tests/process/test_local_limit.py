@@ -41,7 +41,12 @@ def run(pool, *arguments):
 
 @pytest.mark.parametrize(
     "habit",
-    ["reuse", *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "has-hole"))],
+    [
+        "reuse",
+        "populates",
+        "populates-later",
+        *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "has-hole")),
+    ],
 )
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
     *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")

@@ -5,15 +5,22 @@
 
 use std::ffi::{c_int, c_void};
 
-use libc::{
-    MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_NORESERVE, MAP_PRIVATE, MAP_STACK, PROT_READ, PROT_WRITE, off_t, size_t,
-};
+use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, off_t, size_t};
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::{own_mappings, replaced, reserved_range, set_errno, sticky_advice, threads};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
+/// Flags that promise nothing, and are ignored. The kernel would populate a mapping faster than its pages can be evicted.
+const ADVISORY_FLAGS: c_int = libc::MAP_NORESERVE
+    | libc::MAP_STACK
+    | libc::MAP_POPULATE
+    | libc::MAP_NONBLOCK
+    | libc::MAP_DENYWRITE
+    | libc::MAP_EXECUTABLE;
+/// The most that one system call populates.
+const POPULATED_BYTES_MAX: usize = 2 << 20;
 /// The addresses that mimalloc suggests for its memory. It takes any other.
 const MIMALLOC_HINTS: std::ops::Range<usize> = 2 << 40..30 << 40;
 
@@ -54,7 +61,7 @@ unsafe fn map(
     offset: off_t,
 ) -> *mut c_void {
     let is_of_mimalloc = MIMALLOC_HINTS.contains(&(at as usize)) && (at as usize).is_multiple_of(4 << 20);
-    let is_plain = flags & !(MAP_NORESERVE | MAP_STACK) == MAP_PRIVATE | MAP_ANONYMOUS
+    let is_plain = flags & !ADVISORY_FLAGS == MAP_PRIVATE | MAP_ANONYMOUS
         && protection == PROT_READ | PROT_WRITE
         && (at.is_null() || is_of_mimalloc);
     if is_plain && is_of_mimalloc && !reserved_range::is_reserved() {
@@ -189,10 +196,23 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
 unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     if reserved_range::has(at.cast()) {
         sticky_advice::note(advice);
+        if advice == libc::MADV_POPULATE_WRITE && len > POPULATED_BYTES_MAX {
+            return populate(at, len);
+        }
     }
     // A page that the kernel drops later would come back with what a lender has of it.
     let advice =
         if advice == libc::MADV_FREE && reserved_range::serves(at.cast()) { libc::MADV_DONTNEED } else { advice };
     // SAFETY: the caller's promise.
     unsafe { own_mappings::madvise(at, len, advice) }
+}
+
+/// Populates in pieces. The kernel holds the lock of the address space during each, and the pager needs that to begin evicting.
+fn populate(at: *mut c_void, len: size_t) -> c_int {
+    let is_done = (0..len).step_by(POPULATED_BYTES_MAX).all(|offset| {
+        let piece = POPULATED_BYTES_MAX.min(len - offset);
+        // SAFETY: this advice changes no content.
+        unsafe { own_mappings::madvise(at.wrapping_byte_add(offset), piece, libc::MADV_POPULATE_WRITE) == 0 }
+    });
+    if is_done { 0 } else { -1 }
 }

@@ -79,6 +79,10 @@ static void use_hole(void) {
     mibs += 5;
     if (memchr(hole(), 0, HOLE)) fail("a lost page");
 }
+static void populate(void) {
+    enum { POPULATE_WRITE = 23 };
+    if (madvise((void *)((uintptr_t)data & -4096), mibs * MIB, POPULATE_WRITE)) fail("madvise");
+}
 static void enter_namespace(void) {
     if (unshare(CLONE_NEWUSER)) fail("unshare");
 }
@@ -98,11 +102,13 @@ int main(int count, char **arguments) {
     pid_t parent = getpid();
     mibs = atol(arguments[2]);
     peak_kib = mmap(NULL, sizeof *peak_kib, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    data = malloc(mibs * MIB);
+    int populated = MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE;
+    data = strcmp(habit, "populates") ? malloc(mibs * MIB) : mmap(NULL, mibs * MIB, PROT_READ | PROT_WRITE, populated, -1, 0);
     for (int round = 0; !strcmp(habit, "reuse") && round < 3; round++) {
         fill(round + 2);
         madvise(data, mibs * MIB, MADV_DONTNEED);
     }
+    if (!strcmp(habit, "populates-later")) populate();
     fill(0);
     if (!strcmp(habit, "child-churns")) in_child(churn);
     if (!strcmp(habit, "child-reads")) in_child(read_first);
