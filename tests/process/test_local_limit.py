@@ -4,13 +4,16 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
 from tests.waiting import wait_until
+from weft.cli.run.program import descendants
 from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = [
@@ -53,6 +56,39 @@ def test_limit_holds_without_a_warning(large_pool, spender, habit):
     assert warnings == []
     # Without the limit it is 192.
     assert int(peak_mib) <= 1.1 * 48 + 64
+
+
+def anonymous_mib(processes):
+    """A page that several of them share counts once."""
+    kib = 0
+    for process in processes:
+        with suppress(OSError, IndexError):
+            kib += int(Path(f"/proc/{process}/smaps_rollup").read_text().partition("Pss_Anon:")[2].split()[0])
+    return kib >> 10
+
+
+@needs_root
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_limit_holds_for_parent_and_child_together(pool):
+    pool.lend("huge", 5120)
+    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "1536", "1")
+    child = pool.run_module("weft.cli", "run", "--local", "1GiB", "--remote", "5GiB", "--", *job)
+    peak_mib = 0
+    while child.process.poll() is None:
+        peak_mib = max(peak_mib, anonymous_mib(descendants(child.process.pid)))
+        time.sleep(0.05)
+    assert child.wait(DEADLINE_S) == 0, child.lines
+    assert lines_of_program(child) == []
+    assert 900 <= peak_mib <= 1.1 * 1024 + 64
+
+
+@needs_root
+def test_several_children_that_exceed_the_limit_say_so(pool):
+    pool.lend("large", 1280)
+    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "192", "2")
+    [warning] = run(pool, "--local", "128MiB", "--remote", "1200MiB", "--", *job)
+    assert "the local memory limit is exceeded: pages that several children share stay resident" in warning
 
 
 def extents_on(pool, node):

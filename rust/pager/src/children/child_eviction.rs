@@ -5,6 +5,8 @@
 //! * How is a page known to be unmodified? By the checksum of what was installed. It is then dropped, and fetched again.
 //! * Where does a modified page go? To a slot that belongs to this child and its later children.
 //! * What if there is none? The page goes back, the child exceeds its part, and says so.
+//! * What if the parent evicts or overwrites shared pages? That frees nothing. What it evicts is charged at once. Only the child's
+//!   page tables show the others, so they are sampled, and scanned completely if there are many. Charging comes before evicting.
 
 use std::time::{Duration, Instant};
 
@@ -24,11 +26,13 @@ use crate::page_source::PAGE;
 /// Blocks that are evicted together: 4 MiB, so that the round trip of their modified pages hardly counts.
 const EVICTED_BLOCKS: usize = 16;
 const BLOCK_BYTES: usize = BLOCK_PAGES as usize * PAGE;
-/// Blocks of shared pages that are checked at a time: 64 MiB, in a few milliseconds.
-const CHECKED_BLOCKS: usize = 256;
+/// Blocks of shared pages that a check samples, in about a millisecond.
+const SAMPLED_BLOCKS: usize = 64;
+/// All are scanned if the sample has so many pages that are no longer shared: a 64th of it.
+const SCAN_FROM_PAGES: u64 = 64;
 /// The time between two checks, after one that found pages to charge and after one that found none.
 const CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
-const CHECK_PAUSE_MAX: Duration = Duration::from_millis(500);
+const CHECK_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long eviction rests after it has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// An excess of so many pages is not reported.
@@ -72,10 +76,7 @@ impl ChildEviction {
     pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64) {
         let now = clock::now();
         if now >= self.next_check {
-            let has_found = faults.link.is_ready() && charge_exclusive(faults);
-            self.check_pause =
-                if has_found { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
-            self.next_check = clock::now() + self.check_pause;
+            self.check(faults);
         }
         if now < self.next_eviction {
             return;
@@ -97,14 +98,32 @@ impl ChildEviction {
                         .into(),
                 ),
             };
-            tries -= u64::from(faults.pages.count() >= before);
+            let has_evicted = faults.pages.count() < before;
+            tries -= u64::from(!has_evicted);
             self.failure = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into()));
             if self.failure.is_some() {
                 self.next_eviction = clock::now() + FAILURE_PAUSE;
                 return;
             }
+            if has_evicted && clock::now() >= self.next_check {
+                return;
+            }
         }
         self.failure = None;
+    }
+
+    /// Charges pages that are no longer shared. This takes at most half of the time.
+    fn check(&mut self, faults: &mut ChildFaults) {
+        let (began, stride) = (clock::now(), faults.pages.shared_blocks().div_ceil(SAMPLED_BLOCKS).max(1));
+        let (unscanned, mut found) = (faults.pages.budget().unscanned(), charge_exclusive(faults, stride));
+        if stride > 1 && found.max(unscanned / stride as u64) >= SCAN_FROM_PAGES {
+            found += charge_exclusive(faults, 1);
+            faults.pages.budget().note_scanned(unscanned);
+        } else if stride == 1 {
+            faults.pages.budget().note_scanned(unscanned);
+        }
+        self.check_pause = if found > 0 { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
+        self.next_check = clock::now() + self.check_pause.max(clock::since(began));
     }
 
     /// Returns why eviction fails, the first time that this leaves the child with more than `allowed` pages.
@@ -151,10 +170,13 @@ impl ChildEviction {
     }
 }
 
-/// Charges some of the shared pages that only the child maps by now. Returns whether there were any.
-fn charge_exclusive(faults: &mut ChildFaults) -> bool {
+/// Charges the pages that only the child maps by now, in every `stride`-th shared block. Returns how many they are.
+fn charge_exclusive(faults: &mut ChildFaults, stride: usize) -> u64 {
+    if !faults.link.is_ready() {
+        return 0;
+    }
     let mut found = Vec::new();
-    for (block, shared) in faults.pages.next_shared(CHECKED_BLOCKS) {
+    for (block, shared) in faults.pages.sample_shared(stride) {
         let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
         faults.pages.charge(block, exclusive, |_| 0);
         found.extend((exclusive != 0).then_some((block, exclusive)));
@@ -162,7 +184,7 @@ fn charge_exclusive(faults: &mut ChildFaults) -> bool {
     for &(block, pages) in &found {
         order(faults, Action::Unshare, block, pages, &mut []);
     }
-    !found.is_empty()
+    found.iter().map(|(_, pages)| u64::from(pages.count_ones())).sum()
 }
 
 /// Gives an order for pages of a block, in as many parts as the child has moved them to. Returns those that it maps at all,

@@ -12,22 +12,38 @@ use weft_sys::lock::MutexExt;
 use crate::page_bits::bits_of;
 use crate::residency::free_room::Budget;
 
-/// All children together take at most this part of the budget. If they cannot keep to it, the parent still needs the rest.
+/// All children together take at most this part of the budget. If they cannot evict, the parent still gets the rest.
 const BUDGET_PART: u64 = 2;
+/// While they evict an excess, it is charged too, which holds the parent back. The parent keeps this part, and 32 MiB if it can.
+const PARENT_PART_MIN: u64 = 16;
+const PARENT_PAGES_MIN: u64 = 8192;
 /// They have 48 MiB more, which are not charged, within the 64 MiB that the limit allows on top. The short-lived child of a
 /// small program then need not evict, nor its parent.
 const UNCHARGED_PAGES: u64 = 12_288;
+/// A budget that is exceeded by this part, and by 8 MiB, is not merely waiting for the parent's next batch.
+const OVERDRAFT_PART: u64 = 32;
+const OVERDRAFT_PAGES_MIN: u64 = 2048;
 
 /// The children's part of their parent's budget.
 pub(super) struct ChildBudget {
     budget: Arc<Budget>,
-    /// How many pages they have, and how many of them the budget counts.
-    pages: Mutex<(u64, u64)>,
+    usage: Mutex<Usage>,
+}
+
+#[derive(Default)]
+struct Usage {
+    pages: u64,
+    /// Those that the parent has stopped sharing since the last scan. They are charged until a scan has found them.
+    unscanned: u64,
+    /// How many of both the budget counts.
+    counted: u64,
+    /// Whether they have an excess that they cannot evict.
+    is_stuck: bool,
 }
 
 impl ChildBudget {
     pub fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, pages: Mutex::default() }
+        Self { budget, usage: Mutex::default() }
     }
 
     /// How many pages they may have together.
@@ -35,15 +51,60 @@ impl ChildBudget {
         self.budget.limit() / BUDGET_PART + UNCHARGED_PAGES
     }
 
+    /// The same for children that still share pages. Evicting those frees nothing, so the parent cannot make room for them at
+    /// once, and they must evict what exceeds the budget.
+    pub fn limit_while_sharing(&self) -> u64 {
+        let whole = self.budget.limit();
+        let tolerated = whole.saturating_add((whole / OVERDRAFT_PART).max(OVERDRAFT_PAGES_MIN));
+        match self.budget.used().saturating_sub(tolerated) {
+            0 => self.limit(),
+            overdraft => self.used().saturating_sub(overdraft).clamp(UNCHARGED_PAGES, self.limit()),
+        }
+    }
+
+    /// How many uncharged pages are not worth a warning.
+    pub fn tolerated_excess(&self) -> u64 {
+        self.budget.limit() / OVERDRAFT_PART + UNCHARGED_PAGES
+    }
+
     /// How many they have.
     pub fn used(&self) -> u64 {
-        self.pages.lock_unpoisoned().0
+        self.usage.lock_unpoisoned().pages
+    }
+
+    /// Stops charging their excess until they have no pages left: the parent would wait in vain.
+    pub fn note_stuck(&self) {
+        self.update(|usage| usage.is_stuck = true);
+    }
+
+    /// The parent has copied shared pages to evict them, which frees no memory.
+    pub fn note_unshared(&self, pages: u64) {
+        self.update(|usage| usage.unscanned += pages);
+    }
+
+    /// How many of those no scan has covered.
+    pub fn unscanned(&self) -> u64 {
+        self.usage.lock_unpoisoned().unscanned
+    }
+
+    /// A scan has covered so many of them.
+    pub fn note_scanned(&self, pages: u64) {
+        self.update(|usage| usage.unscanned = usage.unscanned.saturating_sub(pages));
     }
 
     fn change(&self, more: u64, fewer: u64) {
-        let (pages, counted) = &mut *self.pages.lock_unpoisoned();
-        *pages = *pages + more - fewer;
-        let before = std::mem::replace(counted, self.limit().min(*pages).saturating_sub(UNCHARGED_PAGES));
+        self.update(|usage| usage.pages = usage.pages + more - fewer);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Usage)) {
+        let mut usage = self.usage.lock_unpoisoned();
+        change(&mut usage);
+        let Usage { pages, unscanned, counted, is_stuck } = &mut *usage;
+        *is_stuck &= *pages > 0;
+        let whole = self.budget.limit();
+        let (part, parents) = (whole / BUDGET_PART, (whole / PARENT_PART_MIN).max(PARENT_PAGES_MIN));
+        let most = if *is_stuck { part } else { whole.saturating_sub(parents).max(part) };
+        let before = std::mem::replace(counted, (*pages + *unscanned).saturating_sub(UNCHARGED_PAGES).min(most));
         if *counted > before {
             self.budget.take_always(*counted - before)
         } else {
@@ -67,14 +128,19 @@ pub(super) struct ChildPages {
     /// The blocks of `charged`, oldest first.
     queue: VecDeque<u32>,
     count: u64,
-    /// The block of `shared` that is checked next.
-    next_shared: u32,
+    /// How many samples of `shared` were taken.
+    samples: usize,
 }
 
 impl ChildPages {
     /// The pages of a child that shares these with its parent.
     pub fn new(budget: Arc<ChildBudget>, shared: BTreeMap<u32, u64>) -> Self {
-        Self { budget, shared, charged: BTreeMap::new(), queue: VecDeque::new(), count: 0, next_shared: 0 }
+        Self { budget, shared, charged: BTreeMap::new(), queue: VecDeque::new(), count: 0, samples: 0 }
+    }
+
+    /// The budget that they count against.
+    pub fn budget(&self) -> &ChildBudget {
+        &self.budget
     }
 
     /// How many are charged.
@@ -129,12 +195,15 @@ impl ChildPages {
         }
     }
 
-    /// The next `count` blocks with shared pages. After the last, it begins anew.
-    pub fn next_shared(&mut self, count: usize) -> Vec<(u32, u64)> {
-        let blocks: Vec<_> =
-            self.shared.range(self.next_shared..).take(count).map(|(block, pages)| (*block, *pages)).collect();
-        self.next_shared = blocks.last().filter(|_| blocks.len() == count).map_or(0, |(block, _)| block + 1);
-        blocks
+    /// How many blocks have shared pages.
+    pub fn shared_blocks(&self) -> usize {
+        self.shared.len()
+    }
+
+    /// Every `stride`-th block with shared pages. Each call starts one block later.
+    pub fn sample_shared(&mut self, stride: usize) -> Vec<(u32, u64)> {
+        self.samples += 1;
+        self.shared.iter().skip(self.samples % stride).step_by(stride).map(|(block, pages)| (*block, *pages)).collect()
     }
 
     fn unshare(&mut self, block: u32, pages: u64) {
@@ -166,7 +235,10 @@ mod tests {
         let mut pages = ChildPages::new(children, [(1, 0b1111), (2, 1)].into());
         pages.charge(5, 0b11, |index| 7 + u64::from(index));
         pages.charge(1, 0b0110, |_| 0);
-        assert_eq!((budget.used(), pages.next_shared(1), pages.next_shared(2)), (4, vec![(1, 0b1001)], vec![(2, 1)]));
+        assert_eq!(
+            (budget.used(), pages.sample_shared(2), pages.sample_shared(2)),
+            (4, vec![(2, 1)], vec![(1, 0b1001)])
+        );
         pages.dropped(64, 66);
         assert_eq!((budget.used(), pages.all()), (3, [(1, 0b1100), (2, 1), (5, 0b11)].into()));
         let (block, oldest) = pages.take_oldest().expect("two blocks are charged");
@@ -176,5 +248,39 @@ mod tests {
         assert_eq!((budget.used(), pages.take_oldest().map(|(block, _)| block)), (500, Some(10)));
         drop(pages);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn pages_that_the_parent_unshares_are_charged_until_a_scan() {
+        let budget = Arc::new(Budget::new(1000));
+        let children = ChildBudget::new(Arc::clone(&budget));
+        children.note_unshared(UNCHARGED_PAGES + 100);
+        assert_eq!((budget.used(), children.used()), (100, 0));
+        children.note_scanned(70);
+        assert_eq!(budget.used(), 30);
+    }
+
+    #[test]
+    fn sharing_children_grow_only_while_the_budget_has_room() {
+        let budget = Arc::new(Budget::new(160_000));
+        let children = ChildBudget::new(Arc::clone(&budget));
+        budget.take_always(160_000);
+        children.change(UNCHARGED_PAGES + 9000, 0);
+        assert_eq!(children.limit_while_sharing(), UNCHARGED_PAGES + 5000);
+        budget.give_back(4000);
+        assert_eq!(children.limit_while_sharing(), children.limit());
+    }
+
+    #[test]
+    fn excess_holds_the_parent_back_unless_it_cannot_be_evicted() {
+        let budget = Arc::new(Budget::new(160_000));
+        let children = ChildBudget::new(Arc::clone(&budget));
+        for _ in 0..2 {
+            children.change(200_000, 0);
+            assert_eq!(budget.used(), 150_000);
+            children.note_stuck();
+            assert_eq!(budget.used(), 80_000);
+            children.change(0, 200_000);
+        }
     }
 }

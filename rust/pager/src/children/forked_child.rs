@@ -71,7 +71,9 @@ pub(crate) struct Children {
     /// The address of the greeting page, or 0.
     greeting_page: AtomicU64,
     budget: Arc<ChildBudget>,
-    /// Whether it was said that there are too many for their part.
+    /// Pages that the parent has evicted while several children shared them. No child finds or evicts those.
+    stranded: AtomicU64,
+    /// Whether it was said that several exceed their part together.
     are_reported: AtomicBool,
     limits: Limits,
     spin: Duration,
@@ -80,7 +82,7 @@ pub(crate) struct Children {
 
 impl Children {
     pub fn new(options: &Options, dialers: &Arc<Dialers>, budget: Option<Arc<Budget>>) -> Self {
-        let (served, completes, next, watched_bytes, watch, greeting_page, are_reported) = Default::default();
+        let (served, completes, next, watched_bytes, watch, greeting_page, stranded, are_reported) = Default::default();
         let budget = Arc::new(ChildBudget::new(budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)))));
         let (limits, dialers) = (options.limits(), Arc::clone(dialers));
         Self {
@@ -91,6 +93,7 @@ impl Children {
             watch,
             greeting_page,
             budget,
+            stranded,
             are_reported,
             limits,
             spin: options.spin,
@@ -104,17 +107,25 @@ impl Children {
     }
 
     /// How many pages each child may have that it does not share.
-    fn allowed_pages(&self) -> u64 {
+    fn allowed_pages(&self, is_sharing: bool) -> u64 {
         let (limit, children) = (self.budget.limit(), self.served.load(Ordering::Relaxed).max(1) as u64);
         let is_exceeded =
             children > 1 && limit / children < ALLOWED_PAGES_MIN && self.budget.used() > limit + 4 * ALLOWED_PAGES_MIN;
         if is_exceeded && !self.are_reported.swap(true, Ordering::Relaxed) {
             self.warn_of_excess(&format!("each of {children} children needs 8 MiB; raise the limit, or start fewer"));
         }
+        let is_stranded = children > 1 && self.stranded.load(Ordering::Relaxed) > self.budget.tolerated_excess();
+        if is_stranded && !self.are_reported.swap(true, Ordering::Relaxed) {
+            self.warn_of_excess(
+                "pages that several children share stay resident; raise the limit, or fork before loading data",
+            );
+        }
+        let limit = if is_sharing { self.budget.limit_while_sharing() } else { limit };
         (limit / children).max(ALLOWED_PAGES_MIN)
     }
 
     fn warn_of_excess(&self, cause: &str) {
+        self.budget.note_stuck();
         if let Some(watch) = self.watch.get() {
             watch.warned_of_excess();
         }
@@ -141,6 +152,25 @@ impl Children {
         self.next.load(Ordering::Relaxed) > 0
     }
 
+    /// Records that the evictor has copied `pages` that a child may still map.
+    pub fn note_unshared(&self, pages: u64) {
+        self.budget.note_unshared(pages);
+        self.stranded.fetch_add(pages, Ordering::SeqCst);
+        // In this order, so that a child that ends meanwhile leaves no charge behind.
+        self.forget_unshared();
+    }
+
+    /// Forgets what the remaining children cannot hold.
+    fn forget_unshared(&self) {
+        let served = self.served.load(Ordering::SeqCst);
+        if served <= 1 {
+            self.stranded.store(0, Ordering::SeqCst);
+        }
+        if served == 0 {
+            self.budget.note_scanned(u64::MAX);
+        }
+    }
+
     /// Serves a child in a thread of its own.
     pub fn serve(self: &Arc<Self>, child: Child) {
         let children = Arc::clone(self);
@@ -160,6 +190,7 @@ impl Children {
                 watch.ended(number);
             }
             children.served.fetch_sub(1, Ordering::SeqCst);
+            children.forget_unshared();
         };
         // Without a thread the child would wait for ever.
         spawn("weft-child", body).expect("a thread for a forked child");
@@ -194,7 +225,8 @@ impl Children {
         loop {
             engine.turn(Some(CHECKED))?;
             // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
-            let (allowed, has_faults) = (self.allowed_pages(), engine.has_faults());
+            let is_sharing = engine.memory().pages.shared_blocks() > 0;
+            let (allowed, has_faults) = (self.allowed_pages(is_sharing), engine.has_faults());
             let is_due = eviction.is_due(engine.memory(), allowed);
             if is_due && !has_faults {
                 eviction.step(engine.memory(), allowed);

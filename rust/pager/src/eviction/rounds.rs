@@ -140,6 +140,7 @@ impl Evictor {
             let stayed = self.target.share().bits(block) & here;
             if stayed != 0 && self.target.children().began() {
                 self.unshare(block, stayed);
+                self.target.children().note_unshared(stayed.count_ones().into());
                 // After a fork no page moves at first, and the evictor would seem stuck until it has tried them all.
                 if left.pages == 0 {
                     self.release_staged(round, &[(left, 0)], 0, false);
