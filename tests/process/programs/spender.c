@@ -8,6 +8,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/syscall.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -82,6 +83,10 @@ static void use_hole(void) {
 static void populate(void) {
     enum { POPULATE_WRITE = 23 };
     if (madvise((void *)((uintptr_t)data & -4096), mibs * MIB, POPULATE_WRITE)) fail("madvise");
+    /* The kernel's high-water mark: a sample would come too late. */
+    struct rusage usage;
+    getrusage(RUSAGE_SELF, &usage);
+    *peak_kib = usage.ru_maxrss;
 }
 static void enter_namespace(void) {
     if (unshare(CLONE_NEWUSER)) fail("unshare");
