@@ -48,6 +48,8 @@ def run(pool, *arguments):
         "reuse",
         "populates",
         "populates-later",
+        "bursts",
+        "forks-first",
         *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "has-hole")),
     ],
 )
@@ -55,6 +57,13 @@ def test_limit_holds_without_a_warning(large_pool, spender, habit):
     *warnings, peak_mib = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", spender, habit, "192")
     assert warnings == []
     # Without the limit it is 192.
+    assert int(peak_mib) <= 1.1 * 48 + 64
+
+
+@needs_root
+def test_unprivileged_program_with_many_threads_may_fork_until_it_evicts(large_pool, spender):
+    job = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", spender, "forks-before-burst", "192")
+    [peak_mib] = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", *job)
     assert int(peak_mib) <= 1.1 * 48 + 64
 
 

@@ -5,8 +5,9 @@
 //! older pages have left ([`crate::throttle`]).
 //!
 //! What if the program takes more than its share at once, before any page had to leave? It may never use that memory, and
-//! without `CAP_SYS_PTRACE` it could not fork once the pager serves it. So the pager is only made ready, and the follower looks
-//! at the resident size more often the fuller it is. The program exceeds its share by what it fills between two looks.
+//! first touches cost more once the pager serves it. So the pager is only made ready, and the follower looks at the resident size
+//! more often the fuller it is. The more threads the program has, the more they can fill before the follower reacts, and the
+//! earlier the memory is handed over ([`crate::program_threads`]).
 //!
 //! A forked child begins with what its parent had, which its parent's pager serves and evicts. Only what the child takes afterwards
 //! counts as its own, and gets a pager of its own.
@@ -27,11 +28,15 @@ use weft_sys::{clock, cpu};
 
 use crate::messages::{Heard, Said, Use};
 use crate::obstacles::{self, warn};
+use crate::program_threads::FILLED_BYTES;
 use crate::resident_size::ResidentSize;
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
 use crate::use_report::{self, LastReport};
-use crate::{child_threads, own_stacks, pending_forks, program_heap, replaced, reserved_range, threads, throttle};
+use crate::{
+    child_threads, own_stacks, pending_forks, program_heap, program_threads, replaced, reserved_range, threads,
+    throttle,
+};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -42,6 +47,8 @@ const FRESH_PART: u64 = 8;
 const FRESH_BYTES_MAX: u64 = 64 << 20;
 /// Memory outside the heap takes at most this part of the share from it.
 const OUTSIDE_PART: u64 = 2;
+/// Until the follower reacts, the program may exceed its share by this part, and by what one thread fills.
+const EXCESS_PART: u64 = 10;
 /// Looking at the newest part takes at most this part of a CPU.
 const LOOK_PART: u32 = 30;
 const LOOK_MIN: Duration = Duration::from_millis(2);
@@ -94,6 +101,11 @@ fn used(until: u64) {
     {
         give_up(&io::Error::other(format!("cannot start a thread: {error}")));
     }
+    hold_back(until);
+}
+
+/// Returns when the room may be used up to `until`, by as many threads as the program has.
+pub fn hold_back(until: u64) {
     if !throttle::allows(until) {
         let stalls = heap().and_then(|heap| heap.served.get()).map(|served| served.pager.stalls());
         stalls.inspect(|stalls| stalls.begin(clock::now()));
@@ -120,33 +132,30 @@ fn heap() -> Option<&'static Heap> {
 /// In a forked child: its own memory begins after that of its parent.
 pub fn begin_anew() {
     PROCESS.store(process_id(), Ordering::Relaxed);
-    if let Some(parents) = heap() {
+    if let Some(parents) = heap().filter(|heap| heap.serves_children()) {
         OWN_FROM.store(parents.handed_over.load(Ordering::Acquire), Ordering::Relaxed);
-        HEAP.store(null_mut(), Ordering::Relaxed);
     }
+    HEAP.store(null_mut(), Ordering::Relaxed);
     if SUPERVISOR.get().is_some() {
         WAKES_AT.store(u64::MAX, Ordering::Relaxed);
         let (until, local_bytes) = (reserved_range::used_until(), LOCAL_BYTES.load(Ordering::Relaxed));
         ASKS_AT.store(until + local_bytes / ASKS_AT_PART, Ordering::Relaxed);
+        throttle::allow_threads(u64::MAX);
         throttle::allow(until + local_bytes);
     }
 }
 
-/// Whether a child would find zeros where pages are away, because this process may not serve children.
-pub fn forbids_fork() -> bool {
-    let served = heap().filter(|heap| heap.has_handed_over()).and_then(|heap| heap.served.get());
-    if served.is_none_or(|served| served.pager.serves_children()) {
-        return false;
+/// Calls `fork`, unless the child would read evicted pages as zeros.
+pub fn fork_if_allowed<T>(fork: impl FnOnce() -> T) -> Option<T> {
+    match heap().and_then(|heap| heap.served.get()) {
+        Some(served) => served.pager.fork(fork),
+        None => Some(fork()),
     }
-    warn(
-        "the program cannot fork: part of its memory is compressed or remote, and only a process with CAP_SYS_PTRACE may pass that on to a child. In Python, call multiprocessing.set_start_method(\"spawn\"). Otherwise fork before the program grows, raise --local, or run `weft run` as root",
-    );
-    true
 }
 
 /// Called before each fork.
 pub fn before_fork() {
-    if heap().is_some_and(Heap::has_handed_over) {
+    if heap().is_some_and(Heap::serves_children) {
         pending_forks::expect();
     }
 }
@@ -178,7 +187,7 @@ fn give_up(error: &io::Error) {
     if let Some(heap) = heap() {
         let _ = heap.supervisor.say(&Said::Unserved {});
     }
-    throttle::allow(u64::MAX);
+    throttle::lift();
 }
 
 /// The program's memory, as far as it is this process's own.
@@ -252,6 +261,11 @@ impl Heap {
         self.handed_over.load(Ordering::Acquire) > self.own_from
     }
 
+    /// Whether a child that is forked now gets its missing pages from the pager.
+    fn serves_children(&self) -> bool {
+        self.has_handed_over() && self.served.get().is_some_and(|served| served.pager.serves_children())
+    }
+
     /// Hands memory to the pager as the program grows. Returns only with an error.
     fn follow(&'static self) -> io::Result<()> {
         let pagemap = Pagemap::open().map_err(|error| {
@@ -282,20 +296,27 @@ impl Heap {
                 resident.note_heap(here + served.map_or(0, |served| served.pager.resident_bytes().unwrap_or(0)));
                 self.outside_bytes.store(resident.charged_bytes(), Ordering::Relaxed);
             }
+            let spare = (share + share / EXCESS_PART + FILLED_BYTES).saturating_sub(here);
+            let is_unchecked = may_outgrow && !self.has_handed_over();
+            // In this order, so that each new thread is either counted here or waits.
+            throttle::allow_threads(if is_unchecked { spare / FILLED_BYTES } else { u64::MAX });
+            let unnoticed = program_threads::count() * FILLED_BYTES;
+            let is_near = here > share - fresh / 2 || may_outgrow && unnoticed > spare;
             let (allowed, pause) = match served {
-                Some(served) if self.has_handed_over() || here > share - fresh / 2 => {
+                Some(served) if self.has_handed_over() || is_near => {
                     // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
                     let kept = if clock::since(grew) < SETTLED { fresh } else { 0 };
                     let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
                     let allowed = until + fresh / 4;
                     self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;
+                    throttle::allow_threads(u64::MAX);
                     here = self.look(&pagemap, &mut runs)?;
                     (allowed, if kept == 0 { REPORTED } else { SETTLED })
                 }
                 // Memory that was taken and not touched may fill up at any time.
                 _ if may_outgrow => {
                     let left = share.saturating_sub(here);
-                    let filling = Duration::from_nanos(left / filled_bytes_per_ns);
+                    let filling = Duration::from_nanos(left.min(spare - unnoticed) / filled_bytes_per_ns);
                     // Close to the limit, looking often matters more than what it costs.
                     let pause = filling.max((clock::since(began) * LOOK_PART).min(LOOK_NEAR_LIMIT));
                     (until + left, pause.clamp(LOOK_MIN, REPORTED))

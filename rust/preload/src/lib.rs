@@ -31,6 +31,7 @@ mod own_stacks;
 mod pending_forks;
 mod process_calls;
 mod program_heap;
+mod program_threads;
 mod ranges_outside_room;
 mod replaced;
 mod reserved_range;
@@ -89,6 +90,7 @@ extern "C" fn begin() {
     // Where the address space is limited, the program has ordinary memory.
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();
+        program_threads::begin();
         growth::begin(supervisor.to_owned(), token.to_owned(), local);
         // SAFETY: the last handler does only what a child with one thread may do.
         unsafe { libc::pthread_atfork(Some(before_fork), Some(process_calls::after_fork), Some(begin_anew)) };
@@ -106,6 +108,7 @@ unsafe extern "C" fn begin_anew() {
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
     pending_forks::forget();
+    program_threads::begin_anew();
     growth::begin_anew();
     child_threads::begin();
 }

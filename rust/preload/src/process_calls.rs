@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 
 use crate::threads::{self, Body};
-use crate::{growth, next_function, own_stacks, program_heap, reserved_range, set_errno};
+use crate::{growth, next_function, obstacles, own_stacks, program_heap, program_threads, reserved_range, set_errno};
 
 /// What a new thread of the program begins with. (`pthread_exit` may unwind through `begin_thread`.)
 struct Begun {
@@ -22,6 +22,7 @@ extern "C-unwind" fn begin_thread(begun: *mut c_void) -> *mut c_void {
         own_stacks::begin();
     } else {
         program_heap::serve_this_thread();
+        program_threads::remove_at_exit();
     }
     body(argument)
 }
@@ -39,6 +40,10 @@ unsafe extern "C" fn pthread_create(
         return unsafe { create(id, attributes, body, argument) };
     }
     let is_ours = threads::is_ours();
+    if !is_ours {
+        program_threads::add();
+        growth::hold_back(0);
+    }
     let begun = Box::into_raw(Box::new(Begun { body, argument, is_ours }));
     // SAFETY: the caller's promise; the new thread takes the box.
     let failed = unsafe {
@@ -51,6 +56,9 @@ unsafe extern "C" fn pthread_create(
     if failed != 0 {
         // SAFETY: no thread has taken it.
         drop(unsafe { Box::from_raw(begun) });
+        if !is_ours {
+            program_threads::remove();
+        }
     }
     failed
 }
@@ -72,21 +80,23 @@ unsafe extern "C" {
     fn _IO_list_resetlock();
 }
 
-/// Refuses to fork where this process may not serve children: their missing pages would read as zeros.
+/// Refuses to fork where this process may not serve children, and their evicted pages would read as zeros.
 ///
 /// A fork holds the locks of all open streams and of the heap. The C library takes them in this order only for its own heap;
 /// in the other order, a thread that reads a line while another one flushes all streams would wait for ever.
 fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
-    if growth::forbids_fork() {
-        set_errno(libc::EPERM);
-        return -1;
-    }
     // SAFETY: the lock can be taken again by the thread that has it.
     unsafe { _IO_list_lock() };
-    let child = fork();
+    let child = growth::fork_if_allowed(fork);
     // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
-    unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
-    child
+    unsafe { if child == Some(0) { _IO_list_resetlock() } else { _IO_list_unlock() } };
+    child.unwrap_or_else(|| {
+        obstacles::warn(
+            "the program cannot fork: part of its memory is compressed or remote, and only a process with CAP_SYS_PTRACE may pass that on to a child. In Python, call multiprocessing.set_start_method(\"spawn\"). Otherwise fork before the program grows, raise --local, or run `weft run` as root",
+        );
+        set_errno(libc::EPERM);
+        -1
+    })
 }
 
 #[unsafe(no_mangle)]

@@ -2,6 +2,7 @@
 //!
 //! The kernel fills new memory several times as fast as pages are compressed or sent, and no fault of ours slows that down.
 //! So the thread that follows the growth says how much of the room may be used, and a thread that takes more waits for it.
+//! While the program has much untouched ordinary memory, the follower also says how many threads it may have.
 //!
 //! * What if the waiting thread holds the loader's lock, as OpenBLAS does? The follower needs that lock to start threads, so
 //!   the wait is short while it does.
@@ -15,6 +16,8 @@ use rustix::thread::futex;
 use rustix::time::Timespec;
 use weft_sys::clock;
 
+use crate::program_threads;
+
 /// How long a thread sleeps before it checks whether waiting still makes sense.
 const SLICE: Duration = Duration::from_millis(100);
 /// How long the follower may be silent. It answers several times a second while it waits for pages to leave.
@@ -22,7 +25,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// How much of the room may be used.
 static ALLOWED_UNTIL: AtomicU64 = AtomicU64::new(u64::MAX);
-/// Changes whenever that is set.
+static ALLOWED_THREADS: AtomicU64 = AtomicU64::new(u64::MAX);
+/// Changes whenever the program may have more.
 static VERSION: AtomicU32 = AtomicU32::new(0);
 static STARTS_THREADS: AtomicBool = AtomicBool::new(false);
 
@@ -33,9 +37,20 @@ pub fn allow(until: u64) {
     let _ = futex::wake(&VERSION, futex::Flags::PRIVATE, i32::MAX.cast_unsigned());
 }
 
-/// Whether the room may be used up to `until`.
+/// Lets the program have so many threads. Those that wait learn of it with the next [`allow`].
+pub fn allow_threads(count: u64) {
+    ALLOWED_THREADS.store(count, Ordering::SeqCst);
+}
+
+/// Removes both limits.
+pub fn lift() {
+    allow_threads(u64::MAX);
+    allow(u64::MAX);
+}
+
+/// Whether the room may be used up to `until`, by as many threads as there are.
 pub fn allows(until: u64) -> bool {
-    until <= ALLOWED_UNTIL.load(Ordering::SeqCst)
+    until <= ALLOWED_UNTIL.load(Ordering::SeqCst) && program_threads::count() <= ALLOWED_THREADS.load(Ordering::SeqCst)
 }
 
 /// Tells waiting threads that the follower is at work, although it allows no more yet.
@@ -66,7 +81,7 @@ pub fn await_allowed(until: u64, wake_follower: impl Fn()) {
         let is_silent = VERSION.load(Ordering::SeqCst) == version;
         waited = if is_silent { waited + clock::since(began).min(SLICE) } else { Duration::ZERO };
         if waited >= if STARTS_THREADS.load(Ordering::Relaxed) { SLICE } else { SILENCE_MAX } {
-            return allow(u64::MAX);
+            return lift();
         }
     }
 }

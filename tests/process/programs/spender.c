@@ -80,13 +80,58 @@ static void use_hole(void) {
     mibs += 5;
     if (memchr(hole(), 0, HOLE)) fail("a lost page");
 }
-static void populate(void) {
-    enum { POPULATE_WRITE = 23 };
-    if (madvise((void *)((uintptr_t)data & -4096), mibs * MIB, POPULATE_WRITE)) fail("madvise");
-    /* The kernel's high-water mark: a sample would come too late. */
+/* The kernel's high-water mark, for peaks that a sample would miss. */
+static void note_high_water(void) {
     struct rusage usage;
     getrusage(RUSAGE_SELF, &usage);
     *peak_kib = usage.ru_maxrss;
+}
+static void populate(void) {
+    enum { POPULATE_WRITE = 23 };
+    if (madvise((void *)((uintptr_t)data & -4096), mibs * MIB, POPULATE_WRITE)) fail("madvise");
+    note_high_water();
+}
+
+enum { THREADS = 64 };
+static pthread_barrier_t start;
+static void *touch_part(void *index) {
+    long bytes = mibs * MIB / THREADS;
+    pthread_barrier_wait(&start);
+    memset((char *)data + (long)index * bytes, 1, bytes);
+    return NULL;
+}
+/* Many threads fill the data at once, with huge pages if the kernel has them. They wait while `before` runs. */
+static void burst(void (*before)(void)) {
+    pthread_t threads[THREADS];
+    madvise((void *)((uintptr_t)data & -4096), mibs * MIB, MADV_HUGEPAGE);
+    pthread_barrier_init(&start, NULL, THREADS + 1);
+    for (long index = 0; index < THREADS; index++)
+        if (pthread_create(threads + index, NULL, touch_part, (void *)index)) fail("a thread");
+    if (before) before();
+    pthread_barrier_wait(&start);
+    for (long index = 0; index < THREADS; index++) pthread_join(threads[index], NULL);
+    note_high_water();
+}
+/* Forks with an eighth of the data, which the child verifies. */
+static void fork_early(void) {
+    long all = mibs;
+    mibs /= 8, fill(1), in_child(read_second), mibs = all;
+}
+/* Forks with 40 MiB of other memory, which stays unmodified and must be evicted later. */
+enum { COLD = 40 * MIB };
+static void nothing(void) {}
+static char *fork_first(void) {
+    char *cold = memset(mmap(NULL, COLD, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), 7, COLD);
+    in_child(nothing);
+    return cold;
+}
+static void check_evicted(char *cold) {
+    static unsigned char is_resident[COLD / 4096];
+    long count = 0;
+    if (mincore(cold, COLD, is_resident)) fail("mincore");
+    for (long page = 0; page < COLD / 4096; page++) count += is_resident[page] & 1;
+    if (count > COLD / 4096 / 2) fail("cold pages are resident");
+    if (memchr(cold, 0, COLD)) fail("a lost page");
 }
 static void enter_namespace(void) {
     if (unshare(CLONE_NEWUSER)) fail("unshare");
@@ -107,6 +152,7 @@ int main(int count, char **arguments) {
     pid_t parent = getpid();
     mibs = atol(arguments[2]);
     peak_kib = mmap(NULL, sizeof *peak_kib, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    char *cold = strcmp(habit, "forks-first") ? NULL : fork_first();
     int populated = MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE;
     data = strcmp(habit, "populates") ? malloc(mibs * MIB) : mmap(NULL, mibs * MIB, PROT_READ | PROT_WRITE, populated, -1, 0);
     for (int round = 0; !strcmp(habit, "reuse") && round < 3; round++) {
@@ -114,6 +160,8 @@ int main(int count, char **arguments) {
         madvise(data, mibs * MIB, MADV_DONTNEED);
     }
     if (!strcmp(habit, "populates-later")) populate();
+    if (!strcmp(habit, "bursts")) burst(NULL);
+    if (!strcmp(habit, "forks-before-burst")) burst(fork_early);
     fill(0);
     if (!strcmp(habit, "child-churns")) in_child(churn);
     if (!strcmp(habit, "child-reads")) in_child(read_first);
@@ -124,6 +172,7 @@ int main(int count, char **arguments) {
     if (!strcmp(habit, "child-unshares")) in_child(enter_namespace);
     if (!strcmp(habit, "thread-forks")) pthread_create(&thread, NULL, fork_and_return, NULL), pthread_join(thread, NULL);
     check(0);
+    if (cold) check_evicted(cold);
     if (getenv("LINGER_S")) sleep(atoi(getenv("LINGER_S")));
     printf("%ld\n", *peak_kib >> 10);
 }

@@ -32,6 +32,7 @@ use crate::blocking_reader::BlockingReader;
 use crate::children::child_eviction::ChildEviction;
 use crate::children::child_faults::{Child, ChildFaults, REGION_NAME};
 use crate::children::child_pages::ChildBudget;
+use crate::children::unserved_forks::UnservedForks;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
 use crate::lost_pages::warn;
@@ -65,6 +66,7 @@ pub(crate) struct Children {
     /// The threads that are about to exit or to call `exec`. While there is one, the children get all their pages.
     completes: AtomicUsize,
     next: AtomicU64,
+    has_shared: AtomicBool,
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
     watch: OnceLock<Arc<dyn ChildWatch>>,
@@ -75,6 +77,8 @@ pub(crate) struct Children {
     stranded: AtomicU64,
     /// Whether it was said that several exceed their part together.
     are_reported: AtomicBool,
+    /// Only for memory that was taken over from a process that may not serve children.
+    pub unserved_forks: OnceLock<UnservedForks>,
     limits: Limits,
     spin: Duration,
     dialers: Arc<Dialers>,
@@ -89,12 +93,14 @@ impl Children {
             served,
             completes,
             next,
+            has_shared: AtomicBool::new(false),
             watched_bytes,
             watch,
             greeting_page,
             budget,
             stranded,
             are_reported,
+            unserved_forks: OnceLock::new(),
             limits,
             spin: options.spin,
             dialers,
@@ -147,9 +153,14 @@ impl Children {
         self.watched_bytes.store(bytes, Ordering::Release);
     }
 
-    /// Whether there ever was one.
-    pub fn began(&self) -> bool {
-        self.next.load(Ordering::Relaxed) > 0
+    /// Records that pages may be shared with a process that this pager does not serve: a parent, or an earlier child.
+    pub fn note_shared(&self) {
+        self.has_shared.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether pages may ever have been shared with another process.
+    pub fn has_shared(&self) -> bool {
+        self.has_shared.load(Ordering::Relaxed) || self.next.load(Ordering::Relaxed) > 0
     }
 
     /// Records that the evictor has copied `pages` that a child may still map.

@@ -7,3 +7,4 @@ mod child_pages;
 pub(crate) mod evicting_thread;
 pub(crate) mod forked_child;
 mod orders;
+pub(crate) mod unserved_forks;

@@ -196,10 +196,30 @@ impl Evictor {
     /// The kernel's; nothing can leave any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
         let local = self.target.local().expect("only windows with local memory evict");
+        if !self.end_unserved_forks()? {
+            return Ok(0);
+        }
         match &local.staging {
             Some(staging) => self.send_some(local, staging, next, pages_wanted),
             None => Ok(self.drop_some(local, next, pages_wanted)),
         }
+    }
+
+    /// Keeps the memory from children that would read evicted pages as zeros. Returns `false` while one is being forked.
+    fn end_unserved_forks(&self) -> io::Result<bool> {
+        let children = self.target.children();
+        let Some(forks) = children.unserved_forks.get().filter(|forks| !forks.have_ended()) else { return Ok(true) };
+        // The lock orders this with the take-over of more memory.
+        let window = self.target.settled(|| self.target.addresses());
+        if !forks.end() {
+            return Ok(false);
+        }
+        // A raw `clone` cannot be refused. Its child gets SIGSEGV instead of zeros.
+        for piece in window.pieces() {
+            let len = piece.len.min(children.watched_bytes().saturating_sub(piece.offset));
+            span_at(piece.address, len).keep_from_children()?;
+        }
+        Ok(true)
     }
 
     /// A number that grows when pages enter the tier, or turn out not to compress. The next round gets further then.

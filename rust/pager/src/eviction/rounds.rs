@@ -138,7 +138,7 @@ impl Evictor {
             let takes_changes = round.sends || round.compresses_changes && fits;
             let mut left = self.take_out(local, round.staging, &victim, takes_changes)?;
             let stayed = self.target.share().bits(block) & here;
-            if stayed != 0 && self.target.children().began() {
+            if stayed != 0 && self.target.children().has_shared() {
                 self.unshare(block, stayed);
                 self.target.children().note_unshared(stayed.count_ones().into());
                 // After a fork no page moves at first, and the evictor would seem stuck until it has tried them all.
