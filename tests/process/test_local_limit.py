@@ -50,7 +50,7 @@ def run(pool, *arguments):
         "populates-later",
         "bursts",
         "forks-first",
-        *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "has-hole")),
+        *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "frees", "has-hole")),
     ],
 )
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
@@ -79,9 +79,10 @@ def anonymous_mib(processes):
 @needs_root
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_limit_holds_for_parent_and_child_together(pool):
+@pytest.mark.parametrize("children", [1, 4])
+def test_limit_holds_for_parent_and_children_together(pool, children):
     pool.lend("huge", 5120)
-    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "1536", "1")
+    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "1536", str(children))
     child = pool.run_module("weft.cli", "run", "--local", "1GiB", "--remote", "5GiB", "--", *job)
     peak_mib = 0
     while child.process.poll() is None:
@@ -89,15 +90,26 @@ def test_limit_holds_for_parent_and_child_together(pool):
         time.sleep(0.05)
     assert child.wait(DEADLINE_S) == 0, child.lines
     assert lines_of_program(child) == []
-    assert 900 <= peak_mib <= 1.1 * 1024 + 64
+    # Each further process has its own stacks and metadata.
+    assert 900 <= peak_mib <= 1.1 * 1024 + 64 + 16 * (children - 1)
 
 
 @needs_root
-def test_several_children_that_exceed_the_limit_say_so(pool):
+def test_several_children_evict_shared_pages_and_store_them_once(pool):
+    pool.lend("large", 896)
+    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "192", "6")
+    # A copy for each child would not fit.
+    assert run(pool, "--local", "128MiB", "--remote", "832MiB", "--", *job) == []
+
+
+@needs_root
+def test_copies_on_write_that_exceed_the_limit_are_reported(pool, spender, tmp_path):
     pool.lend("large", 1280)
-    job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "192", "2")
-    [warning] = run(pool, "--local", "128MiB", "--remote", "1200MiB", "--", *job)
-    assert "the local memory limit is exceeded: pages that several children share stay resident" in warning
+    job = ("env", f"UNTIL={tmp_path / 'reported'}", spender, "children-copy", "192")
+    child = pool.run_module("weft.cli", "run", "--local", "128MiB", "--remote", "1200MiB", "--", *job)
+    child.line_with("limit is exceeded: pages shared by a fork are copied on write faster", 4 * DEADLINE_S)
+    (tmp_path / "reported").touch()
+    assert child.wait(4 * DEADLINE_S) == 0, child.lines
 
 
 def extents_on(pool, node):

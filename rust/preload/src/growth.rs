@@ -293,7 +293,7 @@ impl Heap {
                 .filter(|bytes| *bytes <= share - fresh / 2 && !self.has_handed_over() && !is_report_due);
             let mut here = bound.map_or_else(|| self.look(&pagemap, &mut runs), Ok)?;
             if bound.is_none() {
-                resident.note_heap(here + served.map_or(0, |served| served.pager.resident_bytes().unwrap_or(0)));
+                resident.note_heap(here + served.map_or(0, |served| served.pager.own_bytes()));
                 self.outside_bytes.store(resident.charged_bytes(), Ordering::Relaxed);
             }
             let spare = (share + share / EXCESS_PART + FILLED_BYTES).saturating_sub(here);

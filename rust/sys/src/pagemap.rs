@@ -16,7 +16,8 @@ const PAGE_IS_SWAPPED: u64 = 1 << 4;
 const PAGE_IS_PFNZERO: u64 = 1 << 5;
 
 /// `PM_PRESENT | PM_MMAP_EXCLUSIVE`, in an entry that is read from the file.
-const PM_PRESENT_EXCLUSIVE: u64 = 1 << 63 | 1 << 56;
+const PM_PRESENT_EXCLUSIVE: u64 = PM_PRESENT | 1 << 56;
+const PM_PRESENT: u64 = 1 << 63;
 const PM_SCAN_WP_MATCHING: u64 = 1 << 0;
 const PM_SCAN_CHECK_WPASYNC: u64 = 1 << 1;
 
@@ -83,10 +84,22 @@ impl Pagemap {
     /// # Errors
     /// The kernel's.
     pub fn exclusive(&self, start: u64) -> io::Result<u64> {
+        self.matching(start, PM_PRESENT_EXCLUSIVE)
+    }
+
+    /// Which of the 64 pages from `start` on are present and not known to be exclusive, as bits.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn shared(&self, start: u64) -> io::Result<u64> {
+        self.matching(start, PM_PRESENT)
+    }
+
+    fn matching(&self, start: u64, flags: u64) -> io::Result<u64> {
         let mut entries = [[0; 8]; 64];
         self.file.read_exact_at(entries.as_flattened_mut(), start / crate::memory::PAGE_BYTES as u64 * 8)?;
-        let is_exclusive = |entry| u64::from_ne_bytes(entry) & PM_PRESENT_EXCLUSIVE == PM_PRESENT_EXCLUSIVE;
-        Ok(entries.into_iter().rev().fold(0, |bits, entry| bits << 1 | u64::from(is_exclusive(entry))))
+        let matches = |entry| u64::from_ne_bytes(entry) & PM_PRESENT_EXCLUSIVE == flags;
+        Ok(entries.into_iter().rev().fold(0, |bits, entry| bits << 1 | u64::from(matches(entry))))
     }
 
     /// Whether this kernel supports `PAGEMAP_SCAN`.

@@ -133,6 +133,39 @@ static void check_evicted(char *cold) {
     if (count > COLD / 4096 / 2) fail("cold pages are resident");
     if (memchr(cold, 0, COLD)) fail("a lost page");
 }
+/* One thread rewrites the data, and another frees rewritten pages while they are being evicted. They must read as zeros. */
+enum { PAGE_WORDS = 512 };
+static _Atomic long rewritten;
+static uint64_t *page_at(long page) { return (uint64_t *)((uintptr_t)(data + (page + 1) * PAGE_WORDS) & -4096); }
+static void *free_pages(void *is_freed) {
+    for (long round = 0, pages; (pages = rewritten) >= 0; round++) {
+        if (pages == 0) continue;
+        long page = word(round, 0) % pages;
+        madvise(page_at(page), 4096, MADV_DONTNEED), ((char *)is_freed)[page] = 1;
+        usleep(100);
+    }
+    return NULL;
+}
+static void rewrite_and_free(void) {
+    long pages = mibs * MIB / 4096 - 1;
+    char *is_freed = mmap(NULL, pages, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    pthread_t thread;
+    pthread_create(&thread, NULL, free_pages, is_freed);
+    for (long page = 0; page < pages; rewritten = ++page) *page_at(page) = 1;
+    rewritten = -1, pthread_join(thread, NULL);
+    for (long page = 0; page < pages; page++)
+        if (*page_at(page) != !is_freed[page]) fail("a freed page");
+}
+/* Four children write to the newer half of the data at once, and then wait until the file named by UNTIL exists. */
+static void copy_in_children(void) {
+    for (int child = 0; child < 4; child++) {
+        if (fork() != 0) continue;
+        for (long index = mibs * WORDS - 1; index > mibs * WORDS / 2; index -= PAGE_WORDS) data[index]++;
+        while (access(getenv("UNTIL"), F_OK)) usleep(10000);
+        _exit(0);
+    }
+    while (wait(NULL) > 0) continue;
+}
 static void enter_namespace(void) {
     if (unshare(CLONE_NEWUSER)) fail("unshare");
 }
@@ -166,6 +199,8 @@ int main(int count, char **arguments) {
     if (!strcmp(habit, "child-churns")) in_child(churn);
     if (!strcmp(habit, "child-reads")) in_child(read_first);
     if (!strcmp(habit, "child-writes")) in_child(rewrite);
+    if (!strcmp(habit, "child-frees")) in_child(rewrite_and_free);
+    if (!strcmp(habit, "children-copy")) copy_in_children();
     if (!strcmp(habit, "child-has-hole")) madvise(hole(), HOLE, MADV_DONTFORK), in_child(use_hole);
     if (!strcmp(habit, "parent-exits") && fork() != 0) return 0;
     if (!strcmp(habit, "parent-exits")) while (getppid() == parent) usleep(1000);

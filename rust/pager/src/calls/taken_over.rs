@@ -105,6 +105,12 @@ impl Pager {
         self.target.local().is_none_or(|local| local.budget.take(0, deadline))
     }
 
+    /// How many bytes of the budget are resident in this process, and not in its forked children.
+    pub fn own_bytes(&self) -> u64 {
+        let used = self.target.local().map_or(0, |local| local.budget.used());
+        used.saturating_sub(self.target.children().counted_pages()) * PAGE_BYTES
+    }
+
     /// How many bytes have content, wherever it is: now, and at most since the last call.
     pub fn content_bytes(&self) -> (u64, u64) {
         let (now, peak) = self.target.local().map_or((0, 0), |local| local.footprint.take());

@@ -5,8 +5,9 @@
 //! * How is a page known to be unmodified? By the checksum of what was installed. It is then dropped, and fetched again.
 //! * Where does a modified page go? To a slot that belongs to this child and its later children.
 //! * What if there is none? The page goes back, the child exceeds its part, and says so.
-//! * What if the parent evicts or overwrites shared pages? That frees nothing. What it evicts is charged at once. Only the child's
-//!   page tables show the others, so they are sampled, and scanned completely if there are many. Charging comes before evicting.
+//! * What if the parent evicts or overwrites shared pages? That frees nothing. What it evicts is charged at once. Only the page
+//!   tables of both show the others, so they are sampled, and scanned completely if there are many. Charging comes before evicting.
+//! * What if a page is shared with a sibling? The kernel moves only exclusive pages, so the child copies each batch first.
 
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,8 @@ const SCAN_FROM_PAGES: u64 = 64;
 /// The time between two checks, after one that found pages to charge and after one that found none.
 const CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
 const CHECK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// How long a child may take to start its evicting thread. Then it is assumed to have none.
+const START_PATIENCE: Duration = Duration::from_secs(2);
 /// How long eviction rests after it has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// An excess of so many pages is not reported.
@@ -41,6 +44,7 @@ const UNREPORTED_PAGES: u64 = 4096;
 /// When the next steps are due for one child.
 pub(super) struct ChildEviction {
     write_patience: Duration,
+    began: Instant,
     next_check: Instant,
     check_pause: Duration,
     next_eviction: Instant,
@@ -57,6 +61,7 @@ impl ChildEviction {
         let next_check = now + check_pause;
         Self {
             write_patience,
+            began: now,
             next_check,
             check_pause,
             next_eviction: now,
@@ -72,21 +77,25 @@ impl ChildEviction {
         now >= self.next_check || now >= self.next_eviction && faults.pages.count() > allowed
     }
 
-    /// Charges the pages that are no longer shared, and evicts until the child has at most `allowed` pages.
-    pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64) {
+    /// Charges the pages that are no longer shared, and evicts until the child has at most `allowed` pages. Returns whether
+    /// it stopped early for the next check, and is to be called again before any fault is served.
+    pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64) -> bool {
         let now = clock::now();
         if now >= self.next_check {
             self.check(faults);
         }
         if now < self.next_eviction {
-            return;
+            return false;
         }
-        // Each block is tried twice at most: its pages may have to be unshared first.
-        let mut tries = 2 * faults.pages.count() / BLOCK_PAGES / EVICTED_BLOCKS as u64 + 2;
+        // Each block is tried once.
+        let mut tries = faults.pages.count() / BLOCK_PAGES / EVICTED_BLOCKS as u64 + 2;
         while faults.pages.count() > allowed {
+            for (block, pages) in faults.pages.oldest(EVICTED_BLOCKS) {
+                order(faults, Action::Unshare, block, pages, &mut []);
+            }
             if faults.link.exists() && !faults.link.is_ready() {
                 self.next_eviction = clock::now() + CHECK_PAUSE_MIN;
-                return;
+                return false;
             }
             faults.is_full = true;
             let before = faults.pages.count();
@@ -103,27 +112,37 @@ impl ChildEviction {
             self.failure = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into()));
             if self.failure.is_some() {
                 self.next_eviction = clock::now() + FAILURE_PAUSE;
-                return;
+                return false;
             }
             if has_evicted && clock::now() >= self.next_check {
-                return;
+                return true;
             }
         }
         self.failure = None;
+        false
     }
 
     /// Charges pages that are no longer shared. This takes at most half of the time.
     fn check(&mut self, faults: &mut ChildFaults) {
         let (began, stride) = (clock::now(), faults.pages.shared_blocks().div_ceil(SAMPLED_BLOCKS).max(1));
-        let (unscanned, mut found) = (faults.pages.budget().unscanned(), charge_exclusive(faults, stride));
+        let is_alone = !faults.link.exists() && clock::since(self.began) > START_PATIENCE;
+        let scan = |faults: &mut ChildFaults, stride| {
+            if is_alone || faults.link.is_ready() { charge_unshared(faults, stride) } else { 0 }
+        };
+        let (unscanned, mut found) = (faults.pages.budget().unscanned(), scan(faults, stride));
         if stride > 1 && found.max(unscanned / stride as u64) >= SCAN_FROM_PAGES {
-            found += charge_exclusive(faults, 1);
+            found += scan(faults, 1);
             faults.pages.budget().note_scanned(unscanned);
         } else if stride == 1 {
             faults.pages.budget().note_scanned(unscanned);
         }
         self.check_pause = if found > 0 { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
         self.next_check = clock::now() + self.check_pause.max(clock::since(began));
+    }
+
+    /// Whether the last eviction failed.
+    pub fn is_failing(&self) -> bool {
+        self.failure.is_some()
     }
 
     /// Returns why eviction fails, the first time that this leaves the child with more than `allowed` pages.
@@ -140,10 +159,11 @@ impl ChildEviction {
     /// Why modified pages could not be stored. They are back in the child.
     fn evict(&mut self, faults: &mut ChildFaults, wanted: u64) -> Result<(), String> {
         self.content.resize(EVICTED_BLOCKS * BLOCK_BYTES, 0);
-        let (mut modified, mut stayed) = (Vec::new(), Vec::new());
-        for content in self.content.chunks_exact_mut(BLOCK_BYTES) {
-            settle(faults);
-            let is_wanted = faults.pages.count() > wanted;
+        let mut modified = Vec::new();
+        settle(faults);
+        for (index, content) in self.content.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+            // A fork or a `MADV_DONTNEED` must not be followed while modified pages are neither in the child nor stored.
+            let is_wanted = faults.pages.count() > wanted && (index == 0 || !is_changing(faults));
             let Some((block, each)) = is_wanted.then(|| faults.pages.take_oldest()).flatten() else { break };
             let (mapped, moved) = order(faults, Action::Evict, block, each.pages, content);
             let page_of = |index: u32| &content[index as usize * PAGE..][..PAGE];
@@ -153,38 +173,34 @@ impl ChildEviction {
                 faults.in_flight.drop_range(run.first, run.pages().end);
                 modified.push((run, Span::of_const(&content[index as usize * PAGE..][..count as usize * PAGE])));
             }
-            stayed.push((block, mapped & !moved, each.sums));
-        }
-        for (block, pages, sums) in &stayed {
-            faults.pages.charge(*block, *pages, |index| sums[index as usize]);
+            faults.pages.put_back(block, &each, mapped & !moved);
         }
         let writes: Vec<_> = modified.iter().map(|(run, content)| (run.first * PAGE_BYTES, *content)).collect();
         let stored = faults.child.memory.store(&writes, self.write_patience);
         if stored.is_err() {
             faults.put_back(&modified);
         }
-        for (block, pages, _) in stayed {
-            order(faults, Action::Unshare, block, pages, &mut []);
-        }
         stored
     }
 }
 
-/// Charges the pages that only the child maps by now, in every `stride`-th shared block. Returns how many they are.
-fn charge_exclusive(faults: &mut ChildFaults, stride: usize) -> u64 {
-    if !faults.link.is_ready() {
-        return 0;
-    }
-    let mut found = Vec::new();
+/// Charges the pages that the child no longer shares with the parent, in every `stride`-th shared block. Returns how many
+/// they are.
+fn charge_unshared(faults: &mut ChildFaults, stride: usize) -> u64 {
+    let mut found = 0;
     for (block, shared) in faults.pages.sample_shared(stride) {
+        let in_parent = faults.child.span.base() as u64 + first_of(block) * PAGE_BYTES;
+        let left = shared & !faults.child.parents_pages.shared(in_parent).unwrap_or(u64::MAX);
         let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
-        faults.pages.charge(block, exclusive, |_| 0);
-        found.extend((exclusive != 0).then_some((block, exclusive)));
+        let orphans = match left & !exclusive {
+            pages if faults.link.exists() => order(faults, Action::FindPresent, block, pages, &mut []).1,
+            pages => pages,
+        };
+        faults.pages.charge(block, exclusive | orphans, |_| 0);
+        faults.pages.mark_orphans(block, orphans);
+        found += u64::from((exclusive | orphans).count_ones());
     }
-    for &(block, pages) in &found {
-        order(faults, Action::Unshare, block, pages, &mut []);
-    }
-    found.iter().map(|(_, pages)| u64::from(pages.count_ones())).sum()
+    found
 }
 
 /// Gives an order for pages of a block, in as many parts as the child has moved them to. Returns those that it maps at all,
@@ -207,7 +223,12 @@ fn order(faults: &mut ChildFaults, action: Action, block: u32, pages: u64, conte
 
 /// Returns when the window matches the child's address space; see [`crate::window::kernel_messages`].
 fn settle(faults: &mut ChildFaults) {
-    while matches!(faults.child.uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
+    while is_changing(faults) {
         faults.follow_change();
     }
+}
+
+/// Whether the child has changed its address space, and the kernel's message is unread.
+fn is_changing(faults: &ChildFaults) -> bool {
+    matches!(faults.child.uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. }))
 }

@@ -14,6 +14,7 @@ use weft_paging::readahead::{Advice, DenseReadahead, Prefetcher, Run, Touch};
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::memory::{Mapping, Span};
+use weft_sys::pagemap::Pagemap;
 use weft_sys::readiness::Waker;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
@@ -43,6 +44,8 @@ pub(crate) struct Child {
     pub memory: Box<dyn ForkedPages>,
     /// The pages that it began with, by block.
     pub shared: BTreeMap<u32, u64>,
+    /// The page tables of the process that serves it.
+    pub parents_pages: Arc<Pagemap>,
 }
 
 /// The memory of one child.
@@ -150,6 +153,7 @@ impl ChildFaults {
                     uffd: Uffd::of_child(descriptor, &child.uffd),
                     memory: child.memory.again(),
                     shared: self.pages.all(),
+                    parents_pages: Arc::clone(&child.parents_pages),
                 }),
             }
         }

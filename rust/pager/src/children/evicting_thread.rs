@@ -62,6 +62,7 @@ impl ChildEvictor {
         match action {
             Action::Ping => parent.write_all(&0_u64.to_ne_bytes()),
             Action::FindExclusive => parent.write_all(&(self.pagemap.exclusive(address)? & pages).to_ne_bytes()),
+            Action::FindPresent => parent.write_all(&pages.to_ne_bytes()),
             Action::Unshare => {
                 // If it fails, the pages stay.
                 runs_of(pages).for_each(|(index, count)| {

@@ -73,9 +73,7 @@ pub(crate) struct Children {
     /// The address of the greeting page, or 0.
     greeting_page: AtomicU64,
     budget: Arc<ChildBudget>,
-    /// Pages that the parent has evicted while several children shared them. No child finds or evicts those.
-    stranded: AtomicU64,
-    /// Whether it was said that several exceed their part together.
+    /// Whether it was said that they exceed their part.
     are_reported: AtomicBool,
     /// Only for memory that was taken over from a process that may not serve children.
     pub unserved_forks: OnceLock<UnservedForks>,
@@ -86,7 +84,7 @@ pub(crate) struct Children {
 
 impl Children {
     pub fn new(options: &Options, dialers: &Arc<Dialers>, budget: Option<Arc<Budget>>) -> Self {
-        let (served, completes, next, watched_bytes, watch, greeting_page, stranded, are_reported) = Default::default();
+        let (served, completes, next, watched_bytes, watch, greeting_page, are_reported) = Default::default();
         let budget = Arc::new(ChildBudget::new(budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)))));
         let (limits, dialers) = (options.limits(), Arc::clone(dialers));
         Self {
@@ -98,7 +96,6 @@ impl Children {
             watch,
             greeting_page,
             budget,
-            stranded,
             are_reported,
             unserved_forks: OnceLock::new(),
             limits,
@@ -120,22 +117,35 @@ impl Children {
         if is_exceeded && !self.are_reported.swap(true, Ordering::Relaxed) {
             self.warn_of_excess(&format!("each of {children} children needs 8 MiB; raise the limit, or start fewer"));
         }
-        let is_stranded = children > 1 && self.stranded.load(Ordering::Relaxed) > self.budget.tolerated_excess();
-        if is_stranded && !self.are_reported.swap(true, Ordering::Relaxed) {
-            self.warn_of_excess(
-                "pages that several children share stay resident; raise the limit, or fork before loading data",
-            );
-        }
-        let limit = if is_sharing { self.budget.limit_while_sharing() } else { limit };
-        (limit / children).max(ALLOWED_PAGES_MIN)
+        (self.budget.limit_now(is_sharing) / children).max(ALLOWED_PAGES_MIN)
     }
 
+    /// Says once that pages are copied on write faster than they are evicted. The kernel copies them without a fault of ours.
+    fn report_copies(&self) {
+        if self.budget.is_far_exceeded() && !self.are_reported.swap(true, Ordering::Relaxed) {
+            self.report_excess(
+                "pages shared by a fork are copied on write faster than they can be evicted; leave room for the copies, or \
+                 fork before loading data",
+            );
+        }
+    }
+
+    /// Reports an excess that cannot be evicted.
     fn warn_of_excess(&self, cause: &str) {
         self.budget.note_stuck();
+        self.report_excess(cause);
+    }
+
+    fn report_excess(&self, cause: &str) {
         if let Some(watch) = self.watch.get() {
             watch.warned_of_excess();
         }
         warn(REGION_NAME, &format!("the local memory limit is exceeded: {cause}"));
+    }
+
+    /// How many pages of the budget they take.
+    pub fn counted_pages(&self) -> u64 {
+        self.budget.counted()
     }
 
     /// Tells `watch` of every child from now on.
@@ -166,18 +176,13 @@ impl Children {
     /// Records that the evictor has copied `pages` that a child may still map.
     pub fn note_unshared(&self, pages: u64) {
         self.budget.note_unshared(pages);
-        self.stranded.fetch_add(pages, Ordering::SeqCst);
         // In this order, so that a child that ends meanwhile leaves no charge behind.
         self.forget_unshared();
     }
 
-    /// Forgets what the remaining children cannot hold.
+    /// Forgets those pages if no child is left.
     fn forget_unshared(&self) {
-        let served = self.served.load(Ordering::SeqCst);
-        if served <= 1 {
-            self.stranded.store(0, Ordering::SeqCst);
-        }
-        if served == 0 {
+        if self.served.load(Ordering::SeqCst) == 0 {
             self.budget.note_scanned(u64::MAX);
         }
     }
@@ -233,19 +238,21 @@ impl Children {
         let options = LoopOptions { limits: self.limits, spin: self.spin, follows: false, waker, dialers };
         let mut engine = FaultLoop::new(memory, channel, options)?;
         let (mut checked, mut eviction) = (clock::now(), ChildEviction::new(self.limits.deadline));
+        let mut is_behind = false;
         loop {
-            engine.turn(Some(CHECKED))?;
+            engine.turn(Some(if is_behind { Duration::ZERO } else { CHECKED }))?;
             // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
             let is_sharing = engine.memory().pages.shared_blocks() > 0;
             let (allowed, has_faults) = (self.allowed_pages(is_sharing), engine.has_faults());
             let is_due = eviction.is_due(engine.memory(), allowed);
-            if is_due && !has_faults {
-                eviction.step(engine.memory(), allowed);
-            }
+            is_behind = is_due && !has_faults && eviction.step(engine.memory(), allowed);
             if let Some(cause) = eviction.unreported_excess(engine.memory(), allowed) {
                 self.warn_of_excess(cause);
             }
-            engine.memory().hold_faults(is_due && has_faults);
+            if is_due && !eviction.is_failing() {
+                self.report_copies();
+            }
+            engine.memory().hold_faults(is_due && has_faults || is_behind);
             if clock::since(checked) < CHECKED {
                 continue;
             }

@@ -36,6 +36,8 @@ pub(super) enum Action {
     Ping,
     /// Tell which of them no other process maps.
     FindExclusive,
+    /// Tell which of them are present.
+    FindPresent,
     /// Move them out of its memory, and tell which it could. Their content follows.
     Evict,
     /// Make them its own, so that they can be moved. This may fault, so there is no answer to wait for.
@@ -61,7 +63,7 @@ impl Order {
         let mut words = [[0; 8]; 3];
         from.read_exact(words.as_flattened_mut())?;
         let [action, address, pages] = words.map(u64::from_ne_bytes);
-        let actions = [Action::Ping, Action::FindExclusive, Action::Evict, Action::Unshare];
+        let actions = [Action::Ping, Action::FindExclusive, Action::FindPresent, Action::Evict, Action::Unshare];
         let action = actions.into_iter().find(|each| *each as u64 == action).ok_or(io::ErrorKind::InvalidData)?;
         Ok(Self { action, address, pages })
     }

@@ -1,6 +1,7 @@
 //! Windows whose changes stay their own: changed pages that do not fit here are stored on lenders, apart from the
 //! region.
 
+mod child_slots;
 pub(crate) mod fetching;
 pub(crate) mod packed_slots;
 mod repacking;

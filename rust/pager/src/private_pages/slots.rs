@@ -210,6 +210,11 @@ impl Slots {
         self.snapshots += 1;
     }
 
+    /// Whether more than one child reads slots.
+    pub fn has_several_children(&self) -> bool {
+        self.snapshots > 1
+    }
+
     /// A child does not read its slots any more.
     pub fn unshare(&mut self) {
         self.snapshots -= 1;

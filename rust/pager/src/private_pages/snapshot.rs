@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use weft_paging::PAGE_BYTES;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 
-use crate::page_source::{ForkedPages, PageChannel};
+use crate::page_source::{ForkedPages, PAGE, PageChannel};
+use crate::private_pages::child_slots::ChildSlot;
 use crate::private_pages::fetching::PrivateChannel;
 use crate::private_pages::slots::{ForkedSlots, slot_in};
 use crate::private_pages::space_on_lenders::PrivatePages;
@@ -26,21 +28,9 @@ pub(crate) struct Snapshot {
     /// Pages that were on their way to a slot.
     leaving: BTreeMap<u64, Arc<[u8]>>,
     /// The slots of pages that the child, or the child that forked it, has modified and evicted.
-    own: BTreeMap<u64, Arc<OwnSlot>>,
+    own: BTreeMap<u64, Arc<ChildSlot>>,
     /// Since when lenders have refused every write.
     refused_since: Option<Instant>,
-}
-
-/// A slot that no page of the parent has. It is free again when no child needs it.
-struct OwnSlot {
-    pages: Arc<PrivatePages>,
-    slot: u64,
-}
-
-impl Drop for OwnSlot {
-    fn drop(&mut self) {
-        self.pages.slots.lock_unpoisoned().give_back(self.slot);
-    }
 }
 
 impl Snapshot {
@@ -50,12 +40,12 @@ impl Snapshot {
     }
 
     /// Takes `count` free slots, and waits for another place if there are too few.
-    fn take_slots(&self, count: usize) -> Result<Vec<Arc<OwnSlot>>, String> {
+    fn take_slots(&self, count: usize) -> Result<Vec<Arc<ChildSlot>>, String> {
         loop {
             let has_room = self.pages.has_room() || self.pages.await_room();
             let mut slots = self.pages.slots.lock_unpoisoned();
             if has_room && slots.count_free() >= count as u64 {
-                let take = |_| Arc::new(OwnSlot { pages: Arc::clone(&self.pages), slot: slots.take_free(false) });
+                let take = |_| ChildSlot::new(&self.pages.child_slots, slots.take_free(false));
                 return Ok((0..count).map(take).collect());
             }
             drop(slots);
@@ -66,6 +56,38 @@ impl Snapshot {
                     .unwrap_or_else(|| "remote memory is slow to respond; see `weft status`".to_owned()));
             }
         }
+    }
+
+    /// Writes pages to new slots, and returns those.
+    fn write_new(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<Vec<Arc<ChildSlot>>, String> {
+        if writes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let taken = self.take_slots(writes.iter().map(|(_, content)| content.len() / PAGE).sum())?;
+        let stored: Vec<_> = taken.iter().map(|own| self.pages.slots.lock_unpoisoned().find(own.slot)).collect();
+        self.write(writes, &stored, patience).map(|()| taken)
+    }
+
+    /// Returns a slot for each page, and writes only the pages that no sibling has stored.
+    fn write_once(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<Vec<Arc<ChildSlot>>, String> {
+        let known = Arc::clone(&self.pages.child_slots);
+        let (mut found, mut missing) = (Vec::new(), Vec::new());
+        for &(offset, content) in writes {
+            let (first, before) = (offset / PAGE_BYTES, found.len());
+            let part = |index: usize, count: usize| content.part(index * PAGE, count * PAGE).expect("pages of it");
+            for index in 0..content.len() / PAGE {
+                let key = known.key_of(first + index as u64, part(index, 1));
+                found.push((key, known.find(key)));
+            }
+            for run in found[before..].chunk_by(|one, next| one.1.is_some() == next.1.is_some()) {
+                if let ((page, _), None) = run[0] {
+                    missing.push((page * PAGE_BYTES, part((page - first) as usize, run.len())));
+                }
+            }
+        }
+        let mut written = self.write_new(&missing, patience)?.into_iter();
+        let mut publish = |key| known.publish(key, &written.next().expect("one for each missing page"));
+        Ok(found.into_iter().map(|(key, slot)| slot.unwrap_or_else(|| publish(key))).collect())
     }
 
     /// Writes pages to their slots. A lender that has released an extent, or has failed, refuses them until the next layout
@@ -109,9 +131,8 @@ impl ForkedPages for Snapshot {
     fn store(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<(), String> {
         let pages = pages_in(writes);
         let Some(last) = pages.iter().max() else { return Ok(()) };
-        let taken = self.take_slots(pages.len())?;
-        let stored: Vec<_> = taken.iter().map(|own| self.pages.slots.lock_unpoisoned().find(own.slot)).collect();
-        self.write(writes, &stored, patience)?;
+        let has_siblings = self.pages.slots.lock_unpoisoned().has_several_children();
+        let taken = if has_siblings { self.write_once(writes, patience) } else { self.write_new(writes, patience) }?;
         let mut slots = self.slots.lock_unpoisoned();
         let len = slots.len().max(*last as usize + 1);
         slots.resize(len, 0);

@@ -26,6 +26,7 @@ use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
 use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
+use crate::private_pages::child_slots::ChildSlots;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::slots::{Part, Place, Slots};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
@@ -62,7 +63,8 @@ struct Request {
 /// The pages of a private window: those of its region, and those that were changed and left.
 pub struct PrivatePages {
     region: Arc<dyn PageSource>,
-    pub(crate) slots: Mutex<Slots>,
+    pub(crate) slots: Arc<Mutex<Slots>>,
+    pub(super) child_slots: Arc<ChildSlots>,
     /// The buffer for packed slots. It is kept, so that writing them causes no page faults.
     pub(super) packing: Mutex<Packed>,
     /// How long the evictor waits for a place.
@@ -83,9 +85,11 @@ impl PrivatePages {
     /// The same, with an evictor that waits this long for each place.
     pub(crate) fn with_patience(region: Arc<dyn PageSource>, pages: u64, patience: Duration) -> Arc<Self> {
         let pages = usize::try_from(pages).expect("a window fits into the address space");
+        let slots = Arc::new(Mutex::new(Slots::new(pages)));
         Arc::new(Self {
             region,
-            slots: Mutex::new(Slots::new(pages)),
+            child_slots: ChildSlots::new(&slots),
+            slots,
             packing: Mutex::default(),
             patience,
             request: Mutex::default(),

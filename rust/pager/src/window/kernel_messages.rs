@@ -3,6 +3,7 @@
 //! Only these functions read the userfaultfd, and they hold the window lock exclusively while they do.
 
 use std::io;
+use std::sync::Arc;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::faults::Fault;
@@ -107,7 +108,8 @@ impl WindowState {
         let span = span_at(first.address - first.offset, self.children().watched_bytes());
         let blocks = blocks_of(0, span.len() as u64 / PAGE_BYTES).map(|(block, _)| (block, self.share().bits(block)));
         let shared = blocks.filter(|(_, pages)| *pages != 0).collect();
-        self.children().serve(Child { window: window.clone(), span, uffd, memory, shared });
+        let parents_pages = Arc::clone(self.pagemap());
+        self.children().serve(Child { window: window.clone(), span, uffd, memory, shared, parents_pages });
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,

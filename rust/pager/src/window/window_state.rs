@@ -96,7 +96,7 @@ struct Kernel {
     uffd: Arc<Uffd>,
     keeper: Arc<Keeper>,
     installer: SameProcess,
-    pagemap: Pagemap,
+    pagemap: Arc<Pagemap>,
     zeros: Mapping,
 }
 
@@ -165,7 +165,7 @@ impl WindowState {
                 installer: SameProcess::new(Arc::clone(&uffd)),
                 uffd,
                 keeper: Arc::default(),
-                pagemap: open_pagemap()?,
+                pagemap: Arc::new(open_pagemap()?),
                 zeros: Mapping::missing(WINDOW_PAGES_MAX as usize * PAGE, false)
                     .map_err(PagerError::system("map a page of zeros"))?,
             },
@@ -232,7 +232,7 @@ impl WindowState {
     }
 
     /// Tells which pages are present or written.
-    pub fn pagemap(&self) -> &Pagemap {
+    pub fn pagemap(&self) -> &Arc<Pagemap> {
         &self.kernel.pagemap
     }
 
