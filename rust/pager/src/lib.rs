@@ -49,6 +49,7 @@ pub use blocking_reader::BlockingReader;
 pub use calls::pager::{Compressed, Pager};
 pub use children::evicting_thread::ChildEvictor;
 pub use children::forked_child::{ChildWatch, NotInherited, end_child};
+pub use children::unserved_forks::{FORKS, UnservedForks};
 pub use counters::{Counter, Counters};
 pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};

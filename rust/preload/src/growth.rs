@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustix::thread::futex;
-use weft_pager::{ChildWatch, LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, spawn};
+use weft_pager::{ChildWatch, FORKS, LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, spawn};
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::{clock, cpu};
@@ -142,14 +142,6 @@ pub fn begin_anew() {
         ASKS_AT.store(until + local_bytes / ASKS_AT_PART, Ordering::Relaxed);
         throttle::allow_threads(u64::MAX);
         throttle::allow(until + local_bytes);
-    }
-}
-
-/// Calls `fork`, unless the child would read evicted pages as zeros.
-pub fn fork_if_allowed<T>(fork: impl FnOnce() -> T) -> Option<T> {
-    match heap().and_then(|heap| heap.served.get()) {
-        Some(served) => served.pager.fork(fork),
-        None => Some(fork()),
     }
 }
 
@@ -305,7 +297,9 @@ impl Heap {
             let (allowed, pause) = match served {
                 Some(served) if self.has_handed_over() || is_near => {
                     // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
-                    let kept = if clock::since(grew) < SETTLED { fresh } else { 0 };
+                    // It also gets that room while the first eviction would end the program's right to fork.
+                    let may_still_fork = !served.pager.serves_children() && !FORKS.have_ended();
+                    let kept = if clock::since(grew) < SETTLED && !may_still_fork { fresh } else { 0 };
                     let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
                     let allowed = until + fresh / 4;
                     self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;

@@ -108,6 +108,7 @@ unsafe extern "C" fn begin_anew() {
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
     pending_forks::forget();
+    weft_pager::FORKS.begin_anew();
     program_threads::begin_anew();
     growth::begin_anew();
     child_threads::begin();

@@ -87,7 +87,7 @@ unsafe extern "C" {
 fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
     // SAFETY: the lock can be taken again by the thread that has it.
     unsafe { _IO_list_lock() };
-    let child = growth::fork_if_allowed(fork);
+    let child = weft_pager::FORKS.run(fork);
     // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
     unsafe { if child == Some(0) { _IO_list_resetlock() } else { _IO_list_unlock() } };
     child.unwrap_or_else(|| {

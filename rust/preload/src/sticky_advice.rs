@@ -35,6 +35,10 @@ pub fn reset(at: *mut c_void, len: usize) {
         for (_, undoing) in STICKY {
             own_mappings::madvise(at, len, undoing);
         }
+        // The pager has given this advice too, so that a child of a raw `clone` cannot read evicted pages as zeros.
+        if weft_pager::FORKS.have_ended() {
+            own_mappings::madvise(at, len, libc::MADV_DONTFORK);
+        }
     }
 }
 

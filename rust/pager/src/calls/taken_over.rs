@@ -14,7 +14,7 @@ use weft_sys::uffd::Features;
 
 use crate::calls::pager::{Memory, Pager, check_len};
 use crate::children::forked_child::ChildWatch;
-use crate::children::unserved_forks::UnservedForks;
+use crate::children::unserved_forks::FORKS;
 use crate::error_messages::PagerError;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
@@ -48,10 +48,7 @@ impl Pager {
         let shared = SharedParts::default();
         let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?;
         target.children().watch_until(0);
-        target.children().note_shared();
-        if !target.uffd().features().has(Features::EVENT_FORK) {
-            target.children().unserved_forks.get_or_init(UnservedForks::default);
-        }
+        target.children().note_taken_over();
         watch.into_iter().for_each(|watch| target.children().report_to(watch));
         let sink = Box::new(PrivateSink(Arc::clone(&pages)));
         let pager = Self::serve(target, Memory { span, ours: false, grows: true }, Some(sink), shared, options)?;
@@ -79,7 +76,7 @@ impl Pager {
             self.target.uffd().register(span, self.target.tracks_writes())?;
         }
         let mut window = self.target.addresses_mut();
-        if self.target.children().unserved_forks.get().is_some_and(UnservedForks::have_ended) {
+        if FORKS.have_ended() {
             spans.iter().try_for_each(|span| span.keep_from_children())?;
         }
         let (base, mut here, mut at) = (self.memory.span.base() as u64, 0, start);
@@ -125,14 +122,6 @@ impl Pager {
     /// Whether forked children see this memory as it was when they were made.
     pub fn serves_children(&self) -> bool {
         self.target.uffd().features().has(Features::EVENT_FORK)
-    }
-
-    /// Calls `fork`, unless the child would read zeros: this process may not serve children, and has begun to evict.
-    pub fn fork<T>(&self, fork: impl FnOnce() -> T) -> Option<T> {
-        match self.target.children().unserved_forks.get() {
-            Some(forks) => forks.fork(fork),
-            None => Some(fork()),
-        }
     }
 
     /// Lets forked children evict what they inherit. Returns the page through which the [`ChildEvictor`](crate::ChildEvictor) of

@@ -34,8 +34,8 @@ const SCAN_FROM_PAGES: u64 = 64;
 /// The time between two checks, after one that found pages to charge and after one that found none.
 const CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
 const CHECK_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a child may take to start its evicting thread. Then it is assumed to have none.
-const START_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a child's evicting thread may be absent or silent before the child counts as unable to evict.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long eviction rests after it has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// An excess of so many pages is not reported.
@@ -44,7 +44,8 @@ const UNREPORTED_PAGES: u64 = 4096;
 /// When the next steps are due for one child.
 pub(super) struct ChildEviction {
     write_patience: Duration,
-    began: Instant,
+    /// Since when no check has got an answer from the child.
+    silent_since: Option<Instant>,
     next_check: Instant,
     check_pause: Duration,
     next_eviction: Instant,
@@ -61,7 +62,7 @@ impl ChildEviction {
         let next_check = now + check_pause;
         Self {
             write_patience,
-            began: now,
+            silent_since: None,
             next_check,
             check_pause,
             next_eviction: now,
@@ -94,6 +95,9 @@ impl ChildEviction {
                 order(faults, Action::Unshare, block, pages, &mut []);
             }
             if faults.link.exists() && !faults.link.is_ready() {
+                if self.is_silent() {
+                    self.failure = Some("it is stopped, and cannot evict pages until it continues".into());
+                }
                 self.next_eviction = clock::now() + CHECK_PAUSE_MIN;
                 return false;
             }
@@ -125,19 +129,24 @@ impl ChildEviction {
     /// Charges pages that are no longer shared. This takes at most half of the time.
     fn check(&mut self, faults: &mut ChildFaults) {
         let (began, stride) = (clock::now(), faults.pages.shared_blocks().div_ceil(SAMPLED_BLOCKS).max(1));
-        let is_alone = !faults.link.exists() && clock::since(self.began) > START_PATIENCE;
-        let scan = |faults: &mut ChildFaults, stride| {
-            if is_alone || faults.link.is_ready() { charge_unshared(faults, stride) } else { 0 }
-        };
-        let (unscanned, mut found) = (faults.pages.budget().unscanned(), scan(faults, stride));
-        if stride > 1 && found.max(unscanned / stride as u64) >= SCAN_FROM_PAGES {
-            found += scan(faults, 1);
-            faults.pages.budget().note_scanned(unscanned);
-        } else if stride == 1 {
-            faults.pages.budget().note_scanned(unscanned);
+        let is_ready = faults.link.is_ready();
+        self.silent_since = if is_ready { None } else { self.silent_since.or(Some(began)) };
+        let (unscanned, mut found) = (faults.pages.budget().unscanned(), 0);
+        if is_ready || self.is_silent() {
+            found = charge_unshared(faults, stride, is_ready);
+            if stride > 1 && found.max(unscanned / stride as u64) >= SCAN_FROM_PAGES {
+                found += charge_unshared(faults, 1, is_ready);
+                faults.pages.budget().note_scanned(unscanned);
+            } else if stride == 1 {
+                faults.pages.budget().note_scanned(unscanned);
+            }
         }
         self.check_pause = if found > 0 { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
         self.next_check = clock::now() + self.check_pause.max(clock::since(began));
+    }
+
+    fn is_silent(&self) -> bool {
+        self.silent_since.is_some_and(|since| clock::since(since) > SILENCE_MAX)
     }
 
     /// Whether the last eviction failed.
@@ -185,15 +194,17 @@ impl ChildEviction {
 }
 
 /// Charges the pages that the child no longer shares with the parent, in every `stride`-th shared block. Returns how many
-/// they are.
-fn charge_unshared(faults: &mut ChildFaults, stride: usize) -> u64 {
+/// they are. Unless the child `answers`, it is assumed to have all that it began with.
+///
+/// Orphans are missed while the parent shares its new copy with a later child.
+fn charge_unshared(faults: &mut ChildFaults, stride: usize, answers: bool) -> u64 {
     let mut found = 0;
     for (block, shared) in faults.pages.sample_shared(stride) {
         let in_parent = faults.child.span.base() as u64 + first_of(block) * PAGE_BYTES;
         let left = shared & !faults.child.parents_pages.shared(in_parent).unwrap_or(u64::MAX);
         let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
         let orphans = match left & !exclusive {
-            pages if faults.link.exists() => order(faults, Action::FindPresent, block, pages, &mut []).1,
+            pages if answers => order(faults, Action::FindPresent, block, pages, &mut []).1,
             pages => pages,
         };
         faults.pages.charge(block, exclusive | orphans, |_| 0);

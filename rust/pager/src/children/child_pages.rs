@@ -26,7 +26,7 @@ const UNCHARGED_PAGES: u64 = 12_288;
 /// A budget that is exceeded by this part, and by 8 MiB, is not merely waiting for the parent's next batch.
 const OVERDRAFT_PART: u64 = 32;
 const OVERDRAFT_PAGES_MIN: u64 = 2048;
-/// An excess that eviction is still reducing is reported from this part of the budget on, plus 32 MiB.
+/// An excess that eviction is still reducing is reported from this part of the budget on, and from 32 MiB.
 const REPORTED_PART: u64 = 10;
 const REPORTED_PAGES_MIN: u64 = 8192;
 
@@ -100,7 +100,7 @@ impl ChildBudget {
         let (usage, whole) = (self.usage.lock_unpoisoned(), self.budget.limit());
         let parents = self.budget.used().saturating_sub(usage.counted).min(whole);
         (parents + usage.distinct()).saturating_sub(whole)
-            > UNCHARGED_PAGES + whole / REPORTED_PART + REPORTED_PAGES_MIN
+            > UNCHARGED_PAGES + (whole / REPORTED_PART).max(REPORTED_PAGES_MIN)
     }
 
     /// How many they have.

@@ -32,7 +32,6 @@ use crate::blocking_reader::BlockingReader;
 use crate::children::child_eviction::ChildEviction;
 use crate::children::child_faults::{Child, ChildFaults, REGION_NAME};
 use crate::children::child_pages::ChildBudget;
-use crate::children::unserved_forks::UnservedForks;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
 use crate::lost_pages::warn;
@@ -66,17 +65,17 @@ pub(crate) struct Children {
     /// The threads that are about to exit or to call `exec`. While there is one, the children get all their pages.
     completes: AtomicUsize,
     next: AtomicU64,
-    has_shared: AtomicBool,
+    is_taken_over: AtomicBool,
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
     watch: OnceLock<Arc<dyn ChildWatch>>,
     /// The address of the greeting page, or 0.
     greeting_page: AtomicU64,
     budget: Arc<ChildBudget>,
-    /// Whether it was said that they exceed their part.
+    /// Whether it was said that several exceed their part together.
     are_reported: AtomicBool,
-    /// Only for memory that was taken over from a process that may not serve children.
-    pub unserved_forks: OnceLock<UnservedForks>,
+    /// Whether it was said that pages are copied faster than they are evicted.
+    are_copies_reported: AtomicBool,
     limits: Limits,
     spin: Duration,
     dialers: Arc<Dialers>,
@@ -91,13 +90,13 @@ impl Children {
             served,
             completes,
             next,
-            has_shared: AtomicBool::new(false),
+            is_taken_over: AtomicBool::new(false),
             watched_bytes,
             watch,
             greeting_page,
             budget,
             are_reported,
-            unserved_forks: OnceLock::new(),
+            are_copies_reported: AtomicBool::new(false),
             limits,
             spin: options.spin,
             dialers,
@@ -122,7 +121,7 @@ impl Children {
 
     /// Says once that pages are copied on write faster than they are evicted. The kernel copies them without a fault of ours.
     fn report_copies(&self) {
-        if self.budget.is_far_exceeded() && !self.are_reported.swap(true, Ordering::Relaxed) {
+        if self.budget.is_far_exceeded() && !self.are_copies_reported.swap(true, Ordering::Relaxed) {
             self.report_excess(
                 "pages shared by a fork are copied on write faster than they can be evicted; leave room for the copies, or \
                  fork before loading data",
@@ -163,14 +162,19 @@ impl Children {
         self.watched_bytes.store(bytes, Ordering::Release);
     }
 
-    /// Records that pages may be shared with a process that this pager does not serve: a parent, or an earlier child.
-    pub fn note_shared(&self) {
-        self.has_shared.store(true, Ordering::Relaxed);
+    /// Records that the program used the memory before this pager, and may have forked.
+    pub fn note_taken_over(&self) {
+        self.is_taken_over.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it did.
+    pub fn is_taken_over(&self) -> bool {
+        self.is_taken_over.load(Ordering::Relaxed)
     }
 
     /// Whether pages may ever have been shared with another process.
     pub fn has_shared(&self) -> bool {
-        self.has_shared.load(Ordering::Relaxed) || self.next.load(Ordering::Relaxed) > 0
+        self.is_taken_over() || self.next.load(Ordering::Relaxed) > 0
     }
 
     /// Records that the evictor has copied `pages` that a child may still map.

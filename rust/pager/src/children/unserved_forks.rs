@@ -4,29 +4,40 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Set in the state from the first eviction on. The other bits count the forks in progress.
-const EVICTS: u32 = 1 << 31;
+/// Set in the state once eviction is due. The other bits count the forks in progress.
+const REFUSED: u32 = 1 << 31;
 
-#[derive(Default)]
-pub(crate) struct UnservedForks(AtomicU32);
+/// Those of this process. A fork may begin before there is a pager.
+pub static FORKS: UnservedForks = UnservedForks(AtomicU32::new(0));
+
+/// The forks in progress, and whether further ones are refused.
+#[derive(Debug)]
+pub struct UnservedForks(AtomicU32);
 
 impl UnservedForks {
-    /// Calls `fork`, and lets no eviction begin meanwhile. Returns `None` if one has begun.
-    pub fn fork<T>(&self, fork: impl FnOnce() -> T) -> Option<T> {
-        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |state| (state != EVICTS).then_some(state + 1)).ok()?;
+    /// Calls `fork`, and lets no eviction begin meanwhile that the child would see. Returns `None` if one is due or has begun.
+    pub fn run<T>(&self, fork: impl FnOnce() -> T) -> Option<T> {
+        let begin = |state| (state & REFUSED == 0).then_some(state + 1);
+        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, begin).ok()?;
         let result = fork();
-        self.0.fetch_sub(1, Ordering::SeqCst);
+        // The count is 0 already in the child.
+        let _ = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |state| state.checked_sub(1));
         Some(result)
     }
 
-    /// Refuses all later forks. Returns `false`, and changes nothing, while one is in progress.
-    pub fn end(&self) -> bool {
-        matches!(self.0.compare_exchange(0, EVICTS, Ordering::SeqCst, Ordering::SeqCst), Ok(_) | Err(EVICTS))
+    /// Called in each forked child, which has no pager yet.
+    pub fn begin_anew(&self) {
+        self.0.store(0, Ordering::SeqCst);
     }
 
-    /// Whether forks are refused.
+    /// Refuses all later forks. Returns whether none is in progress any more.
+    pub(crate) fn end(&self) -> bool {
+        self.0.fetch_or(REFUSED, Ordering::SeqCst) & !REFUSED == 0
+    }
+
+    /// Whether forks are refused, and none is in progress.
     pub fn have_ended(&self) -> bool {
-        self.0.load(Ordering::SeqCst) == EVICTS
+        self.0.load(Ordering::SeqCst) == REFUSED
     }
 }
 
@@ -35,11 +46,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forks_and_eviction_exclude_each_other() {
-        let forks = UnservedForks::default();
-        assert_eq!(forks.fork(|| (forks.fork(|| forks.end()), forks.end())), Some((Some(false), false)));
-        assert!(!forks.have_ended());
-        assert!(forks.end() && forks.end() && forks.have_ended());
-        assert_eq!(forks.fork(|| ()), None);
+    fn eviction_waits_for_a_fork_and_refuses_later_ones() {
+        let forks = UnservedForks(AtomicU32::new(0));
+        assert_eq!(forks.run(|| (forks.end(), forks.have_ended(), forks.run(|| ()))), Some((false, false, None)));
+        assert!(forks.end() && forks.have_ended());
+        assert_eq!(forks.run(|| ()), None);
+    }
+
+    #[test]
+    fn child_forgets_the_forks_and_evictions_of_its_parent() {
+        let forks = UnservedForks(AtomicU32::new(1));
+        forks.run(|| (forks.end(), forks.begin_anew()));
+        assert_eq!((forks.run(|| ()), forks.end()), (Some(()), true));
     }
 }

@@ -30,8 +30,10 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
+use weft_sys::uffd::Features;
 use weft_sys::{clock, cpu};
 
+use crate::children::unserved_forks::FORKS;
 use crate::error_messages::PagerError;
 use crate::eviction::entering::{Compression, Entering};
 use crate::eviction::overflow::Overflow;
@@ -43,6 +45,7 @@ use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
 use crate::page_operations::span_at;
 use crate::page_source::PageSink;
+use crate::page_source::RUN_PAGES_MAX;
 use crate::refusing_lenders::{REFUSAL_GRACE, Refusals};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::threads::spawn;
@@ -61,6 +64,9 @@ const RETRY: Duration = Duration::from_millis(50);
 /// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
 /// leave.
 const STUCK_AFTER: Duration = Duration::from_millis(20);
+/// How long the first eviction waits for a fork in progress, and how often it checks.
+const FORK_PATIENCE: Duration = Duration::from_secs(1);
+const FORK_PAUSE: Duration = Duration::from_millis(1);
 /// Most batches in a round, after which a flush gets its turn.
 pub(super) const BATCHES_MAX: u64 = 8;
 /// Most threads that compress beside the evictor. With more, taking pages out of the window is the limit.
@@ -80,6 +86,7 @@ pub(crate) struct Evictor {
     pub(super) outgoing: RefCell<Outgoing>,
     /// When a home node last refused pages of the tier.
     pub(super) refused_at: Cell<Option<Instant>>,
+    has_ended_forks: Cell<bool>,
 }
 
 impl Evictor {
@@ -97,6 +104,7 @@ impl Evictor {
             spare_buffers: RefCell::default(),
             outgoing: RefCell::default(),
             refused_at: Cell::new(None),
+            has_ended_forks: Cell::new(false),
         }
     }
 
@@ -196,7 +204,7 @@ impl Evictor {
     /// The kernel's; nothing can leave any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
         let local = self.target.local().expect("only windows with local memory evict");
-        if !self.end_unserved_forks()? {
+        if !self.end_unserved_forks(local)? {
             return Ok(0);
         }
         match &local.staging {
@@ -205,20 +213,31 @@ impl Evictor {
         }
     }
 
-    /// Keeps the memory from children that would read evicted pages as zeros. Returns `false` while one is being forked.
-    fn end_unserved_forks(&self) -> io::Result<bool> {
+    /// Before the first eviction: keeps the memory from children that would read evicted pages as zeros. Returns `false` if a
+    /// fork is still in progress at the deadline.
+    fn end_unserved_forks(&self, local: &LocalMemory) -> io::Result<bool> {
         let children = self.target.children();
-        let Some(forks) = children.unserved_forks.get().filter(|forks| !forks.have_ended()) else { return Ok(true) };
+        let serves_children = self.target.uffd().features().has(Features::EVENT_FORK);
+        if self.has_ended_forks.get() || serves_children || !children.is_taken_over() {
+            return Ok(true);
+        }
+        let began = clock::now();
+        while !FORKS.end() {
+            if clock::since(began) > FORK_PATIENCE {
+                return Ok(false);
+            }
+            // The fork may wait for a lock that a throttled thread holds.
+            local.budget.exceed(RUN_PAGES_MAX.into());
+            std::thread::sleep(FORK_PAUSE);
+        }
         // The lock orders this with the take-over of more memory.
         let window = self.target.settled(|| self.target.addresses());
-        if !forks.end() {
-            return Ok(false);
-        }
         // A raw `clone` cannot be refused. Its child gets SIGSEGV instead of zeros.
         for piece in window.pieces() {
             let len = piece.len.min(children.watched_bytes().saturating_sub(piece.offset));
             span_at(piece.address, len).keep_from_children()?;
         }
+        self.has_ended_forks.set(true);
         Ok(true)
     }
 
