@@ -21,8 +21,10 @@ from typing import Any, Final, Self
 import click
 import msgspec
 
+from weft.cli.run.job_excess import find_excess
 from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.pager_files import open_for_process
+from weft.cli.run.program import descendants
 from weft.cli.run.shares import share_out
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
@@ -45,6 +47,8 @@ _END_S: Final = 10.0
 # How long a process may take to say what it is. It does so at once.
 _HELLO_S: Final = 5.0
 _LOOK_S: Final = 2.0
+# Measuring the job takes at most this part of a CPU.
+_LOOK_PART: Final = 50
 
 
 class Supervisor:
@@ -80,6 +84,7 @@ class Supervisor:
         """Begin to serve."""
         threading.Thread(target=self._accept, name="weft run", daemon=True).start()
         threading.Thread(target=self._warn_of_unserved, name="weft run unserved", daemon=True).start()
+        threading.Thread(target=self._warn_of_excess, name="weft run excess", daemon=True).start()
 
     def __enter__(self) -> Self:
         return self
@@ -152,6 +157,19 @@ class Supervisor:
             if unserved is not None:
                 click.echo(f"weft: {unserved}", err=True)
                 return
+
+    def _warn_of_excess(self) -> None:
+        """Say once that processes that are not paged yet exceed the limit, when two looks in a row show it."""
+        pause_s, was_exceeded = _LOOK_S, False
+        while not self._has_ended.wait(pause_s):
+            with self._lock:
+                connected = {process.number for process in self._processes if process.is_connected}
+            began_s = time.thread_time()
+            excess = find_excess(self._sizes.local_bytes, descendants(os.getpid()), connected)
+            if excess is not None and was_exceeded and not self.has_warned_of_child.is_set():
+                click.echo(f"weft: {excess}", err=True)
+                return
+            pause_s, was_exceeded = max(_LOOK_S, _LOOK_PART * (time.thread_time() - began_s)), excess is not None
 
     def _accept(self) -> None:
         while True:
