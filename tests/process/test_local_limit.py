@@ -113,7 +113,7 @@ def test_copies_on_write_that_exceed_the_limit_are_reported(pool, spender, tmp_p
 
 
 def test_small_processes_that_exceed_the_limit_together_are_reported(pool, spender):
-    job = f"for each in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16; do LINGER_S=120 {spender} holds 112 & done; wait"
+    job = f"for each in $(seq 12); do LINGER_S=120 {spender} holds 112 & done; wait"
     child = pool.run_module("weft.cli", "run", "--local", "512MiB", "--", "sh", "-c", job)
     assert "each use less than a quarter of --local" in child.line_with("limit is exceeded", 4 * DEADLINE_S)
 

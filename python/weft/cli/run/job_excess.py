@@ -43,7 +43,6 @@ def find_excess(local_bytes: int, processes: Iterable[int], connected: Set[int])
 def _read_bytes(process: int, file: str, field: str) -> int:
     """0 if the process has exited, or may not be inspected."""
     with suppress(OSError, IndexError):
-        return (
-            int((_PROCESSES / str(process) / file).read_bytes().partition(f"\n{field}:".encode())[2].split()[0]) << 10
-        )
+        text = (_PROCESSES / str(process) / file).read_text(errors="replace")
+        return int(text.partition(f"\n{field}:")[2].split()[0]) << 10
     return 0

@@ -201,7 +201,8 @@ fn charge_unshared(faults: &mut ChildFaults, stride: usize, answers: bool) -> u6
     let mut found = 0;
     for (block, shared) in faults.pages.sample_shared(stride) {
         let in_parent = faults.child.span.base() as u64 + first_of(block) * PAGE_BYTES;
-        let left = shared & !faults.child.parents_pages.shared(in_parent).unwrap_or(u64::MAX);
+        let kept = faults.child.parents_pages.as_ref().and_then(|pages| pages.shared(in_parent).ok());
+        let left = shared & !kept.unwrap_or(u64::MAX);
         let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
         let orphans = match left & !exclusive {
             pages if answers => order(faults, Action::FindPresent, block, pages, &mut []).1,

@@ -44,8 +44,8 @@ pub(crate) struct Child {
     pub memory: Box<dyn ForkedPages>,
     /// The pages that it began with, by block.
     pub shared: BTreeMap<u32, u64>,
-    /// The page tables of the process that serves it.
-    pub parents_pages: Arc<Pagemap>,
+    /// The page tables of its parent. `None` for a child of a child, which finds only the pages that it has alone.
+    pub parents_pages: Option<Arc<Pagemap>>,
 }
 
 /// The memory of one child.
@@ -153,7 +153,7 @@ impl ChildFaults {
                     uffd: Uffd::of_child(descriptor, &child.uffd),
                     memory: child.memory.again(),
                     shared: self.pages.all(),
-                    parents_pages: Arc::clone(&child.parents_pages),
+                    parents_pages: None,
                 }),
             }
         }

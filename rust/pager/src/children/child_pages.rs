@@ -26,9 +26,9 @@ const UNCHARGED_PAGES: u64 = 12_288;
 /// A budget that is exceeded by this part, and by 8 MiB, is not merely waiting for the parent's next batch.
 const OVERDRAFT_PART: u64 = 32;
 const OVERDRAFT_PAGES_MIN: u64 = 2048;
-/// An excess that eviction is still reducing is reported from this part of the budget on, and from 32 MiB.
+/// An excess that eviction is still reducing is reported from this part of the budget on, and from 48 MiB.
 const REPORTED_PART: u64 = 10;
-const REPORTED_PAGES_MIN: u64 = 8192;
+const REPORTED_PAGES_MIN: u64 = 12_288;
 
 /// The children's part of their parent's budget.
 pub(super) struct ChildBudget {

@@ -108,7 +108,7 @@ impl WindowState {
         let span = span_at(first.address - first.offset, self.children().watched_bytes());
         let blocks = blocks_of(0, span.len() as u64 / PAGE_BYTES).map(|(block, _)| (block, self.share().bits(block)));
         let shared = blocks.filter(|(_, pages)| *pages != 0).collect();
-        let parents_pages = Arc::clone(self.pagemap());
+        let parents_pages = Some(Arc::clone(self.pagemap()));
         self.children().serve(Child { window: window.clone(), span, uffd, memory, shared, parents_pages });
     }
 
