@@ -173,6 +173,12 @@ def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spe
     assert int(peak_mib) >= 96
 
 
+def test_full_cluster_is_named_as_the_cause(pool, spender):
+    mibs = str((pool.cluster.capacity().free_bytes >> 20) + 96)
+    warning, _ = run(pool, "--local", "16MiB", "--remote", "2GiB", "--", spender, "holds", mibs)
+    assert "the local memory limit is exceeded: the other machines are full" in warning
+
+
 def test_limit_above_the_memory_of_the_machine_is_lowered(pool):
     [warning] = run(pool, "--local", "512TiB", "--", "true")
     assert re.fullmatch(r"weft: --local is 512.0 TiB, but this machine or cgroup has .*; using .*", warning)

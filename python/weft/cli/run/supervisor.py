@@ -117,7 +117,7 @@ class Supervisor:
                 f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
             )
         name = f"{self._region}/{next(self._numbers)}"
-        for wanted_bytes in (min(size_bytes, left_bytes), self._cluster.capacity().free_bytes // 2):
+        for wanted_bytes in filter(None, (min(size_bytes, left_bytes), self._cluster.capacity().free_bytes // 2)):
             with contextlib.suppress(CapacityExceeded):
                 return RemotePlace(
                     self._cluster,
