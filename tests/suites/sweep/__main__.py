@@ -8,6 +8,7 @@ if one differs, crashes or hangs, or if too few were paged.
 """
 
 import contextlib
+import errno
 import hashlib
 import os
 import shlex
@@ -83,6 +84,16 @@ def ask(task: Task, server: "subprocess.Popen[bytes]") -> bytes:
     return b"".join(replies)
 
 
+def await_closed(port: int) -> None:
+    """A killed worker keeps the port for a moment, and would reset the first connection of the next run."""
+    ends_s = time.monotonic() + LIMIT_S
+    while time.monotonic() < ends_s:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) == errno.ECONNREFUSED:
+                return
+        time.sleep(0.05)
+
+
 def attempt(task: Task, before: list[str], folder: Path, environment: dict[str, str]) -> Outcome:
     """Run a task in an empty folder."""
     shutil.rmtree(folder, ignore_errors=True)
@@ -101,6 +112,8 @@ def attempt(task: Task, before: list[str], folder: Path, environment: dict[str, 
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+        if task.port:
+            await_closed(task.port)
         printed.seek(0)
         errors.seek(0)
         if not task.port:
