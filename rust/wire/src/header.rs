@@ -166,16 +166,18 @@ impl Header {
     ///
     /// # Errors
     /// The first invalid field, in the order magic, version, checksum, kind, flags, reserved fields, count, length. The
-    /// version comes before the checksum, so that a peer with another version is told that and not "corrupted".
+    /// version comes before the checksum, so that a peer with another version is told that and not "corrupted". But a
+    /// header whose checksum matches with our version was sent with our version, and has been corrupted.
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, WireError> {
         if bytes[0..4] != MAGIC {
             return Err(WireError::Magic([bytes[0], bytes[1], bytes[2], bytes[3]]));
         }
         if bytes[4] != VERSION {
-            return Err(WireError::Version(bytes[4]));
+            let mut restored = *bytes;
+            restored[4] = VERSION;
+            return Err(if checksum_matches(&restored) { WireError::Checksum } else { WireError::Version(bytes[4]) });
         }
-        let checksum = u32_at(bytes, 60);
-        if crc32fast::hash(&bytes[..60]) != checksum {
+        if !checksum_matches(bytes) {
             return Err(WireError::Checksum);
         }
         let kind = Kind::from_number(bytes[5]).ok_or(WireError::Kind(bytes[5]))?;
@@ -210,6 +212,10 @@ impl Header {
         }
         Ok(header)
     }
+}
+
+fn checksum_matches(header: &[u8; HEADER_BYTES]) -> bool {
+    crc32fast::hash(&header[..60]) == u32_at(header, 60)
 }
 
 fn u16_at(bytes: &[u8], at: usize) -> u16 {

@@ -25,9 +25,12 @@ enum Fault {
     Truncate,
     Duplicate,
     Flip,
+    /// A flipped bit in the version, which must not be mistaken for a peer that speaks another version.
+    FlipVersion,
 }
 
-const FAULTS: [Fault; 6] = [Fault::Drop, Fault::Delay, Fault::Cut, Fault::Truncate, Fault::Duplicate, Fault::Flip];
+const FAULTS: [Fault; 7] =
+    [Fault::Drop, Fault::Delay, Fault::Cut, Fault::Truncate, Fault::Duplicate, Fault::Flip, Fault::FlipVersion];
 
 /// Forwards to `target`, and applies `fault` to frame number `at`, counted over both directions.
 fn proxy(target: SocketAddr, fault: Fault, at: usize) -> (SocketAddr, Arc<AtomicUsize>) {
@@ -87,6 +90,10 @@ fn forward(
             }
             Fault::Flip => {
                 frame[at * 7 % HEADER_BYTES] ^= 1 << (at % 8);
+                to.write_all(&frame)?;
+            }
+            Fault::FlipVersion => {
+                frame[4] ^= 1 << (at % 8);
                 to.write_all(&frame)?;
             }
         }

@@ -145,6 +145,9 @@ fn invalid_frames_are_refused_and_counted() {
     assert_eq!(refusal_in(&back), Code::BadFrame);
     let mut future = Header::new(Kind::Hello, 1).encode();
     future[4] = 9;
+    assert_eq!(refusal_in(&say(&server, &future)), Code::BadFrame, "the checksum is that of version 1");
+    let checksum = crc32fast::hash(&future[..60]);
+    future[60..].copy_from_slice(&checksum.to_le_bytes());
     assert_eq!(refusal_in(&say(&server, &future)), Code::UnsupportedVersion);
     let mut early = Header::new(Kind::Read, 1);
     early.length = 4096;

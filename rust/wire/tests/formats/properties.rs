@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use weft_wire::{
     ClientHello, ClientProof, Flags, Grant, GrantError, HEADER_BYTES, Header, Kind, Mode, PAYLOAD_BYTES_MAX,
-    RANGES_MAX, Range, Rights, ServerHello, decode_ranges, grant_key, hello_key, total_bytes,
+    RANGES_MAX, Range, Rights, ServerHello, WireError, decode_ranges, grant_key, hello_key, total_bytes,
 };
 
 fn kinds() -> impl Strategy<Value = Kind> {
@@ -62,10 +62,13 @@ proptest! {
     }
 
     #[test]
-    fn flipped_bits_are_detected(header in headers(), bit in 0usize..HEADER_BYTES * 8) {
-        let mut bytes = header.encode();
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        prop_assert!(Header::decode(&bytes).is_err());
+    fn flipped_bits_are_reported_as_corruption(header in headers()) {
+        for bit in 0..HEADER_BYTES * 8 {
+            let mut bytes = header.encode();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            let decoded = Header::decode(&bytes);
+            prop_assert!(matches!(decoded, Err(WireError::Magic(_) | WireError::Checksum)), "bit {bit}: {decoded:?}");
+        }
     }
 
     #[test]
