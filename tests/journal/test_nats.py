@@ -351,7 +351,8 @@ class Proxy:
 # A client that is closed while it connects leaves its socket to the garbage collector.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
 async def test_silent_server_is_replaced_by_next_address(nats_server: NatsServer, monkeypatch: Any) -> None:
-    monkeypatch.setattr("weft.journal.nats_client._PING_S", 0.2)
+    # The worst case for a client that picks servers at random: the silent one always comes first.
+    monkeypatch.setattr("nats.aio.client.shuffle", lambda servers: None)
     monkeypatch.setattr("weft.journal.nats._LOST_S_MAX", 0.3)
     proxy = Proxy(nats_server.port)
     place = msgspec.structs.replace(nats_server.place("power"), servers=(await proxy.listen(),))

@@ -89,6 +89,7 @@ class NatsJournal:
         self._closed = False
         self._listens = False
         self._lost_s: float | None = None
+        self._reconnect_count = 0
         self._notified = asyncio.Event()
         self._notified_position = 0
         self._known: tuple[Position, Digest] = (Position(0), NO_DIGEST)
@@ -314,11 +315,18 @@ class NatsJournal:
             if self._closed:
                 raise ConnectionClosedError
             if self._is_lost():
-                lost, self._connection = self._connection, await connect(self._place.servers, CONNECT_MS_MAX)
+                lost, self._connection = self._connection, await connect(self._next_servers(), CONNECT_MS_MAX)
                 close_in_background(lost)
                 self._jetstream = self._connection.jetstream(timeout=JOURNAL_TRY_MS / 1_000)
                 self._listens, self._lost_s = False, None
         return self._jetstream
+
+    def _next_servers(self) -> tuple[str, ...]:
+        """The servers, each first in turn, because a silent server takes all the time that one attempt has."""
+        self._reconnect_count += 1
+        servers = self._place.servers
+        first = self._reconnect_count % len(servers)
+        return (*servers[first:], *servers[:first])
 
     def _is_lost(self) -> bool:
         """Whether the client has closed itself, or has tried to reconnect for too long."""

@@ -90,13 +90,14 @@ def split_login(address: str) -> tuple[str, Login]:
 
 
 async def connect(servers: Sequence[str], within_ms: int) -> NatsClient:
-    """Connect to one of the servers. Raises `LoginRefusedError`, `TimeoutError` and the errors of nats-py."""
+    """Try the servers in order. Raises `LoginRefusedError`, `TimeoutError` and the errors of nats-py."""
     client = NatsClient(len(servers))
     addresses, logins = zip(*map(split_login, servers), strict=True)
     connecting = asyncio.ensure_future(
         client.connect(
             list(addresses),
             name="weft",
+            dont_randomize=True,
             connect_timeout=CONNECT_MS_MAX // 1_000,
             reconnect_time_wait=PAUSE_S,  # type: ignore[arg-type]  # seconds, and any number of them.
             max_reconnect_attempts=-1,
