@@ -19,8 +19,9 @@ use weft_sys::readiness::Waker;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::FetchError;
+use crate::children::child_budget::ChildBudget;
 use crate::children::child_link::ChildLink;
-use crate::children::child_pages::{ChildBudget, ChildPages};
+use crate::children::child_pages::ChildPages;
 use crate::engine::fault_loop::Served;
 use crate::lost_pages::announce;
 use crate::page_bits::first_of;

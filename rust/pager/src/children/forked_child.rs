@@ -29,9 +29,9 @@ use weft_sys::{clock, memory_left_for_others};
 
 use crate::FetchError;
 use crate::blocking_reader::BlockingReader;
+use crate::children::child_budget::ChildBudget;
 use crate::children::child_eviction::ChildEviction;
 use crate::children::child_faults::{Child, ChildFaults, REGION_NAME};
-use crate::children::child_pages::ChildBudget;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
 use crate::lost_pages::warn;

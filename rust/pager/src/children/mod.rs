@@ -1,5 +1,6 @@
 //! Serves the missing pages of forked children, and keeps them within the budget.
 
+mod child_budget;
 mod child_eviction;
 pub(crate) mod child_faults;
 mod child_link;
