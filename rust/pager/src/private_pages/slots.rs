@@ -26,8 +26,6 @@ struct Content {
     is_packed: bool,
     /// Whether a forked child may read it.
     is_shared: bool,
-    /// How many slots had been freed when it last was, itself included.
-    freed_at: u64,
 }
 
 /// Which page is in which slot.
@@ -39,8 +37,10 @@ pub(crate) struct Slots {
     contents: Vec<Content>,
     /// Ordered, so that slots which became free together are used together again.
     free: BTreeSet<u32>,
-    /// How often a slot was freed.
+    /// How often a packed slot was freed.
     frees: u64,
+    /// For each slot, `frees` after it was last freed while packed. Apart from `contents`, because many jobs never need it.
+    freed_at: Vec<u64>,
     places: Vec<Place>,
     /// How many pages have a slot.
     stored: u64,
@@ -182,12 +182,15 @@ impl Slots {
     }
 
     fn free_if_empty(&mut self, slot: u32) {
-        let content = &mut self.contents[slot as usize];
+        let content = self.contents[slot as usize];
         match (content.pages, content.is_shared) {
             (0, true) => self.retired.push(slot),
             (0, false) => {
-                self.frees += 1;
-                content.freed_at = self.frees;
+                if content.is_packed {
+                    self.frees += 1;
+                    self.freed_at.resize(self.freed_at.len().max(slot as usize + 1), 0);
+                    self.freed_at[slot as usize] = self.frees;
+                }
                 match &mut self.writing {
                     Some(writing) => writing.emptied.push(slot),
                     None => drop(self.free.insert(slot)),
@@ -269,9 +272,9 @@ impl Slots {
         Part { place: Some(index), first, count, page, pages, packing }
     }
 
-    /// Whether a slot was freed since a [`Packing`] was made.
+    /// Whether a slot of a [`Packing`] was freed since that was made.
     pub fn was_freed(&self, slot: u64, frees: u64) -> bool {
-        self.contents[slot as usize].freed_at > frees
+        self.freed_at.get(slot as usize).is_some_and(|freed_at| *freed_at > frees)
     }
 }
 
@@ -304,6 +307,32 @@ pub(crate) struct Packing {
     pub starts: u64,
     /// The first slot.
     pub slot: u64,
-    /// How often a slot had been freed by then.
+    /// How often a packed slot had been freed by then.
     pub frees: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(slots: &mut Slots, pages: &[u64]) -> u64 {
+        let slot = slots.take(pages, pages.len() > 1);
+        pages.iter().for_each(|page| slots.assign(*page, slot));
+        slot
+    }
+
+    #[test]
+    fn packed_slot_is_stale_once_freed_even_if_reused_uncompressed() {
+        let mut slots = Slots { contents: vec![Content::default(); 3], free: (0..3).collect(), ..Slots::new(8) };
+        let [before, freed, after] = [[0, 1], [2, 3], [4, 5]].map(|pages| store(&mut slots, &pages));
+        let requested = slots.frees;
+        slots.release(2);
+        assert!(!slots.was_freed(freed, requested), "it still holds page 3");
+        slots.release(3);
+        assert_eq!(store(&mut slots, &[6]), freed);
+        assert_eq!([before, freed, after].map(|slot| slots.was_freed(slot, requested)), [false, true, false]);
+        slots.release(6);
+        assert_eq!(store(&mut slots, &[6, 7]), freed);
+        assert!(slots.was_freed(freed, requested) && !slots.was_freed(freed, slots.frees));
+    }
 }
