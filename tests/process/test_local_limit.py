@@ -67,9 +67,10 @@ def test_unprivileged_program_with_many_threads_may_fork_until_it_evicts(large_p
     assert int(peak_mib) <= 1.1 * 48 + 64
 
 
-def anonymous_mib(processes):
-    """A page that several of them share counts once."""
-    kib = 0
+def anonymous_mib(ancestor):
+    """Of all processes below one. A page that several of them share counts once."""
+    # Listed first: a fork between two reads would count the parent's pages in full, and then half of them again.
+    processes, kib = list(descendants(ancestor)), 0
     for process in processes:
         with suppress(OSError, IndexError):
             kib += int(Path(f"/proc/{process}/smaps_rollup").read_text().partition("Pss_Anon:")[2].split()[0])
@@ -86,7 +87,7 @@ def test_limit_holds_for_parent_and_children_together(pool, children):
     child = pool.run_module("weft.cli", "run", "--local", "1GiB", "--remote", "5GiB", "--", *job)
     peak_mib = 0
     while child.process.poll() is None:
-        peak_mib = max(peak_mib, anonymous_mib(descendants(child.process.pid)))
+        peak_mib = max(peak_mib, anonymous_mib(child.process.pid))
         time.sleep(0.05)
     assert child.wait(DEADLINE_S) == 0, child.lines
     assert lines_of_program(child) == []

@@ -213,6 +213,7 @@ def rebuild(lab: Lab) -> State:
     return state
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(("outages", "writes"), [(60, 600), pytest.param(1_000, 10_000, marks=pytest.mark.long)])
 def test_state_after_outages_equals_state_without(outages: int, writes: int) -> None:
     with_outages = run_with_outages(
