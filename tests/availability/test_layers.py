@@ -1,6 +1,7 @@
 """The emergency layer, the memory layer, retries, and the HTTP client that layers share."""
 
 import asyncio
+import io
 import socket
 from collections.abc import Awaitable, Callable
 
@@ -8,12 +9,16 @@ import httpx
 import pytest
 
 from tests.availability.stages import LocalServer, SystemClock, SystemRandom
+from weft.availability.circuit_breaker import CircuitBreaker
 from weft.availability.layer import Cursor, LayerHealth
 from weft.availability.layers import EmergencyLayer, HttpxHttp, MemoryLayer, RetryingLayer
+from weft.availability.watched_layer import WatchedLayer
+from weft.model.availability import Role
 from weft.model.errors import BlobDamaged, Disconnected, LayerFailed, LayerRefused, LayerUnknown, TimedOut, Unreachable
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Answer
 from weft.serve.asgi import Receive, Scope, Send
+from weft.telemetry import Log
 from weft.testing.faults import Fault
 
 BLOB = b"a batch"
@@ -131,6 +136,16 @@ def test_only_puts_without_effect_are_retried(error: LayerFailed, asked: int) ->
     with pytest.raises(type(error)):
         asyncio.run(layer.put(BLOB))
     assert failing.asked == asked
+
+
+def test_retries_inside_a_layer_are_counted() -> None:
+    retrying = RetryingLayer(
+        Failing(LayerFailed("no")), SystemClock(), retry_count=3, retry_delay_ms=1, timeout_ms=60_000
+    )
+    layer = WatchedLayer(CircuitBreaker(retrying), Role.SECONDARY, Log(io.StringIO(), lambda: 0))
+    with pytest.raises(LayerFailed):
+        asyncio.run(layer.put(BLOB))
+    assert (layer.counts.post_count, layer.counts.retry_count) == (1, 3)
 
 
 def test_no_retry_after_timeout() -> None:

@@ -172,6 +172,11 @@ def puts_at_once(layer: Layer) -> int:
     return getattr(layer, "puts_at_once", 1)
 
 
+def retried_count(layer: Layer) -> int:
+    """How many requests a layer has retried by itself. Layers that do so have an attribute of this name."""
+    return getattr(layer, "retried_count", 0)
+
+
 def check_size(blob: bytes, layer: str, blob_bytes_max: int) -> None:
     """Raise `BlobTooLarge` for a blob that a layer does not accept."""
     if len(blob) > blob_bytes_max:

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from weft.availability.layer import Commitment, Layer, LayerHealth, Receipt, commit_to
 from weft.availability.wrapped_layer import WrappedLayer
@@ -45,13 +45,18 @@ class WatchedLayer(WrappedLayer):
     def __init__(self, layer: Layer, role: Role, log: Log) -> None:
         super().__init__(layer)
         self.role, self._log = role, log
-        self.counts = Counts()
+        self._counts = Counts()
         self._failure = ""
         """The code with which the last put failed."""
 
+    @property
+    def counts(self) -> Counts:
+        """The requests so far. Retries are puts after a failed one, and those that the layer inside makes itself."""
+        return structs.replace(self._counts, retry_count=self._counts.retry_count + self.retried_count)
+
     async def put(self, blob: bytes) -> Receipt:
         """Store a blob. The first failure is logged, and each one of another kind."""
-        counts, began_us = self.counts, _now_us()
+        counts, began_us = self._counts, _now_us()
         counts.post_count += 1
         counts.retry_count += bool(self._failure)
         try:
@@ -77,7 +82,7 @@ class WatchedLayer(WrappedLayer):
 
     async def get(self, commitment: Commitment) -> bytes:
         """Return a blob."""
-        counts, began_us = self.counts, _now_us()
+        counts, began_us = self._counts, _now_us()
         counts.get_count += 1
         try:
             blob = await self._layer.get(commitment)
@@ -92,7 +97,7 @@ class WatchedLayer(WrappedLayer):
 
     async def probe(self) -> LayerHealth:
         """Check whether a put would work now."""
-        self.counts.health_check_count += 1
+        self._counts.health_check_count += 1
         return await self._layer.probe()
 
 

@@ -1,6 +1,16 @@
 """The base of layers around a layer."""
 
-from weft.availability.layer import Commitment, Cursor, Layer, LayerHealth, Receipt, Scan, puts_at_once, without_archive
+from weft.availability.layer import (
+    Commitment,
+    Cursor,
+    Layer,
+    LayerHealth,
+    Receipt,
+    Scan,
+    puts_at_once,
+    retried_count,
+    without_archive,
+)
 
 
 class WrappedLayer:
@@ -28,6 +38,11 @@ class WrappedLayer:
     def puts_at_once(self) -> int:
         """How many blobs the layer inside takes at the same time."""
         return puts_at_once(self._layer)
+
+    @property
+    def retried_count(self) -> int:
+        """How many requests were retried inside."""
+        return retried_count(self._layer)
 
     def without_archive(self) -> Layer:
         """The layer inside, without copies on this machine."""

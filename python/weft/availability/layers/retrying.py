@@ -28,7 +28,12 @@ class RetryingLayer(WrappedLayer):
         self._retry_count = retry_count
         self._retry_delay_ms = retry_delay_ms
         self._timeout_ms = timeout_ms
-        self.retried_count = 0
+        self._retried_count = 0
+
+    @property
+    def retried_count(self) -> int:
+        """How many requests were retried."""
+        return self._retried_count
 
     async def put(self, blob: bytes) -> Receipt:
         """Store a blob."""
@@ -56,7 +61,7 @@ class RetryingLayer(WrappedLayer):
                 is_unread = error.facts.get("reason") == UNREAD
                 if not error.temporary or left == 0 or is_late or is_unread:
                     raise
-            self.retried_count += 1
+            self._retried_count += 1
             await asyncio.sleep(delay_ms / 1_000)
             delay_ms *= 2
         raise AssertionError("the last attempt returns or raises")
