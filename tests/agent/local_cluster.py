@@ -276,6 +276,7 @@ class LocalCluster:
         if tasks:
             _, late = await asyncio.wait(tasks, timeout=DEADLINE_S)
             assert not late, "a node did not stop"
+        assert [line for node in self.nodes for line in node.remarks if "Traceback" in line] == []
 
 
 def node_settings(name: str, lend_mib: int = 64, cloud: CloudSettings | None = None) -> NodeSettings:

@@ -1,6 +1,9 @@
-"""The reservation worker refuses extents beyond the memory that the node lends."""
+"""The reservation worker refuses extents that it cannot reserve."""
 
 import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
 
 from tests.agent.local_cluster import MIB, FakeMemory, until
 from weft.agent.extent_plan import Holdings, WantedExtent
@@ -10,12 +13,17 @@ from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.model.ids import Generation, RegionId
 
 
-async def test_extent_beyond_lent_memory_is_refused() -> None:
+@pytest.mark.parametrize(
+    ("lend_mib", "error"),
+    [(4, "32.0 MiB exceeds the 4.0 MiB that is free of the 4.0 MiB this node lends"), (64, "KeyError('a defect')")],
+)
+async def test_extent_that_cannot_be_reserved_is_refused(lend_mib: int, error: str) -> None:
     remarks: list[str] = []
     holdings, memory = Holdings(), FakeMemory(50051)
-    status_log = StatusLog(announce=remarks.append, remark=remarks.append)
+    memory.reserve_extent = AsyncMock(side_effect=KeyError("a defect"))
+    status_log = StatusLog(announce=remarks.append, remark=remarks.append, failure=lambda *_: None)
     reservation_worker = ReservationWorker(
-        holdings, memory, lend_bytes=4 * MIB, clock=AsyncSystemClock(), status_log=status_log
+        holdings, memory, lend_bytes=lend_mib * MIB, clock=AsyncSystemClock(), status_log=status_log
     )
     lane = asyncio.ensure_future(reservation_worker.run_reservations())
     wanted = WantedExtent(
@@ -32,6 +40,6 @@ async def test_extent_beyond_lent_memory_is_refused() -> None:
     lane.cancel()
 
     [(_, held)] = holdings.states()
-    assert held.error == "32.0 MiB exceeds the 4.0 MiB that is free of the 4.0 MiB this node lends"
+    assert held.error == error
     assert remarks == [f"cannot hold extent 0 of scratch: {held.error}"]
     assert memory.held == {}

@@ -331,3 +331,14 @@ async def test_corruption_found_by_transfer_is_logged() -> None:
         assert worker.remarks == [f"the copy of object {ONE} is corrupt: chunk 0 is not what was stored"]
         stock.found(ReplicaFinding(object_hash=ONE, state="held"))
         assert len(worker.remarks) == 1
+
+
+async def test_copy_is_tried_again_after_an_unexpected_exception(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("weft.agent.objects.worker.COPY_AGAIN_MS", 1)
+    stock = FakeStock()
+    stock.refusals[NodeId("a")] = KeyError("a defect")
+    async with working(stock) as worker:
+        worker.plan("a")
+        await until(lambda: "a defect" in "".join(worker.remarks))
+        stock.refusals.clear()
+        assert [finding.state for finding in await worker.next_findings()] == ["held"]

@@ -44,7 +44,7 @@ from weft.model.errors import Misconfigured, NotSupported, WeftError
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.presence import Presence
-from weft.runtime.restarting import keep_running
+from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock
 
 
@@ -115,10 +115,10 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, *, i
         functools.partial(AsyncHttpxHttp, is_member=True),
     )
     watch = functools.partial(watch_encryption, os.environ, _remark, is_remembered=is_remembered)
-    encrypting = asyncio.create_task(keep_running("watching the cluster's encryption", watch), name="encryption")
-    renewing = asyncio.create_task(keep_running("watching the certificate", _renew_certificate), name="certificate")
+    encrypting = start_background("watching the cluster's encryption", watch)
+    renewing = start_background("watching the certificate", _renew_certificate)
     clock, logind = AsyncSystemClock(), Logind() if settings.lend_bytes else None
-    following = asyncio.create_task(keep_running("watching logind", logind.run), name="logind") if logind else None
+    following = start_background("watching logind", logind.run) if logind else None
     try:
         await Agent(
             settings,

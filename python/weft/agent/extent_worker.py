@@ -124,6 +124,8 @@ class ReservationWorker:
                 )
             except WeftError as failure:
                 error = str(failure)[:ERROR_LENGTH_MAX]
+            except Exception as failure:
+                error = self._unexpected("copying an extent failed", failure)
             else:
                 return None
         return error
@@ -151,7 +153,14 @@ class ReservationWorker:
             await reserve(extent.region_id, extent.index, extent.size_bytes, extent.generation)
         except WeftError as error:
             return str(error)[:ERROR_LENGTH_MAX]
+        except Exception as error:
+            return self._unexpected("reserving an extent failed", error)
         return None
+
+    def _unexpected(self, what: str, error: Exception) -> str:
+        """Report a defect as the step's failure. A step that has begun must end, or its extent would wait forever."""
+        self._status_log.failure(what, error)
+        return repr(error)[:ERROR_LENGTH_MAX]
 
     async def _run_fence(self, step: Fence) -> None:
         if isinstance(step, RaiseGeneration):

@@ -7,7 +7,8 @@ process. A new one begins if the URL leads to another cluster, whose nodes would
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from msgspec import structs
@@ -38,6 +39,7 @@ from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX
 from weft.model.errors import ClusterNotFound, Misconfigured, NodeNotFound, Unauthorized, WeftError
 from weft.model.ids import Incarnation, NodeId
 from weft.model.sizes import format_size
+from weft.runtime.restarting import Work, keep_running, start_background
 from weft.runtime.waiting import wait_for_first
 
 T = TypeVar("T")
@@ -52,6 +54,7 @@ _LEAVE_S = 2.0
 _PAUSE_FIRST_S = 0.1
 # The pause doubles up to half the time after which a node counts as silent.
 _PAUSE_LONGEST_S = 5.0
+_HEARTBEATS = "sending heartbeats"
 
 
 class _AnotherClusterError(Exception):
@@ -165,19 +168,19 @@ class Agent:
         )
         ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
         try:
-            tasks: list[Coroutine[Any, Any, None]] = []
+            tasks: dict[str, Work] = {}
             if object_worker is not None:
-                tasks += [object_worker.run_tasks(), object_worker.scrub()]
+                tasks |= {"repairing objects": object_worker.run_tasks, "scrubbing": object_worker.scrub}
             if engines is not None:
-                tasks.append(engines.watch())
-            tasks += await self._watches(memory, holdings, heartbeats)
-            tasks += [
-                self._send_heartbeats(heartbeats, cluster_id, memory.port),
-                reservation_worker.run_fences(),
-                reservation_worker.run_reservations(),
-                reservation_worker.run_copies(),
-                rtt_probe.run(),
-            ]
+                tasks["watching engines"] = engines.watch
+            tasks |= await self._watches(memory, holdings, heartbeats)
+            tasks |= {
+                _HEARTBEATS: partial(self._send_heartbeats, heartbeats, cluster_id, memory.port),
+                "fencing": reservation_worker.run_fences,
+                "reserving extents": reservation_worker.run_reservations,
+                "copying extents": reservation_worker.run_copies,
+                "probing peers": rtt_probe.run,
+            }
             await self._run_until(ready_to_go, tasks)
             if stopped.done():
                 await self._leave(holdings)
@@ -185,17 +188,17 @@ class Agent:
             ready_to_go.cancel()
             await memory.close()
 
-    async def _watches(
-        self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender
-    ) -> list[Coroutine[Any, Any, None]]:
+    async def _watches(self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender) -> dict[str, Work]:
         """The tasks that follow changes of this machine: its devices, address, programs, free memory and power."""
-        tasks: list[Coroutine[Any, Any, None]] = []
+        tasks: dict[str, Work] = {}
         if memory.looks_for_rdma:
-            tasks.append(self._watch_rdma(memory))
+            tasks["watching the RDMA device"] = partial(self._watch_rdma, memory)
         if self._find_host is not None:
-            tasks.append(self._watch_address(memory, heartbeats))
+            tasks["watching the address"] = partial(self._watch_address, memory, heartbeats)
         if self._find_abandoned is not None:
-            tasks.append(watch_abandoned(self._find_abandoned, self._coordinator, self._runner, self._clock))
+            tasks["watching for killed programs"] = partial(
+                watch_abandoned, self._find_abandoned, self._coordinator, self._runner, self._clock
+            )
         if self._read_memory is not None and (lend_bytes := self._settings.lend_bytes):
             watch = MemoryWatch(
                 self._read_memory,
@@ -210,9 +213,11 @@ class Agent:
             )
             # The first heartbeat must not offer memory that programs use.
             await watch.look()
-            tasks.append(watch.run())
+            tasks["watching free memory"] = watch.run
         if self._power is not None:
-            tasks.append(watch_sleep(self._power, holdings, heartbeats, self._clock, self._status_log))
+            tasks["watching for suspend"] = partial(
+                watch_sleep, self._power, holdings, heartbeats, self._clock, self._status_log
+            )
         return tasks
 
     async def _drained(
@@ -346,10 +351,16 @@ class Agent:
 
     async def _publish(self, port: int) -> None:
         """Register the current endpoint. A node that was removed meanwhile does so when it joins again."""
-        with contextlib.suppress(ClusterNotFound, NodeNotFound):
-            await self._retry(
-                lambda: self._coordinator.publish_endpoint(self._settings.name, self._settings.host, port, self._rdma)
-            )
+
+        def flow() -> Flow[object]:
+            return self._coordinator.publish_endpoint(self._settings.name, self._settings.host, port, self._rdma)
+
+        async def publish() -> None:
+            with contextlib.suppress(ClusterNotFound, NodeNotFound):
+                await self._retry(flow)
+
+        # Restarting the caller would not do, since it has noted the change already.
+        await keep_running("registering the endpoint", publish, self._status_log.failure)
 
     async def _update_address(self) -> bool:
         """Look for the address to announce, and return whether it is another one. Without a network it stays."""
@@ -435,9 +446,16 @@ class Agent:
         except WeftError as error:
             self._status_log.remark(f"could not notify the coordinator that this node is leaving: {error}")
 
-    async def _run_until(self, stopped: "asyncio.Future[Any]", tasks: list[Coroutine[Any, Any, None]]) -> None:
-        """Run tasks until one fails or the node should stop, then cancel them all."""
-        running: list[asyncio.Future[Any]] = [asyncio.ensure_future(task) for task in tasks]
+    async def _run_until(self, stopped: "asyncio.Future[Any]", tasks: Mapping[str, Work]) -> None:
+        """Run tasks until the node should stop or the coordinator refuses its heartbeats, then cancel them all.
+
+        A task that fails otherwise is restarted, because the lent memory would be lost with the process.
+        """
+        refusals = (WeftError, _AnotherClusterError)
+        running: list[asyncio.Future[Any]] = [
+            start_background(name, work, self._status_log.failure, fatal=refusals if name == _HEARTBEATS else ())
+            for name, work in tasks.items()
+        ]
         try:
             await asyncio.wait([*running, stopped], return_when=asyncio.FIRST_COMPLETED)
             for task in running:

@@ -61,11 +61,16 @@ async def watch_sleep(
                 "other nodes"
             )
         heartbeats.pause_lending()
-        if held_bytes:
-            await wait_for_first(heartbeats.moved.wait(), power.awake.wait(), clock.sleep(_DELAY_S))
-        if power.going_down.is_set():
-            power.allow()
-        await power.awake.wait()
+        try:
+            if held_bytes:
+                await wait_for_first(heartbeats.moved.wait(), power.awake.wait(), clock.sleep(_DELAY_S))
+            if power.going_down.is_set():
+                power.allow()
+            await power.awake.wait()
+        except Exception:
+            # The restarted task pauses again only if the machine is still going down.
+            heartbeats.resume_lending()
+            raise
         if held_bytes and not heartbeats.moved.is_set():
             status_log.remark(
                 "regions were not migrated before this machine suspended, and were unavailable meanwhile "

@@ -4,13 +4,20 @@ A lasting state, such as an unreachable coordinator, is logged when it begins an
 in between.
 """
 
+import traceback
 from collections.abc import Callable
+
+from weft.runtime.restarting import Report
 
 
 class StatusLog:
     """Writes messages through two functions, and remembers the current lasting state."""
 
-    def __init__(self, announce: Callable[[str], None], remark: Callable[[str], None]) -> None:
+    def __init__(
+        self, announce: Callable[[str], None], remark: Callable[[str], None], failure: Report | None = None
+    ) -> None:
+        self.failure = failure or self._remark_failure
+        """Reports an unexpected exception after which the node continues."""
         self.announce = announce
         """Writes the line that says that the node is ready."""
         self.remark = remark
@@ -28,3 +35,6 @@ class StatusLog:
         if self._lasting is not None:
             self._lasting = None
             self.remark(line)
+
+    def _remark_failure(self, what: str, error: Exception) -> None:
+        self.remark(f"{what}:\n{''.join(traceback.format_exception(error)).rstrip()}")

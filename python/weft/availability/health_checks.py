@@ -65,12 +65,6 @@ class Monitor:
         """Check a layer before its next turn, after a failed request there."""
         self._early_checks[role].set()
 
-    async def run(self) -> None:
-        """Check the layers until cancelled."""
-        async with asyncio.TaskGroup() as group:
-            for role in self._layers:
-                group.create_task(self._watch(role), name=f"monitor {role.value}")
-
     def patience_ms(self, role: Role) -> int:
         """How long the next check of a layer may take."""
         failures = self._thresholds.failures
@@ -78,7 +72,8 @@ class Monitor:
         would_tip = role is not Role.PRIMARY or self._state.now.watched.failures + 1 >= failures
         return quick_ms if would_tip else max(quick_ms, self._interval_ms)
 
-    async def _watch(self, role: Role) -> None:
+    async def watch(self, role: Role) -> None:
+        """Check a layer until cancelled."""
         loop, interval_s, check_soon = asyncio.get_running_loop(), self._interval_ms / 1_000, self._early_checks[role]
         due_s = loop.time() + interval_s
         while True:

@@ -7,6 +7,7 @@ was read and before requests are served, `stop` after the writer has written its
 import asyncio
 from collections.abc import Mapping
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -38,6 +39,7 @@ from weft.model.errors import Failed, JournalFailed, LayerFailed, PendingFailed,
 from weft.model.ids import ClusterId, Position
 from weft.receipts import SigningKey
 from weft.runtime.interfaces import Clock
+from weft.runtime.restarting import Work, keep_running
 from weft.telemetry import Log, Metrics
 
 CONSISTENCY_BATCHES_MAX: Final = 256
@@ -231,15 +233,18 @@ class LogAvailability:
         }
 
     async def _run(self) -> None:
+        works: dict[str, Work] = {f"follower {role.value}": follower.run for role, follower in self.followers.items()}
+        works |= {f"monitor {role.value}": partial(self.monitor.watch, role) for role in self.layers}
+        works |= {
+            "posted blobs": self.posted.run,
+            "cursors": self._find_cursors,
+            "outages": self._end_outages,
+            "checkpoints": self._write_checkpoints,
+            "branches": partial(self.branches.run, self._cluster_id),
+        }
         async with asyncio.TaskGroup() as group:
-            for role, follower in self.followers.items():
-                group.create_task(follower.run(), name=f"follower {role.value}")
-            group.create_task(self.monitor.run(), name="monitor")
-            group.create_task(self.posted.run(), name="posted blobs")
-            group.create_task(self._find_cursors(), name="cursors")
-            group.create_task(self._end_outages(), name="outages")
-            group.create_task(self._write_checkpoints(), name="checkpoints")
-            group.create_task(self.branches.run(self._cluster_id), name="branches")
+            for name, work in works.items():
+                group.create_task(keep_running(name, work, self._log.error), name=name)
         raise Failed("the availability service stopped unexpectedly")
 
     async def _find_cursors(self) -> None:

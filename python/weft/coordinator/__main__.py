@@ -64,7 +64,7 @@ from weft.model.journal_address import JournalKind
 from weft.receipts import Domain, SigningKey
 from weft.runtime.http import HttpxHttp
 from weft.runtime.output import ignore_output_errors
-from weft.runtime.restarting import keep_running
+from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock, SystemRandom
 from weft.serve.server import HttpServer, bind
 from weft.telemetry import Log, LogBridge
@@ -227,7 +227,7 @@ async def _answer_requests(
 
     server = HttpServer(coordinator.app, announce, coordinator.drain, server_context(settings.secret))
     notice = EncryptionNotice(server, os.environ, settings, log)
-    following = asyncio.create_task(keep_running("watching the encryption setting", notice.watch))
+    following = start_background("watching the encryption setting", notice.watch)
     serving = asyncio.create_task(server.serve(sockets=[listener]))
     failing = asyncio.create_task(coordinator.failed())
     try:
@@ -282,7 +282,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
         tokens = TokenFile(coordinator.gate, settings.tokens, settings.token_file, log, check)
         tokens.check_file()
         loop.add_signal_handler(signal.SIGHUP, lambda: tokens.check_file(always=True))
-        tasks.append(asyncio.create_task(keep_running("watching the token file", tokens.watch), name="tokens"))
+        tasks.append(start_background("watching the token file", tokens.watch))
     if not settings.profile.cloud:
 
         def refuse(path: Path, why: str) -> None:
@@ -291,7 +291,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
         directory, interval_ms = settings.profile.runtime_dir, settings.profile.watch_interval_ms
         engines = HandoffDirectory(directory, refuse)
         watch = HandoffWatch(engines, coordinator.bindings, process_is_alive, interval_ms)
-        tasks.append(asyncio.create_task(keep_running("watching handoff files", watch.watch), name="handoffs"))
+        tasks.append(start_background("watching handoff files", watch.watch))
     return tasks
 
 

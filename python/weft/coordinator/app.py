@@ -66,6 +66,7 @@ from weft.model.errors import Failed
 from weft.model.grant import grant_key
 from weft.receipts import Domain, SigningKey
 from weft.runtime.interfaces import Clock, Random
+from weft.runtime.restarting import Work, start_background
 from weft.serve import CrossOriginGuard, Gate, Handler, Service, build_app
 from weft.serve.asgi import ASGIApp
 from weft.telemetry import Log, Metrics
@@ -353,14 +354,15 @@ class Coordinator:
         self._endpoints.initialize(state)
         self._leases.renew_all(state.attachments.keys())
         self._listen()
-        self._tasks = [
-            asyncio.create_task(self.writer.run(), name="writer"),
-            asyncio.create_task(self._run_sweeps(), name="sweep"),
-            asyncio.create_task(self.stall_detector.run(), name="stall_detector"),
-            asyncio.create_task(self._overview.history.run(), name="history"),
-        ]
+        # The writer and the election change the state. After an unexpected exception it may differ from the log, so
+        # they are not restarted: the process exits, and the next one replays the log.
+        self._tasks = [asyncio.create_task(self.writer.run(), name="writer")]
+        self._keep_running("sweep", self._run_sweeps)
+        self._keep_running("stall_detector", self.stall_detector.run)
+        self._keep_running("history", self._overview.history.run)
         if self._receipts is not None:
-            self._tasks.append(asyncio.create_task(self._receipts.run(), name="receipts"))
+            self._keep_running("pinging the committee", self._receipts.watch_peers)
+            self._keep_running("receipts", self._receipts.sign_all)
         if self._election is not None:
             self._tasks.append(asyncio.create_task(self._election.run(), name="terms"))
         if self.availability is not None:
@@ -370,6 +372,9 @@ class Coordinator:
             else:
                 self._tasks.append(asyncio.create_task(self._ship_once_leader(self.availability), name="shipping"))
         self._log.info("log followed", position=state.marks.position, nodes=len(state.nodes), writer=self._name)
+
+    def _keep_running(self, name: str, work: Work) -> None:
+        self._tasks.append(start_background(name, work, self._log.error))
 
     def _listen(self) -> None:
         """Have each record follow the merged batches.
@@ -462,7 +467,7 @@ class Coordinator:
         if availability.primary_changed and await self._journal.oldest() > 1:
             # The new primary gets the batches that the journal still has, and a snapshot in place of the trimmed ones.
             self.snapshots.publish()
-        self._tasks.append(asyncio.create_task(self.snapshots.keep_in_layers(), name="snapshots"))
+        self._keep_running("snapshots", self.snapshots.keep_in_layers)
         return shipping
 
     async def _ship_once_leader(self, availability: LogAvailability) -> None:

@@ -168,8 +168,9 @@ def _map_errors(url: str, request: Request, timeout_s: float, security: _Securit
     attempt = _Attempt()
     try:
         yield attempt
-    except (httpx.HTTPError, OSError) as error:
-        if attempt.is_answered and isinstance(error, OSError):
+    # Under uvloop, anyio raises AttributeError if a new connection is reset at once.
+    except (httpx.HTTPError, OSError, AttributeError) as error:
+        if attempt.is_answered and not isinstance(error, httpx.HTTPError):
             # The caller's own error while it reads the answer, as from a full disk.
             raise
         if security == "cluster" and (refusal := _cluster_tls_failure(error, request.at or url)) is not None:
@@ -254,7 +255,7 @@ def _headers(answer: httpx.Response) -> Mapping[str, str]:
     return MappingProxyType({name.lower(): value for name, value in answer.headers.items()})
 
 
-def _failure(error: httpx.HTTPError | OSError, request: Request, url: str, timeout_s: float) -> Failed:
+def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> Failed:
     """The exception for a transport error. Its class tells the caller whether the request may have arrived."""
     shortage = _resource_shortage(error)
     if shortage is not None:

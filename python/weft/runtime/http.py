@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from weft.model.constants import CONNECT_MS_MAX
-from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable
+from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.interfaces import Answer
 
@@ -77,6 +77,11 @@ class HttpxHttp:
             raise TimedOut(f"{url} did not respond to {method} within {timeout_s:g} s", url=url) from error
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise _failure(error, method, url, timeout_s) from error
+        except WeftError:
+            raise
+        except Exception as error:
+            # httpx passes on errors of the libraries below it, such as anyio's AttributeError for an early reset.
+            raise Disconnected(f"the connection to {url} failed during {method}: {error!r}", url=url) from error
 
     async def close(self) -> None:
         """Close all connection pools."""

@@ -139,7 +139,11 @@ class SimulatedMachine:
             listen=self._listener(process),
             clock=self.clock,
             chance=process.chance,
-            status_log=StatusLog(announce=self._note, remark=self.remarks.append),
+            status_log=StatusLog(
+                announce=self._note,
+                remark=self.remarks.append,
+                failure=lambda what, error: self.failures.append(f"{self.name}: {what}: {error!r}"),
+            ),
             watch_engines=partial(Engines, read=self._handoffs, is_alive=self._is_alive),
             read_memory=self._read_memory if self.owner is not None else None,
             power=self.owner.power if self.owner is not None else None,

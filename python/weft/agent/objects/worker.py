@@ -19,7 +19,8 @@ again in the next round.
 import asyncio
 import hashlib
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Final
 
 from weft.agent.objects.plan import ReplicaFinding, ReplicationTasks, TaskReport, WantedCopy
@@ -32,6 +33,7 @@ from weft.model.constants import ERROR_LENGTH_MAX, MIB
 from weft.model.errors import ObjectCorrupt, ObjectNotFound, StoreFailed, StoreFull, StoreUnreadable, WeftError
 from weft.model.ids import Generation, NodeId
 from weft.model.object import ObjectHash
+from weft.runtime.restarting import Work
 
 COPY_AGAIN_MS: Final = 2_000
 """The pause before a failed copy is tried again. A busy peer is mostly free by then."""
@@ -107,7 +109,7 @@ class ObjectWorker:
 
     async def run_tasks(self) -> None:
         """Carry out the plan until cancelled."""
-        running: set[asyncio.Task[None]] = set()
+        running: dict[asyncio.Task[None], ObjectHash] = {}
         try:
             while True:
                 self._due.clear()
@@ -116,13 +118,14 @@ class ObjectWorker:
                 now_s = self._clock.now_s()
                 self._begin(running, now_s)
                 await self._until_due(running, now_s)
-                ended = {task for task in running if task.done()}
-                running -= ended
-                for task in ended:
-                    task.result()
+                for task in [task for task in running if task.done()]:
+                    del running[task]
         finally:
-            for task in running:
-                task.cancel()
+            # If this method is restarted, it begins them again.
+            self._checking = False
+            for task, object_hash in running.items():
+                if task.cancel():
+                    self.tasks.put_off(object_hash, self._clock.now_s())
             if running:
                 await asyncio.wait(running)
 
@@ -149,22 +152,35 @@ class ObjectWorker:
     async def _pace(self, size_bytes: int) -> None:
         await self._clock.sleep(size_bytes / self._scrub_bytes_per_s)
 
-    def _begin(self, running: set["asyncio.Task[None]"], now_s: float) -> None:
+    def _begin(self, running: dict["asyncio.Task[None]", ObjectHash], now_s: float) -> None:
         """Begin as many tasks as may run at once: all deletions, one verification and a few copies."""
         tasks = self.tasks
+
+        def start(object_hash: ObjectHash, work: Work) -> None:
+            running[asyncio.create_task(self._carry_out(object_hash, work))] = object_hash
+
         while (object_hash := tasks.next_drop()) is not None:
             tasks.begin(object_hash)
-            running.add(asyncio.create_task(self._drop(object_hash)))
+            start(object_hash, partial(self._drop, object_hash))
         # Only one at a time: a verification is never urgent, and reads as much as a copy does.
         if not self._checking and (object_hash := tasks.next_check(now_s)) is not None:
             self._checking = True
             tasks.begin(object_hash)
-            running.add(asyncio.create_task(self._check(object_hash)))
+            start(object_hash, partial(self._check, object_hash))
         while (copy := tasks.next_copy(now_s)) is not None:
             tasks.begin_copy(copy)
-            running.add(asyncio.create_task(self._copy(copy)))
+            start(copy.object_hash, partial(self._copy, copy))
 
-    async def _until_due(self, running: set["asyncio.Task[None]"], now_s: float) -> None:
+    async def _carry_out(self, object_hash: ObjectHash, work: Work) -> None:
+        """Run one task. After an unexpected exception it is tried again later, and the others continue."""
+        try:
+            await work()
+        except Exception as error:
+            self._status_log.failure(f"a task for object {object_hash} failed, and will be retried", error)
+            await self._clock.sleep(COPY_AGAIN_MS / 1_000)
+            self.tasks.put_off(object_hash, self._clock.now_s())
+
+    async def _until_due(self, running: Iterable["asyncio.Task[None]"], now_s: float) -> None:
         again_s = self.tasks.next_again_s(now_s)
         waits: set[asyncio.Future[Any]] = {asyncio.ensure_future(self._due.wait())}
         if again_s is not None:
@@ -187,8 +203,10 @@ class ObjectWorker:
         self._end(ReplicaFinding(object_hash=object_hash, state="dropped"))
 
     async def _check(self, object_hash: ObjectHash) -> None:
-        finding = await self._verify(object_hash)
-        self._checking = False
+        try:
+            finding = await self._verify(object_hash)
+        finally:
+            self._checking = False
         if finding is None:
             self.tasks.put_off(object_hash, self._clock.now_s() + COPY_AGAIN_MS / 1_000)
         else:

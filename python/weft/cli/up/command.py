@@ -45,7 +45,7 @@ from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
-from weft.runtime.restarting import keep_running
+from weft.runtime.restarting import start_background
 
 
 def _masked(_context: click.Context, _option: click.Parameter, invitation: str | None) -> str | None:
@@ -293,12 +293,14 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
     def tell(line: str) -> None:
         write(line.encode() + b"\n")
 
+    def report(what: str, error: Exception) -> None:
+        tell(f"weft up: {what}: {error!r}")
+
     def on_ready() -> None:
         if settings.coordinator is None and config.is_discovery_on(os.environ):
-            announcing = keep_running("announcing the cluster", lambda: announce(node, settings, tell))
-            background.add(asyncio.create_task(announcing))
+            background.add(start_background("announcing the cluster", lambda: announce(node, settings, tell), report))
             if has_own_log(directory):
-                background.add(asyncio.create_task(watch_for_copies(tell)))
+                background.add(start_background("looking for copies", lambda: watch_for_copies(tell), report))
         _notify_service_manager()
         starter.tell(None)
 

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from weft.cli.failure import CommandFailed
 from weft.runtime.child_process import end_with_parent
+from weft.runtime.restarting import start_background
 
 Write = Callable[[bytes], None]
 
@@ -112,7 +113,10 @@ class Supervisor:
                 if not await _is_ready(child, stopped):
                     return
             on_ready()
-            keepers = [asyncio.create_task(self._keep(children, place)) for place in range(len(children))]
+            keepers = [
+                start_background(f"watching the {part.name}", partial(self._keep, children, place), self._report)
+                for place, part in enumerate(self._parts)
+            ]
             await asyncio.wait({stopped, *keepers}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             stopped.cancel()
@@ -121,6 +125,10 @@ class Supervisor:
             await asyncio.gather(*keepers, return_exceptions=True)
             for child in reversed(children):
                 await child.end()
+
+    def _report(self, what: str, error: Exception) -> None:
+        with contextlib.suppress(OSError):
+            self._write(f"weft up: {what}: {error!r}\n".encode())
 
     async def _start(self, part: Part) -> _Child:
         process = await asyncio.create_subprocess_exec(

@@ -29,7 +29,6 @@ from weft.receipts import SEED_BYTES, Domain, SigningKey
 from weft.receipts.optimistic import issue_optimistic
 from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Http, Random
-from weft.runtime.restarting import keep_running
 from weft.telemetry import Log, Metrics
 
 _IDENTITY: Final = "identity"
@@ -100,21 +99,14 @@ class Receipts:
         """The key by which other coordinators know this one."""
         return self._post.key.public
 
-    async def run(self) -> None:
-        """Watch the other coordinators, and sign receipts while this one is the writer."""
-        watching = asyncio.create_task(keep_running("pinging the committee", self._watch_peers), name="peers")
-        try:
-            await self._sign_all()
-        finally:
-            watching.cancel()
-
-    async def _watch_peers(self) -> None:
+    async def watch_peers(self) -> None:
+        """Ping the other coordinators until cancelled."""
         while True:
             await self.peers.ping(self._addresses)
             await asyncio.sleep(_PING_S)
 
-    async def _sign_all(self) -> None:
-        """Form a committee if there is none, and sign what waits."""
+    async def sign_all(self) -> None:
+        """While this coordinator is the writer, form a committee if there is none, and sign what waits."""
         pause_s, pacer = _RETRY_S, Pacer(self._clock.monotonic_ms())
         while True:
             await self._changes.until(self._has_work, _IDLE_MS)
