@@ -97,7 +97,7 @@ def test_idle_program_gives_back_what_it_has_freed(pool: Pool) -> None:
     )
     child = pool.run_module(*RUN[2:], "--local", "32MiB", "--remote", "0", "--", sys.executable, "-c", free)
     child.line_with("freed", WHOLE_S)
-    status = Path("/proc", Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text().strip(), "status")
+    status = Path("/proc", Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text().split()[0], "status")
     wait_until(lambda: int(status.read_text().partition("RssAnon:")[2].split()[0]) < 18 << 10, deadline_s=DEADLINE_S)
 
 

@@ -14,25 +14,13 @@ from pathlib import Path
 from typing import Final
 
 from weft.cli.run.unservable_programs import SHELL, is_shell_script
+from weft.runtime.signal_relay import FORWARDED, SignalRelay
 
 # <linux/prctl.h>
 _SET_DEATH_SIGNAL: Final = 1
 _SET_CHILD_SUBREAPER: Final = 36
 # What a shell returns for a program that it cannot start.
 _NOT_FOUND, _NOT_EXECUTABLE = 127, 126
-# Passed on, if a process sent them. The terminal sends its own to the program too.
-_PASSED_ON: Final = (
-    signal.SIGINT,
-    signal.SIGQUIT,
-    signal.SIGTERM,
-    signal.SIGHUP,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-    signal.SIGALRM,
-    signal.SIGCONT,
-    signal.SIGWINCH,
-)
-_FROM_KERNEL: Final = 128
 # How long what the program left in the background may take to end by itself.
 _ENDS_S: Final = 2.0
 _LOOKED_S: Final = 0.02
@@ -47,7 +35,7 @@ def run(command: Sequence[str], prepare: Callable[[], None], started: Callable[[
     `prepare` is called in the new process before it becomes the program, `started` here once there is that process.
     What the program leaves running in the background ends with it, because its memory does.
     """
-    waited_for = {*_PASSED_ON, signal.SIGCHLD}
+    waited_for = {*FORWARDED, signal.SIGCHLD}
     before = signal.pthread_sigmask(signal.SIG_BLOCK, waited_for)
     # Processes whose parent has ended become children of this one, so that none is missed at the end.
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
@@ -56,8 +44,9 @@ def run(command: Sequence[str], prepare: Callable[[], None], started: Callable[[
     if child == 0:
         _become(command, prepare, parent, before)
     try:
-        started()
-        return _await_end(child, others, waited_for)
+        with contextlib.closing(SignalRelay(child)) as relay:
+            started()
+            return _await_end(child, relay, others, waited_for)
     finally:
         _end_background(others)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -83,12 +72,11 @@ def _children(process: int) -> list[int]:
         return []
 
 
-def _await_end(child: int, others: Set[int], waited_for: set[signal.Signals]) -> int:
+def _await_end(child: int, relay: SignalRelay, others: Set[int], waited_for: set[signal.Signals]) -> int:
     while True:
         arrived = signal.sigwaitinfo(waited_for)
         if arrived.si_signo != signal.SIGCHLD:
-            if arrived.si_code != _FROM_KERNEL:
-                os.kill(child, arrived.si_signo)
+            relay.forward(arrived)
             continue
         ended, status = os.waitpid(child, os.WNOHANG | os.WUNTRACED)
         if ended and os.WIFSTOPPED(status):
@@ -98,7 +86,7 @@ def _await_end(child: int, others: Set[int], waited_for: set[signal.Signals]) ->
         elif ended:
             code = os.waitstatus_to_exitcode(status)
             return code if code >= 0 else 128 - code
-        _forget_ended(others | {child})
+        _forget_ended(others | {child} | relay.own_processes)
 
 
 def _is_job_of_shell() -> bool:

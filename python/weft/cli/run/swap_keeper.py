@@ -102,8 +102,8 @@ def _file_server(setting: Setting) -> Iterator[subprocess.Popen[str]]:
 def main() -> int:
     """Keep the memory that the setting on the command line describes."""
     stay_in_memory()
-    # Ctrl-C in the terminal is for the program, and so is the end of the terminal.
-    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
+    # Ctrl-C in the terminal is for the program, and so are the end of the terminal and signals to a whole job.
+    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)
     try:
         return keep(Setting.parse(sys.argv[1]))
