@@ -1,6 +1,7 @@
 """Debian's Slurm on machines of network namespaces, with a shared home directory and a cgroup for each job."""
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -37,12 +38,13 @@ TaskPlugin=task/cgroup
 SelectType=select/cons_tres
 SelectTypeParameters=CR_Core_Memory
 SlurmdParameters=config_overrides
-SchedulerParameters=batch_sched_delay=0
+SchedulerParameters=batch_sched_delay=0,bf_interval=1
+GresTypes=gpu
 MpiDefault=none
 KillWait=20
-NodeName=ada NodeAddr=10.77.0.1 CPUs=4 RealMemory=4096
-NodeName=bob NodeAddr=10.77.0.2 CPUs=4 RealMemory=4096
-NodeName=cyd NodeAddr=10.77.0.3 CPUs=4 RealMemory=4096
+NodeName=ada NodeAddr=10.77.0.1 CPUs=4 RealMemory=4096 Gres=gpu:2
+NodeName=bob NodeAddr=10.77.0.2 CPUs=4 RealMemory=4096 Gres=gpu:2
+NodeName=cyd NodeAddr=10.77.0.3 CPUs=4 RealMemory=4096 Gres=gpu:2
 PartitionName=all Nodes=ALL Default=YES State=UP
 """
 
@@ -66,6 +68,10 @@ class Slurm:
     def output(self, job: str) -> str:
         path = self.home / f"{job}.out"
         return path.read_text() if path.exists() else ""
+
+    def printed(self, job: str) -> str:
+        """The output without the progress messages of `weft job`."""
+        return re.sub(r"(?m)^weft job: (\d+ lender|still waiting).*\n", "", self.output(job))
 
     def await_end(self, job: str, deadline_s: float = 2 * DEADLINE_S) -> dict[str, str]:
         """Wait until a job has left its nodes, and return what `scontrol` says of it."""
@@ -134,6 +140,8 @@ def _make_folders(folder: Path) -> None:
     for path in (folder / "etc", *(folder / "state" / name for name in NODES)):
         path.mkdir(parents=True)
     (folder / "etc" / "slurm.conf").write_text(_SETTINGS)
+    # Slurm only counts GPUs, so any device file will do.
+    (folder / "etc" / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")
     (folder / "etc" / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\nConstrainRAMSpace=yes\n")
 
 

@@ -57,6 +57,51 @@ with weft.connect().region("r", size="64MiB", temporary=True).attach("exclusive"
     print("holding", flush=True)
     time.sleep(600)
 """
+POOL = """
+import json, os, weft
+from weft.cli.job.allocation import expand_hosts, read_components
+parts = read_components(os.environ)
+allocated = sum(mib for part in parts for mib, hosts in part.hosts_by_mib.items() for _ in expand_hosts(hosts))
+lent = [member.lend_bytes >> 20 for member in weft.connect().describe().members]
+print("pool", json.dumps([allocated, lent]))
+"""
+TRAINER = """
+import signal, sys, time, weft
+warning = signal.Signals["SIG" + sys.argv[1]]
+signal.pthread_sigmask(signal.SIG_BLOCK, {warning})
+signal.signal(warning, lambda *_: came.append(True))
+state, came = weft.connect().array("state", 1 << 20), []
+state[:] = 1
+signal.pthread_sigmask(signal.SIG_UNBLOCK, {warning})
+print("training", flush=True)
+while not came:
+    time.sleep(0.05)
+time.sleep(1)  # Lenders that react to the signal are gone by then.
+print("saved", int(state[:].sum()), flush=True)
+"""
+# sbatch's options, the variables that the script exports, and the nodes and MiB that the job gets
+SHAPES = [
+    ("-N2 --mem=1000M", "", 2, 2000),
+    ("-N1 --mem=0", "", 1, 4096),
+    ("-N1 --exclusive --mem-per-cpu=500M", "", 1, 2000),
+    ("-n5 -N2 --mem-per-cpu=1000M", "", 2, 5000),
+    ("-N2 --ntasks-per-node=2 -c2 --mem-per-cpu=500M", "SRUN_CPUS_PER_TASK=2", 2, 4000),
+    ("-N1 -n4 --ntasks-per-core=1 --hint=nomultithread --mem-per-cpu=500M", "SLURM_EXACT=1", 1, 2000),
+    ("-N2 -n16 --overcommit -m plane=2 --mem=1000M", "SLURM_EXCLUSIVE=", 2, 2000),
+    (
+        "-N1 -n2 --threads-per-core=1 --mem-per-cpu=1000M",
+        "SLURM_LABELIO=1 SLURM_UNBUFFEREDIO=1 SRUN_OUTPUT=none",
+        1,
+        2000,
+    ),
+    ("-N2 --gres=gpu:2 --mem-per-gpu=600M", "", 2, 2400),
+    ("-N2 --gpus=3 --mem-per-gpu=1000M", "", 2, 3000),
+    ("-N1 --gpus-per-node=2 --cpus-per-gpu=2 --mem-per-cpu=500M", "", 1, 2000),
+    ("-N2 -n3 --gpus-per-task=1 --mem-per-gpu=1000M", "", 2, 3000),
+    ("-N1 --gpus=2 --ntasks-per-gpu=2 --mem-per-cpu=500M", "", 1, 2000),
+    ("-N1 --sockets-per-node=1 --gpus-per-socket=1 --gpu-bind=closest --mem=1000M", "", 1, 1000),
+    ("-N1 --mem-per-cpu=1000M : -N2 -n4 --mem-per-cpu=1000M", "", 3, 5000),
+]
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +109,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Slurm]:
     with slurm(tmp_path_factory.mktemp("slurm")) as made:
         (made.home / "neighbour.py").write_text(NEIGHBOUR)
         (made.home / "holder.py").write_text(HOLDER)
+        (made.home / "pool.py").write_text(POOL)
+        (made.home / "trainer.py").write_text(TRAINER)
         yield made
 
 
@@ -74,7 +121,7 @@ def test_two_users_share_the_nodes_and_cannot_see_each_other(cluster: Slurm) -> 
         assert cluster.await_end(job)["ExitCode"] == "7:0", cluster.output(job)
         refusals = ["wrong_secret"] * 3 + ["BAD_TOKEN"] * 4
         expected = {"lenders": list(NODES), "is_right": True, "regions": 1, "refusals": refusals}
-        assert json.loads(cluster.output(job)) == expected
+        assert json.loads(cluster.printed(job)) == expected
     assert cluster.leftovers() == []
 
 
@@ -84,7 +131,7 @@ def test_recipe_runs(cluster: Slurm) -> None:
     (cluster.home / "fill.py").write_text(program)
     job = cluster.command("sbatch", "--parsable", "--output=%j.out", "job.sh", user=NOBODY).strip()
     assert cluster.await_end(job)["ExitCode"] == "0:0", cluster.output(job)
-    assert sorted(cluster.output(job).splitlines()) == [f"task {rank} wrote {rank + 1}.0" for rank in range(6)]
+    assert sorted(cluster.printed(job).splitlines()) == [f"task {rank} wrote {rank + 1}.0" for rank in range(6)]
 
 
 def test_lenders_keep_within_the_memory_of_the_job(cluster: Slurm) -> None:
@@ -92,7 +139,7 @@ def test_lenders_keep_within_the_memory_of_the_job(cluster: Slurm) -> None:
     fits = cluster.submit(NOBODY, f'weft job -- python -c "{fill}"')
     too_much = cluster.submit(NOBODY, "weft job --lend 2GiB -- true")
     assert cluster.await_end(fits)["ExitCode"] == "0:0", cluster.output(fits)
-    assert 1024 <= int(cluster.output(fits)) <= 3 * 896
+    assert 1024 <= int(cluster.printed(fits)) <= 3 * 896
     assert cluster.await_end(too_much)["ExitCode"] == "1:0"
     assert "exceeds the job's 1.0 GiB on that node; lend less, or raise --mem" in cluster.output(too_much)
     assert cluster.leftovers() == []
@@ -125,4 +172,56 @@ def test_program_can_save_its_results_on_a_warning(cluster: Slurm) -> None:
     job = cluster.submit(NOBODY, f'exec weft job -- python -c "{save}"', "--exclusive", "--cpus-per-task=2")
     wait_until(lambda: "ready" in cluster.output(job), describe_failure=lambda: cluster.output(job))
     cluster.command("scancel", "--batch", "--signal=USR1", job, user=NOBODY)
-    assert (cluster.await_end(job)["ExitCode"], cluster.output(job)) == ("0:0", "ready\nsaved 6.0\n")
+    assert (cluster.await_end(job)["ExitCode"], cluster.printed(job)) == ("0:0", "ready\nsaved 6.0\n")
+
+
+@pytest.mark.parametrize(("options", "variables", "node_count", "mib"), SHAPES)
+def test_pool_has_the_memory_of_the_job(
+    cluster: Slurm, options: str, variables: str, node_count: int, mib: int
+) -> None:
+    directives = "\n#SBATCH hetjob\n".join(f"#SBATCH {one}" for one in f"--output=%j.out {options}".split(" : "))
+    (cluster.home / "shape.sh").write_text(f"#!/bin/sh\n{directives}\n{variables} weft job -- python pool.py\n")
+    job = cluster.command("sbatch", "--parsable", "shape.sh", user=NOBODY).strip()
+    wait_until(lambda: not cluster.command("squeue", "--noheader"), describe_failure=lambda: cluster.output(job))
+    check_pool(cluster.output(job), node_count, mib)
+
+
+@pytest.mark.parametrize("session", ["srun -N2 --mem=1000M --pty", "salloc -N2 -n4 --mem-per-cpu=500M"])
+def test_interactive_session_gets_a_pool(cluster: Slurm, session: str) -> None:
+    # As in an interactive shell, nothing runs in the tasks that have no terminal.
+    typed = f"{session} sh -c '[ ! -t 0 ] || weft job -- python pool.py'"
+    check_pool(cluster.command("script", "-qec", typed, "/dev/null", user=NOBODY), 2, 2000)
+
+
+def check_pool(output: str, node_count: int, mib: int) -> None:
+    assert f"weft job: {node_count} lender" in output
+    allocated, lent = json.loads(re.search(r"^pool (.*)", output, re.MULTILINE)[1])
+    assert (allocated, len(lent)) == (mib, node_count), output
+    # Less than 7/8 where the coordinator and the program run.
+    assert mib * 5 // 8 <= sum(lent) <= mib * 7 // 8, output
+
+
+@pytest.mark.parametrize(
+    ("warning", "options"), [("TERM", ["--signal=TERM"]), ("INT", ["--signal=INT"]), ("TERM", [])], ids=str
+)
+def test_lenders_outlive_tasks_that_save_their_state(cluster: Slurm, warning: str, options: list[str]) -> None:
+    job = cluster.submit(NOBODY, f"exec weft job -- srun -N1 -n1 python trainer.py {warning}")
+    wait_until(lambda: "training" in cluster.output(job), describe_failure=lambda: cluster.output(job))
+    cluster.command("scancel", *options, job, user=NOBODY)
+    cluster.await_end(job)
+    assert f"saved {1 << 20}" in cluster.output(job)
+    assert cluster.leftovers() == []
+
+
+def test_coordinator_is_reached_on_the_network_that_all_nodes_have(cluster: Slurm) -> None:
+    """The first node has its default route on a network of its own, like a login node."""
+    ada = cluster.nodes[0]
+    ada.run("sh", "-ec", "ip link add wan0 type bridge; ip address add 10.88.0.1/24 dev wan0; ip link set wan0 up")
+    try:
+        ada.run("ip", "route", "add", "default", "dev", "wan0")
+        script = "weft job -- printenv WEFT_COORDINATOR"
+        job = cluster.submit(NOBODY, script, "--nodes=2", "--nodelist=ada,bob")
+        assert cluster.await_end(job)["ExitCode"] == "0:0", cluster.output(job)
+        assert cluster.printed(job).startswith(f"http://{ada.address}:")
+    finally:
+        ada.run("ip", "link", "delete", "wan0")

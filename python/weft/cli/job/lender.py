@@ -2,18 +2,20 @@
 
 import os
 import secrets
+import select
 import signal
 import socket
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import Final
 
 import click
 
 from weft import config
 from weft.cli.failure import CommandFailed
-from weft.cli.job.processes import Service
+from weft.cli.job.allocation import expand_hosts
+from weft.cli.job.processes import FOR_PROGRAM, Service
 from weft.client.regions.holder_lock import all_abandoned, forget, remove_empty_folders
 from weft.dataplane import measure_memory
 from weft.model.constants import MIB
@@ -22,8 +24,15 @@ from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
 
 READY: Final = "weft lender ready: "
+REACHED: Final = "weft lender reached the coordinator: "
+UNREACHED: Final = "weft lender cannot reach the coordinator: "
+ACCEPTED: Final = "accepted"
+"""Standard input has addresses of the coordinator to try, and then this word for the last one."""
 FAILED: Final = "weft lender failed: "
 _START_S: Final = 300.0
+_CONNECT_S: Final = 10.0
+"""Allows for three lost SYNs when many nodes connect at once."""
+_LOOK_S: Final = 1.0
 _PORTS: Final = range(20_000, 31_000)
 """Where the search for a free port begins, at random. It ends below the kernel's ephemeral ports."""
 _PORTS_TRIED: Final = 1_000
@@ -32,42 +41,71 @@ _PORTS_TRIED: Final = 1_000
 @click.command()
 @click.option("--lend", type=int)
 @click.option("--interface")
-def lender(lend: int | None, interface: str | None) -> None:
+@click.option("--allocated", multiple=True, metavar="MIB:HOSTS")
+def lender(lend: int | None, interface: str | None, allocated: tuple[str, ...]) -> None:
     """Run a node. It is not drained on exit, because the whole cluster shuts down."""
     # `scancel --signal` reaches every step, and those are meant for the user's program.
-    for number in (signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(number, signal.SIG_IGN)
-    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    signal.pthread_sigmask(signal.SIG_BLOCK, FOR_PROGRAM)
     name = config.text_of(os.environ, "SLURMD_NODENAME") or socket.gethostname()
     port, abandoned_before, node = secrets.choice(_PORTS), set(all_abandoned()), None
     try:
-        flags = ["--name", name, "--lend", str(_lent_bytes(os.environ, lend)), "--objects", "none", "--drain-ms", "0"]
+        lent_bytes = _lent_bytes(name, allocated, lend)
+        flags = ["--name", name, "--lend", str(lent_bytes), "--objects", "none", "--drain-ms", "0"]
         flags += ["--port-first", str(port), "--port-last", str(port + _PORTS_TRIED)]
         flags += [] if interface is None else ["--host", interface]
+        if (address := _agree_on_address(name)) is None:
+            return
         env = {**os.environ, "WEFT_DATA_DIR": tempfile.gettempdir()}
-        node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env)
-        node.line_with((f"weft node {name} lending ",), _START_S)
-        click.echo(READY + name)
-        sys.stdin.read()
+        flags += ["--coordinator", f"http://{config.join_address(*address)}"]
+        node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env, is_shielded=True)
+        node.line_with((f"weft node {name} lending ",), _START_S, awaited=f"the node on {name}")
+        click.echo(f"{READY}{name} {lent_bytes}")
+        _await_end(address)
     except (CommandFailed, WeftError) as error:
         click.echo(f"{FAILED}{name}: {error.message}")
         sys.exit(1)
     finally:
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)
         if node is not None:
-            node.terminate()
+            node.kill()
         # The lock files of programs that were killed. For another cluster's, the lease then decides.
         for key in set(all_abandoned()) - abandoned_before:
             forget(key)
         remove_empty_folders()
 
 
-def _lent_bytes(env: Mapping[str, str], wanted: int | None) -> int:
+def _agree_on_address(name: str) -> tuple[str, int] | None:
+    """Report which addresses this node reaches, and return the one that all do. None if there is none."""
+    address = None
+    while line := sys.stdin.readline().strip():
+        if line == ACCEPTED:
+            return address
+        address = config.split_address(line, "the coordinator's address")
+        error = _try_connecting(address)
+        click.echo(REACHED + name if error is None else f"{UNREACHED}{name}: {error.strerror or error}")
+    return None
+
+
+def _await_end(coordinator: tuple[str, int]) -> None:
+    """Wait for the end of standard input. That never comes if Slurm has killed `srun` along with the job script."""
+    while not select.select([sys.stdin], [], [], _LOOK_S)[0]:
+        if signal.SIGTERM in signal.sigpending() and isinstance(_try_connecting(coordinator), ConnectionRefusedError):
+            return
+
+
+def _try_connecting(address: tuple[str, int]) -> OSError | None:
+    try:
+        socket.create_connection(address, _CONNECT_S).close()
+    except OSError as error:
+        return error
+    return None
+
+
+def _lent_bytes(name: str, allocated: Sequence[str], wanted: int | None) -> int:
     """At most the job's memory on this node, whether a cgroup enforces that or not. Raises CommandFailed."""
-    per_cpu = config.count_of(env, "SLURM_MEM_PER_CPU", 0, lowest=0) * config.count_of(env, "SLURM_CPUS_ON_NODE", 1)
-    allocated = (config.count_of(env, "SLURM_MEM_PER_NODE", 0, lowest=0) or per_cpu) * MIB
-    total = measure_memory().total_bytes
-    limit = min(allocated or total, total)
+    amounts = (one.split(":", 1) for one in allocated)
+    limit = min(
+        [measure_memory().total_bytes, *(int(mib) * MIB for mib, hosts in amounts if name in expand_hosts(hosts))]
+    )
     if wanted is not None and wanted > limit:
         raise CommandFailed(
             f"--lend {format_size(wanted)} exceeds the job's {format_size(limit)} on that node; lend less, or raise "

@@ -6,27 +6,44 @@ import signal
 import subprocess
 import threading
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import click
 
 from weft.cli.failure import CommandFailed
+from weft.cli.job.allocation import is_ending
 from weft.runtime.child_process import end_with_parent
+from weft.runtime.signal_relay import FORWARDED, SignalRelay
 
+START_S: Final = 600.0
+"""For each step of the start. Python can take minutes to load from a busy shared file system."""
 _STOP_S: Final = 15.0
 """Half of the time that Slurm allows by default between SIGTERM and SIGKILL."""
 _LINES_MAX: Final = 65_536
 """Unread lines: more than a job has nodes. Once they have started, lines are not read any more."""
-_FORWARDED: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+_NOTICE_S: Final = 20.0
+"""A wait that takes longer is reported."""
+FOR_PROGRAM: Final = FORWARDED | {signal.SIGXCPU}
+"""The signals with which a job may be warned or stopped."""
+_AWAITED: Final = FORWARDED | {signal.SIGCHLD}
 
 
 class Service:
     """A background process that ends with this one. Raises CommandFailed if it cannot be started."""
 
-    def __init__(self, name: str, command: Sequence[str], env: Mapping[str, str], *, shown: str = "weft job: ") -> None:
-        """Lines of its output that contain `shown` are printed."""
+    def __init__(
+        self,
+        name: str,
+        command: Sequence[str],
+        env: Mapping[str, str],
+        *,
+        shown: str = "weft job: ",
+        is_shielded: bool = False,
+    ) -> None:
+        """Lines of its output that contain `shown` are printed. If it `is_shielded`, it ignores `FOR_PROGRAM`."""
         self._name, self._shown, self._last_line = name, shown, "it printed nothing"
         self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
         try:
@@ -40,16 +57,19 @@ class Service:
                 errors="replace",
                 # Ctrl-C is for the user's program.
                 process_group=0,
-                preexec_fn=partial(end_with_parent, signal.SIGTERM, os.getpid()),
+                preexec_fn=partial(_prepare_service, os.getpid(), is_shielded=is_shielded),
             )
         except OSError as error:
             raise CommandFailed(f"cannot start {name}: {error.strerror}; is it on the PATH?") from error
+        # The thread inherits the mask, and so leaves these signals to `run_command`.
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, _AWAITED)
         threading.Thread(target=self._read, name=f"output of {name}", daemon=True).start()
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
-    def line_with(self, markers: Sequence[str], limit_s: float) -> str:
+    def line_with(self, markers: Sequence[str], limit_s: float, *, awaited: str) -> str:
         """The next line with one of the markers, from that on. Raises CommandFailed if it exits or is silent first."""
         try:
-            while line := self._lines.get(timeout=limit_s):
+            while line := self._next_line(limit_s, awaited):
                 for marker in markers:
                     if marker in line:
                         return line[line.index(marker) :].strip()
@@ -57,15 +77,27 @@ class Service:
             raise CommandFailed(f"{self._name} is not ready after {limit_s:.0f} s: {self._last_line}") from None
         raise CommandFailed(f"{self._name} exited: {self._last_line}")
 
+    def _next_line(self, limit_s: float, awaited: str) -> str:
+        with suppress(queue.Empty):
+            return self._lines.get(timeout=min(limit_s, _NOTICE_S))
+        click.echo(f"weft job: still waiting for {awaited}; {self._name}: {self._last_line}", err=True)
+        return self._lines.get(timeout=max(0, limit_s - _NOTICE_S))
+
+    def tell(self, line: str) -> None:
+        """Write a line to its input. If it has exited, `line_with` reports that."""
+        assert self._process.stdin is not None
+        with suppress(BrokenPipeError):
+            os.write(self._process.stdin.fileno(), f"{line}\n".encode())
+
     def close_input(self) -> None:
         """Stop a process that exits at the end of its input."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         self._wait()
 
-    def terminate(self) -> None:
-        """Stop it with SIGTERM."""
-        self._process.terminate()
+    def kill(self) -> None:
+        """Stop a process that has nothing to save."""
+        self._process.kill()
         self._wait()
 
     def _wait(self) -> None:
@@ -88,19 +120,34 @@ class Service:
 
 
 def run_command(command: Sequence[str], env: Mapping[str, str]) -> int:
-    """Run the user's program, pass signals on to it, and return its status as a shell would."""
+    """Run the user's program, pass signals on to it, and return its status as a shell would.
+
+    The signals stay blocked afterwards, so that one cannot interrupt the cleanup or replace the status.
+    """
+    parent, before = os.getpid(), signal.pthread_sigmask(signal.SIG_BLOCK, _AWAITED)
+
+    def prepare() -> None:
+        end_with_parent(signal.SIGTERM, parent)
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
     try:
-        program = subprocess.Popen(  # noqa: S603 - the user's own command
-            command,
-            env=env,
-            preexec_fn=partial(end_with_parent, signal.SIGTERM, os.getpid()),
-        )
+        program = subprocess.Popen(command, env=env, preexec_fn=prepare)  # noqa: S603 - the user's own command
     except OSError as error:
         click.echo(f"weft job: cannot run {command[0]}: {error.strerror}", err=True)
         return 127 if isinstance(error, FileNotFoundError) else 126
-    # A terminal sends SIGINT to the program itself.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    for number in _FORWARDED:
-        signal.signal(number, lambda number, _: program.send_signal(number))
-    status = program.wait()
+    is_srun = Path(command[0]).name == "srun"
+    with closing(SignalRelay(program.pid)) as relay:
+        while (status := program.poll()) is None:
+            arrived = signal.sigwaitinfo(_AWAITED)
+            # When a job ends, Slurm sends SIGTERM to the tasks of all steps. srun would answer ours with SIGKILL.
+            is_for_tasks = is_srun and arrived.si_signo == signal.SIGTERM and is_ending(env)
+            if arrived.si_signo != signal.SIGCHLD and not is_for_tasks:
+                relay.forward(arrived)
     return status if status >= 0 else 128 - status
+
+
+def _prepare_service(parent: int, *, is_shielded: bool) -> None:
+    end_with_parent(signal.SIGKILL if is_shielded else signal.SIGTERM, parent)
+    if is_shielded:
+        # Unlike SIG_IGN, this also holds after the process has installed handlers.
+        signal.pthread_sigmask(signal.SIG_BLOCK, FOR_PROGRAM)

@@ -1,0 +1,122 @@
+"""What Slurm has allocated to this job: its components, their nodes, and the memory on each node."""
+
+import itertools
+import os
+import re
+import subprocess
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from weft import config
+from weft.cli.failure import CommandFailed
+
+_ASK_S: Final = 30.0
+"""Three times Slurm's default MessageTimeout."""
+_NODES_LINE: Final = re.compile(r"^\s+Nodes=(\S+) CPU_IDs=\S* Mem=(\d+)", re.MULTILINE)
+_HOSTS: Final = re.compile(r"(?:[^,\[]|\[[^\]]*\])+")
+_CPU_COUNTS: Final = re.compile(r"(\d+)(?:\(x(\d+)\))?")
+
+
+class Component(NamedTuple):
+    """A job, or one component of a heterogeneous job.
+
+    `group` is its number there, or None. `hosts_by_mib` has a host list for each amount of memory, and lacks the nodes
+    for which Slurm states none.
+    """
+
+    group: int | None
+    node_count: int
+    hosts_by_mib: Mapping[int, str]
+
+
+def read_components(env: Mapping[str, str]) -> list[Component]:
+    """Raises CommandFailed outside a job, and in a step of several tasks, each of which would start a cluster."""
+    if not config.text_of(env, "SLURM_JOB_ID"):
+        raise CommandFailed("this is not a Slurm job; use it under sbatch or salloc, or start a cluster with `weft up`")
+    if config.count_of(env, "SLURM_STEP_NUM_TASKS", 1) > 1 and not _is_interactive(env):
+        raise CommandFailed("every task would start its own cluster; use `weft job -- srun PROGRAM` instead")
+    count = config.count_of(env, "SLURM_HET_SIZE", 1)
+    return [_read_component(env, group if count > 1 else None) for group in range(count)]
+
+
+def is_ending(env: Mapping[str, str]) -> bool:
+    """Whether Slurm is terminating the job: it was cancelled or preempted, or has reached its time limit."""
+    state = _ask(env, "squeue", "--noheader", "--format=%T", f"--jobs={config.text_of(env, 'SLURM_JOB_ID')}")
+    return "COMPLETING" in state
+
+
+def expand_hosts(hosts: str) -> Iterator[str]:
+    """The names in a host list such as `ada,rack[1-2]n[08-10,12]`."""
+    for pattern in _HOSTS.findall(hosts):
+        parts = re.split(r"\[(.*?)\]", pattern)
+        choices = [_numbers(part) if place % 2 else [part] for place, part in enumerate(parts)]
+        yield from map("".join, itertools.product(*choices))
+
+
+def _numbers(ranges: str) -> list[str]:
+    bounds = [one.partition("-")[::2] for one in ranges.split(",")]
+    return [str(n).zfill(len(first)) for first, last in bounds for n in range(int(first), int(last or first) + 1)]
+
+
+def _is_interactive(env: Mapping[str, str]) -> bool:
+    """Whether this is the shell of `srun --pty`. Only the first task has the terminal; the other shells exit."""
+    if "SLURM_PTY_PORT" not in env or config.text_of(env, "SLURM_PROCID") != "0":
+        return False
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC))
+    except OSError:
+        return False  # A step that was started from such a shell inherits the variable.
+    return True
+
+
+def _read_component(env: Mapping[str, str], group: int | None) -> Component:
+    if group is not None:
+        suffix = f"_HET_GROUP_{group}"
+        own = {name.removesuffix(suffix): value for name, value in env.items() if name.endswith(suffix)}
+        # The variables without a suffix describe the first component.
+        own = {**env, **own} if group == 0 else own
+    else:
+        own = dict(env)
+    job_id = config.text_of(own, "SLURM_JOB_ID")
+    hosts: dict[int, list[str]] = {}
+    for names, mib in _allocated_mib(env, job_id) or _requested_mib(own):
+        hosts.setdefault(mib, []).append(names)
+    by_mib = {mib: ",".join(names) for mib, names in hosts.items() if mib}
+    return Component(group, config.count_of(own, "SLURM_JOB_NUM_NODES", 1), by_mib)
+
+
+def _allocated_mib(env: Mapping[str, str], job_id: str) -> list[tuple[str, int]]:
+    """The controller's figures, which hold however the memory was requested. Empty if it does not allocate memory."""
+    # The ID of a heterogeneous job or of a job array also selects the other members.
+    records = re.split(r"^(?=JobId=)", _ask(env, "scontrol", "--details", "show", "job", job_id), flags=re.MULTILINE)
+    own = next((record for record in records if record.startswith(f"JobId={job_id} ")), "")
+    return [(names, int(mib)) for names, mib in _NODES_LINE.findall(own) if int(mib)]
+
+
+def _requested_mib(env: Mapping[str, str]) -> list[tuple[str, int]]:
+    hosts = config.text_of(env, "SLURM_JOB_NODELIST")
+    if per_node := config.count_of(env, "SLURM_MEM_PER_NODE", 0, lowest=0):
+        return [(hosts, per_node)]
+    per_cpu = config.count_of(env, "SLURM_MEM_PER_CPU", 0, lowest=0)
+    runs = _CPU_COUNTS.findall(config.text_of(env, "SLURM_JOB_CPUS_PER_NODE"))
+    cpu_counts = [int(count) for count, times in runs for _ in range(int(times or 1))]
+    return [(name, per_cpu * count) for name, count in zip(expand_hosts(hosts), cpu_counts, strict=False)]
+
+
+def _ask(env: Mapping[str, str], *command: str) -> str:
+    """The output of a Slurm command; empty if it fails, since some sites restrict them."""
+    # These variables would filter or reformat the output.
+    plain = {name: value for name, value in env.items() if not name.startswith(("SQUEUE_", "SCONTROL_"))}
+    try:
+        return subprocess.run(  # noqa: S603 - Slurm's own commands
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            env=plain,
+            timeout=_ASK_S,
+            check=False,
+        ).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
