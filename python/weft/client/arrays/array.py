@@ -3,10 +3,11 @@
 import html
 import math
 import secrets
-from collections.abc import Callable, Hashable, Iterator, Sequence
+import sys
+from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, Self
+from typing import Any, Self
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -16,7 +17,9 @@ from weft.client.arrays.copying import part_bytes_of, read_selection, write_part
 from weft.client.arrays.indexing import Selection, select
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.local_view import local_view
+from weft.client.arrays.lost_writes import warn_if_written
 from weft.client.arrays.opening import ShapeLike, dtype_of, find_array, find_or_create_array
+from weft.client.arrays.protocols import ArrayProtocols
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.session import Session
@@ -24,15 +27,13 @@ from weft.model.array import ArrayDescription
 from weft.model.errors import AttachmentConflict, BadArgument, RegionNotFound, RegionSealed
 from weft.model.sizes import format_size
 
-_ITERATED_BYTES: Final = 4 << 20
-"""How much iteration reads at a time."""
 
-
-class Array:
+class Array(ArrayProtocols):
     """An array in the cluster's memory, indexed like a NumPy array. Returned by `Cluster.array`.
 
     `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads
     and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
+    Operators such as `x != 0` read the whole array. For methods such as `sum`, read it first: `x[:].sum()`.
     """
 
     def __init__(self, link: ArrayLink, description: ArrayDescription, keep_alive: KeepAlive | None = None) -> None:
@@ -119,6 +120,8 @@ class Array:
         self.region.delete(force=force)
 
     def __getitem__(self, index: Any) -> Any:
+        if (caller := sys._getframe().f_back) is not None:  # noqa: SLF001
+            warn_if_written(caller, self.name)
         return self.read(index)
 
     def __setitem__(self, index: Any, value: Any) -> None:
@@ -132,18 +135,11 @@ class Array:
         """For PyTorch's `DataLoader`: the rows of a batch, in one round trip."""
         return list(self[np.asarray(indices)])
 
-    def __len__(self) -> int:
-        if not self.shape:
-            raise TypeError("len() of unsized object")
-        return self.shape[0]
-
-    def __iter__(self) -> Iterator[Any]:
-        rows = max(1, _ITERATED_BYTES * len(self) // max(1, self.nbytes))
-        return (row for first in range(0, len(self), rows) for row in self[first : first + rows])
-
     def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> NDArray[Any]:
         if copy is False:
-            raise ValueError(f"array {self.name!r} is remote, so it has to be copied; seal it and call map() instead")
+            raise ValueError(
+                f"array {self.name!r} is remote, so it has to be copied; use x[:], or seal it and call map()"
+            )
         return np.asarray(self.read(), dtype)
 
     def __dask_tokenize__(self) -> Hashable:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from weft.client.arrays.protocols import ArrayProtocols
 from weft.client.regions.array_link import Ranges
 
 _INVALID: Final = (
@@ -85,7 +86,7 @@ def _item(item: Any) -> Any:
         except TypeError:
             pass
     array = np.asarray(item)
-    if array.size == 0 and not isinstance(item, np.ndarray):
+    if array.size == 0 and not isinstance(item, np.ndarray | ArrayProtocols):
         return array.astype(np.intp)
     if array.dtype.kind not in "biu":
         is_array = isinstance(item, np.ndarray)

@@ -1,0 +1,153 @@
+"""Python's and NumPy's protocols for an `Array`. Each behaves as for an `ndarray`, or raises and names `x[:]`.
+
+Python's defaults are wrong for an array, without an error: with them, `x != 0` is True, and `x[True]` is all of `x`.
+"""
+
+import operator
+import warnings
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+_ITERATED_BYTES: Final = 4 << 20
+"""How much iteration reads at a time."""
+_ASSIGNABLE: Final = frozenset({"dtype", "flat", "imag", "real", "shape", "strides"})
+"""The attributes of an `ndarray` that can be assigned to."""
+
+
+def _local(value: Any) -> Any:
+    return value[...] if isinstance(value, ArrayProtocols) else value
+
+
+def _forward(function: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda *operands: function(*map(_local, operands))
+
+
+def _reflected(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+    return lambda self, other: function(other, self[...])
+
+
+def _in_place(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+    def update(self: Any, other: Any) -> Any:
+        self[...] = function(self[...], _local(other))
+        return self
+
+    return update
+
+
+def _binary(function: Callable[[Any, Any], Any], in_place: Callable[[Any, Any], Any]) -> tuple[Callable[..., Any], ...]:
+    return _forward(function), _reflected(function), _in_place(in_place)
+
+
+def _conversion(convert: Callable[[Any], Any], error: type[Exception] = TypeError) -> Callable[[Any], Any]:
+    """A conversion to one Python value. NumPy tries these on indices, so they must fail before they read."""
+
+    def converted(self: Any) -> Any:
+        if self.size != 1:
+            raise error(
+                f"array {self.name!r} has {self.size} elements, so it is not one value; index it, or reduce it as in "
+                "x[:].any()"
+            )
+        return convert(self[...])
+
+    return converted
+
+
+class ArrayProtocols(ABC):
+    """The operators and conversions of `Array`. An operator reads all elements, and an in-place one writes them."""
+
+    @property
+    @abstractmethod
+    def shape(self) -> tuple[int, ...]:
+        """The length of each axis."""
+
+    @property
+    @abstractmethod
+    def nbytes(self) -> int:
+        """The size of the elements in bytes."""
+
+    @abstractmethod
+    def __getitem__(self, index: Any) -> Any: ...
+
+    __add__, __radd__, __iadd__ = _binary(operator.add, operator.iadd)
+    __sub__, __rsub__, __isub__ = _binary(operator.sub, operator.isub)
+    __mul__, __rmul__, __imul__ = _binary(operator.mul, operator.imul)
+    __matmul__, __rmatmul__, __imatmul__ = _binary(operator.matmul, operator.imatmul)
+    __truediv__, __rtruediv__, __itruediv__ = _binary(operator.truediv, operator.itruediv)
+    __floordiv__, __rfloordiv__, __ifloordiv__ = _binary(operator.floordiv, operator.ifloordiv)
+    __mod__, __rmod__, __imod__ = _binary(operator.mod, operator.imod)
+    __pow__, __rpow__, __ipow__ = _binary(pow, operator.ipow)
+    __lshift__, __rlshift__, __ilshift__ = _binary(operator.lshift, operator.ilshift)
+    __rshift__, __rrshift__, __irshift__ = _binary(operator.rshift, operator.irshift)
+    __and__, __rand__, __iand__ = _binary(operator.and_, operator.iand)
+    __or__, __ror__, __ior__ = _binary(operator.or_, operator.ior)
+    __xor__, __rxor__, __ixor__ = _binary(operator.xor, operator.ixor)
+    __divmod__, __rdivmod__ = _forward(divmod), _reflected(divmod)
+    __eq__, __ne__ = _forward(operator.eq), _forward(operator.ne)
+    __lt__, __le__, __gt__, __ge__ = map(_forward, (operator.lt, operator.le, operator.gt, operator.ge))
+    __neg__, __pos__ = _forward(operator.neg), _forward(operator.pos)
+    __abs__, __invert__ = _forward(abs), _forward(operator.invert)
+    __int__, __float__, __complex__ = _conversion(int), _conversion(float), _conversion(complex)
+    __index__, __bool__ = _conversion(operator.index), _conversion(bool, ValueError)
+    # Unlike an ndarray, a handle can be the key of a dict. Engines and caches rely on that.
+    __hash__ = object.__hash__
+
+    def __len__(self) -> int:
+        if not self.shape:
+            raise TypeError("len() of unsized object")
+        return self.shape[0]
+
+    def __iter__(self) -> Iterator[Any]:
+        return (row for block in self._blocks() for row in block)
+
+    def __contains__(self, value: Any) -> bool:
+        value = _local(value)
+        is_whole = np.ndim(value) >= len(self.shape)
+        return any(value in block for block in ([self[...]] if is_whole else self._blocks()))
+
+    def __delitem__(self, index: Any) -> NoReturn:
+        raise ValueError("cannot delete array elements; numpy.delete(x[:], index) returns the others")
+
+    def __bytes__(self) -> bytes:
+        return bytes(self[...])
+
+    def __format__(self, spec: str) -> str:
+        if spec and self.shape:
+            raise TypeError(f"format {spec!r} needs one value; index the array, or use numpy.array2string(x[:])")
+        return format(self[...], spec) if spec else str(self)
+
+    def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **options: Any) -> Any:
+        # Writing everything back would undo what others write meanwhile to elements that the call leaves out.
+        if any(isinstance(one, ArrayProtocols) for one in (inputs[:1] if method == "at" else options.get("out", ()))):
+            raise TypeError(
+                f"numpy.{ufunc.__name__} cannot write to a weft.Array; compute on a copy, x[:], and assign the result "
+                "with x[:] = result"
+            )
+        return getattr(ufunc, method)(*map(_local, inputs), **{name: _local(one) for name, one in options.items()})
+
+    def __copy__(self) -> Self:
+        # Objects that hold a handle, such as datasets, are copied too, and must keep writing to the cluster.
+        message = "a copy of a weft.Array is a handle of the same elements; x[:] copies the elements"
+        warnings.warn(message, RuntimeWarning, stacklevel=3)
+        return self
+
+    def __deepcopy__(self, memo: object) -> Self:
+        return self.__copy__()
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name in _ASSIGNABLE:
+            raise AttributeError(f"{name!r} of a weft.Array cannot be set; assign elements with x[:] = value")
+        super().__setattr__(name, value)
+
+    if not TYPE_CHECKING:  # Type checkers would accept every attribute.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = f"; read the elements first, as in x[:].{name}" if hasattr(np.ndarray, name) else ""
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
+
+    def _blocks(self) -> Iterator[NDArray[Any]]:
+        rows = max(1, _ITERATED_BYTES * len(self) // max(1, self.nbytes))
+        return (self[first : first + rows] for first in range(0, len(self), rows))
