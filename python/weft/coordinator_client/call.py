@@ -22,6 +22,7 @@ from weft.api.errors import INVALID_PARAMS, NO_SUCH_FIELD, VERSION_HEADER
 from weft.api.routes import PATH_HEADER, ROUTES, Route
 from weft.config import advice_for_second_user
 from weft.coordinator_client.interfaces import Request, Response
+from weft.coordinator_client.type_info import prepared
 from weft.model.errors import (
     BadArgument,
     Failed,
@@ -90,7 +91,7 @@ def parse(call: ApiCall[T], response: Response) -> T:
     if call.reply is NoneType and not response.body:
         return cast("T", None)
     try:
-        return msgspec.json.decode(response.body, type=call.reply)
+        return msgspec.json.decode(response.body, type=prepared(call.reply))
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Failed(
             f"unexpected response to {call.route.method} {call.route.path}; is that a Weft coordinator of this version?"
@@ -111,7 +112,7 @@ class _Envelope(Struct, frozen=True):
 def refusal(response: Response) -> WeftError:
     """The exception for a refusal. An unknown format means that a proxy or another server answered."""
     try:
-        envelope = msgspec.json.decode(response.body, type=_Envelope)
+        envelope = msgspec.json.decode(response.body, type=prepared(_Envelope))
     except (msgspec.MsgspecError, UnicodeDecodeError):
         envelope = _Envelope()
     sentence = envelope.error or envelope.detail or envelope.message
@@ -197,7 +198,7 @@ def _take_body(kind: type, left: dict[str, Any], operation: str) -> Any:
     # First, because a misspelt field is missing too.
     _refuse_others(left, list(names), operation)
     try:
-        return msgspec.convert(msgspec.to_builtins(given), kind)
+        return msgspec.convert(msgspec.to_builtins(given), prepared(kind))
     except msgspec.ValidationError as error:
         raise BadArgument(f"{operation}: {error}", operation=operation) from error
 

@@ -12,6 +12,7 @@ import msgspec
 from weft.api.events import WATCH_QUIET_MS, EventInfo, decode_event
 from weft.coordinator_client.call import ApiCall, as_request, refusal
 from weft.coordinator_client.interfaces import Request, Response
+from weft.coordinator_client.type_info import prepared
 from weft.model.errors import Failed, InvalidField
 
 FOLLOW_PAUSE_S: Final = 0.5
@@ -46,6 +47,7 @@ class EventStream:
 
     def feed(self, part: bytes) -> Iterator[EventInfo]:
         """Yield the events that are complete with this part of the stream, and keep the rest for the next part."""
+        prepared(EventInfo)
         *blocks, self._rest = (self._rest + part).split(b"\n\n")
         if len(self._rest) > STREAM_BYTES_MAX:
             raise Failed("an event in the stream is not terminated; is that a Weft coordinator?")
