@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -11,13 +12,14 @@ import pytest
 
 import weft
 from tests.process import array_run
-from tests.process.conftest import MIB, PROGRAMS, Pool, stopped
+from tests.process.conftest import MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
 from tests.process.recording_proxy import RecordingProxy
 from tests.waiting import wait_until
 from weft import errors
 from weft.cli.demo.cluster import start_node
 from weft.client.regions.array_link import ArrayLink
+from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.model.stripes import STRIPE_BYTES
 
 pytestmark = pytest.mark.process
@@ -71,6 +73,45 @@ def test_sealed_array_is_read_from_another_replica_without_the_coordinator(pool:
     pool.crew._children[0].kill()
     pool.nodes[first].child.kill()
     assert np.array_equal(x, CONTENT)
+
+
+def test_unsealed_array_names_the_coordinator_that_it_needs_to_fail_over(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.client.regions.array_link._FAILING_S", 0.2)
+    filled(pool, 2)
+    with weft.connect(pool.url, secret=pool.secret) as cluster:
+        x = cluster.array("x")
+        assert x[1] == 1
+        cluster.coordinator = CoordinatorApi(None, 0.2)
+        pool.crew._children[0].kill()
+        pool.nodes["a"].child.kill()
+        with pytest.raises(errors.PageUnavailable, match=r"coordinator does not respond.*unsealed array needs it"):
+            x[:]
+
+
+def test_plan_that_a_restarting_lender_fails_is_made_again(pool: Pool) -> None:
+    with ThreadPoolExecutor() as threads:
+        stop(pool.nodes["a"].child)
+        shared = threads.submit(pool.cluster.share, "v", CONTENT)
+        opened = [threads.submit(pool.cluster.array, "x", MIB) for _ in range(2)]
+        wait_until(lambda: [region.state for region in pool.cluster.regions()] == ["planned"] * 2)
+        pool.nodes["a"].child.kill()
+        pool.lend("a")
+        shared.result()
+        assert [one.result()[-1] for one in opened] == [0, 0]
+    assert np.array_equal(pool.cluster.shared("v"), CONTENT)
+
+
+def test_errors_name_the_limits(pool: Pool) -> None:
+    pool.cluster.region("rest", size=126 * MIB)
+    pool.cluster.array("fits", 16)
+    with pytest.raises(errors.ArrayTooLarge, match=r"takes at least 2\.0 MiB, so combine small ones"):
+        pool.cluster.array("x", 16)
+    with pytest.raises(ValueError, match="at most 64 axes"):
+        pool.cluster.array("x", (1,) * 65)
+    with pytest.raises(TypeError, match="at most 6000 characters"):
+        pool.cluster.array("x", 1, [(f"field{number}", "u1") for number in range(400)])
 
 
 def test_seal_makes_replicas_equal(pool: Pool) -> None:

@@ -111,8 +111,9 @@ class Cluster(Session):
     ) -> "Array":
         """Open a shared array, or create it filled with zeros if `shape` is given.
 
-        The default `dtype` is float64. With `replicas=2` it survives the loss of any one
-        machine. A `temporary` one is deleted with the last handle that this method has returned for it, in any process.
+        The default `dtype` is float64. With `replicas=2` its data survives the loss of any one machine; unless it is
+        sealed, failing over needs the coordinator. A `temporary` one is deleted with the last handle that this method
+        has returned for it, in any process. It reserves a multiple of 2 MiB.
 
         Raises RegionNotFound without a shape, BadArgument (a ValueError) if the array exists with another shape or
         dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool is full.

@@ -3,8 +3,11 @@
 import ast
 import math
 import operator
+import time
 from collections.abc import Iterable
-from typing import Any, SupportsIndex
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, SupportsIndex
 
 import numpy as np
 from numpy.lib.format import descr_to_dtype, dtype_to_descr
@@ -16,8 +19,16 @@ from weft.client.regions.temporary_regions import with_room
 from weft.client.session import Session
 from weft.model.array import DESCR_LENGTH_MAX, LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import ArrayTooLarge, BadArgument, CapacityExceeded, RegionExists, RegionNotFound, RegionNotReady
+from weft.model.sizes import format_size
+from weft.model.stripes import STRIPE_BYTES
 
 ShapeLike = SupportsIndex | Iterable[SupportsIndex]
+
+_PLANS_MAX: Final = 3
+"""A lender that restarts or runs short while it reserves memory fails the plan, although others may have room."""
+_PAUSE_S: Final = 0.1
+_AXES_MAX: Final = 64
+"""NumPy's limit, and that of `ArrayDescription`."""
 
 
 def descr_of(dtype: np.dtype[Any]) -> str:
@@ -31,7 +42,12 @@ def descr_of(dtype: np.dtype[Any]) -> str:
         raise TypeError(f"dtype {dtype} has no size; give it one, as in 'U32' or 'S16'")
     try:
         descr = ascii(dtype_to_descr(dtype if dtype.metadata is None else np.dtype(dtype.str)))
-        if len(descr) <= DESCR_LENGTH_MAX and dtype_of(descr) == dtype:
+        if len(descr) > DESCR_LENGTH_MAX:
+            raise TypeError(
+                f"a dtype's description can have at most {DESCR_LENGTH_MAX} characters, and this one has {len(descr)}; "
+                "use fewer fields or shorter names"
+            )
+        if dtype_of(descr) == dtype:
             return descr
     except ValueError:
         pass
@@ -67,13 +83,23 @@ def find_or_create_array(
     label = "structured" if element.names is not None else str(element)[:LABEL_LENGTH_MAX]
     description = ArrayDescription(label=label, shape=lengths, descr=descr_of(element))
     size_bytes = len(description.header()) + element.itemsize * math.prod(lengths)
-    try:
-        info = session.ask(session.coordinator.region_after_deletion(name))
-    except RegionNotFound:
+    for attempts_left in reversed(range(_PLANS_MAX)):
         try:
-            return create_region(session, name, size_bytes, description, replicas, temporary=temporary)
-        except RegionExists:
-            info = session.ask(session.coordinator.region(name))
+            info = session.ask(session.coordinator.region_after_deletion(name))
+        except RegionNotFound:
+            with suppress(RegionExists):
+                return create_region(session, name, size_bytes, description, replicas, temporary=temporary)
+        else:
+            if info.array is None or info.state not in ("planned", "failed"):
+                break
+        try:
+            info = session.ask(session.coordinator.ready_region(name))
+            break
+        except (RegionNotFound, RegionNotReady):
+            # Another process is creating it, and plans it again.
+            if not attempts_left:
+                raise
+            time.sleep(_PAUSE_S)
     _checked(info, name, lengths, None if dtype is None else element)
     if replicas not in (1, info.replicas):
         raise BadArgument(f"array {name!r} has {info.replicas} replicas, not {replicas}; delete it to change that")
@@ -86,20 +112,31 @@ def create_region(
     """Create the region of an array or a shared value, and wait for its memory. Raises ArrayTooLarge."""
     if size_bytes >= 2**63:
         raise BadArgument(f"array is too big: {description} would take {size_bytes} bytes")
-    plan = session.coordinator.plan_array
-    try:
-        info = with_room(
-            session, lambda: session.ask(plan(name, size_bytes, description, replicas, temporary=temporary))
-        )
-    except CapacityExceeded as error:
-        raise ArrayTooLarge(f"cannot allocate {description}: {error.message}", **error.facts) from None
-    try:
-        return session.ask(session.coordinator.ready_region(name))
-    except RegionNotReady as error:
-        if error.facts.get("state") != "failed":
-            raise
+    for _ in range(_PLANS_MAX):
+        info = _plan(session, name, size_bytes, description, replicas, temporary=temporary)
+        try:
+            return session.ask(session.coordinator.ready_region(name))
+        except RegionNotReady as error:
+            if error.facts.get("state") != "failed":
+                raise
+            reason = error.message
         Region(session, info).delete()
-        raise ArrayTooLarge(f"cannot allocate {description}: {error.message}", wanted_bytes=size_bytes) from None
+    raise ArrayTooLarge(
+        f"cannot allocate {description} in {_PLANS_MAX} attempts: {reason}; check `weft status`",
+        wanted_bytes=size_bytes,
+    )
+
+
+def _plan(
+    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: int, *, temporary: bool
+) -> RegionInfo:
+    plan = partial(session.coordinator.plan_array, name, size_bytes, description, replicas, temporary=temporary)
+    try:
+        return with_room(session, lambda: session.ask(plan()))
+    except CapacityExceeded as error:
+        note = f". Every array and shared value takes at least {format_size(STRIPE_BYTES)}, so combine small ones"
+        message = f"cannot allocate {description}: {error.message}{note if size_bytes < STRIPE_BYTES else ''}"
+        raise ArrayTooLarge(message, **error.facts) from None
 
 
 def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any], tuple[int, ...]]:
@@ -108,6 +145,8 @@ def _normalized(shape: ShapeLike, dtype: DTypeLike | None) -> tuple[np.dtype[Any
     lengths = tuple(map(operator.index, shape)) if isinstance(shape, Iterable) else (operator.index(shape),)
     if any(length < 0 for length in lengths):
         raise BadArgument(f"negative dimensions are not allowed, and the shape is {lengths}")
+    if (axes := len(lengths + element.shape)) > _AXES_MAX:
+        raise BadArgument(f"an array can have at most {_AXES_MAX} axes, not {axes}; merge some of them")
     return element.base, lengths + element.shape
 
 

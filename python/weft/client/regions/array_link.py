@@ -11,7 +11,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
 from msgspec import structs
@@ -88,6 +87,7 @@ class _Failures:
         self._first_s = self._since_s = time.monotonic()
         self._generation: int | None = None
         self._nodes: set[str] = set()
+        self.is_coordinator_down = False
 
     def is_repeated(self, generation: int, node: str) -> bool:
         """Record a failure, and return whether the lender has failed before under the same grant."""
@@ -212,9 +212,13 @@ class ArrayLink:
         # A connection may have been closed while it was idle, so one failure says little, unless it took long.
         is_repeated = failures.is_repeated(used.granted.generation, node)
         if failures.is_overdue:
-            raise _unavailable(region, index, node, failure.message) from None
+            raise _unavailable(region, index, node, failure.message, failures.is_coordinator_down) from None
         is_reported = (is_repeated or isinstance(failure, TimedOut)) and not is_outdated and not is_reading_sealed
-        access = self._replace(used, [node] if is_reported else [])
+        try:
+            access, failures.is_coordinator_down = self._replace(used, [node] if is_reported else []), False
+        except _COORDINATOR_DOWN:
+            # The lender may answer again while the coordinator does not.
+            access, failures.is_coordinator_down = used, True
         if index in (region := access.granted.region).lost_extents:
             raise _unavailable(region, index, node, region.error or failure.message) from None
         if is_repeated and access.granted.generation == used.granted.generation:
@@ -227,12 +231,7 @@ class ArrayLink:
             known = self._access
             if known is not None and (used is None or known.granted.generation > used.granted.generation):
                 return known
-            if used is not None:
-                # The lender may answer again while the coordinator does not.
-                with suppress(*_COORDINATOR_DOWN):
-                    return self._ask(failed, used.granted.generation)
-                return used
-            return self._ask()
+            return self._ask() if used is None else self._ask(failed, used.granted.generation)
 
     def _ask(self, failed: Sequence[str] = (), generation: int = 0) -> _Access:
         session, name = self.session, self.key.name
@@ -285,9 +284,15 @@ def _extent(layout: LayoutInfo, index: int) -> tuple[int, ExtentInfo]:
     )
 
 
-def _unavailable(region: RegionInfo, index: int, node: str, reason: str) -> PageUnavailable:
+def _unavailable(
+    region: RegionInfo, index: int, node: str, reason: str, is_coordinator_down: bool = False
+) -> PageUnavailable:
     is_lost = index in region.lost_extents
     remedy = "delete the array and fill it again; replicas=2 survives this" if is_lost else "check `weft status`"
+    if is_coordinator_down and not is_lost:
+        remedy = "the coordinator does not respond either; restart it"
+        if not region.sealed and len(_extent(region.layout, index)[1].replicas) > 1:
+            remedy += ", because an unsealed array needs it to fail over to another replica"
     return PageUnavailable(
         f"the part of {region.name!r} on {node} is {'lost' if is_lost else 'unavailable'}: {reason}; {remedy}",
         region=region.name,
