@@ -1,10 +1,17 @@
 """Processes made by `fork`, as by multiprocessing and DataLoader, that use arrays of their parent."""
 
+import multiprocessing
 import signal
+import time
+from pathlib import Path
 
+import numpy as np
 import pytest
 
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
+from tests.waiting import wait_until
+from weft import errors
+from weft.client.regions.temporary_regions import end_abandoned_regions
 
 pytestmark = pytest.mark.process
 
@@ -24,3 +31,44 @@ def test_forked_child_cannot_touch_exclusive_region(pool: Pool) -> None:
     assert parent.line_with("child ended by", DEADLINE_S) == f"child ended by {-signal.SIGBUS}"
     assert any("is not inherited across fork" in line and "`spawn`" in line for line in parent.lines), parent.lines
     assert parent.wait(DEADLINE_S) == 0
+
+
+@pytest.mark.parametrize("ending", ["detach", "close", "exit", "kill"])
+def test_child_keeps_an_attachment_that_its_parent_ends(pool: Pool, tmp_path: Path, ending: str) -> None:
+    region = pool.filled("sealed", bytes([7]) * 4 * MIB)
+    parent = pool.run("outliving_readers", "sealed", ending, tmp_path / "go", WEFT_TRANSPORT="tcp")
+    parent.line_with("ended", DEADLINE_S)
+    if ending in ("exit", "kill"):
+        parent.process.wait(DEADLINE_S)
+    with pytest.raises(errors.RegionInUse):
+        region.delete()
+    (tmp_path / "go").touch()
+    assert parent.line_with("read", DEADLINE_S) == "read 7"
+    wait_until(lambda: not region.refresh().info.attachments)
+
+
+@pytest.mark.parametrize("ending", ["drop", "grandchild", "killed reader"])
+def test_descendant_keeps_a_replaced_value_until_it_exits(pool: Pool, tmp_path: Path, ending: str) -> None:
+    pool.cluster.share("v", np.full(4 * MIB, 7, "u1"))
+    parent = pool.run("outliving_readers", "v", ending, tmp_path / "go", WEFT_TRANSPORT="tcp")
+    parent.line_with("ended", DEADLINE_S)
+    pool.cluster.share("v", "new")
+    end_abandoned_regions(pool.cluster)
+    assert [region.state for region in pool.cluster.regions()] == ["ready", "ready"]
+    (tmp_path / "go").touch()
+    assert parent.line_with("read", DEADLINE_S) == "read 7"
+    wait_until(lambda: len(pool.cluster.regions()) == 1)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_idle_worker_does_not_keep_its_parent_from_deleting_a_region(pool: Pool) -> None:
+    region = pool.filled("sealed", content_of(4 * MIB))
+    worker = multiprocessing.get_context("fork").Process(target=time.sleep, args=(DEADLINE_S,))
+    with region.attach():
+        worker.start()
+    try:
+        assert len(region.refresh().info.attachments) == 1
+        region.delete()
+    finally:
+        worker.kill()
+        worker.join()

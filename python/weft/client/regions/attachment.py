@@ -60,16 +60,15 @@ class Attachment:
         self._has_arrays = False
         self._lease = lease
         self._renewal = start_renewal(memory, lease, peers)
-        self._lock = HolderLock(attachment_id)
-        self._finish = weakref.finalize(self, finish, memory, lease, self._renewal, self._lock, os.getpid())
+        self._lock = HolderLock(attachment_id, is_inherited=memory.mode == "read")
+        self._finish_at_end()
         memory.keep_alive(self)
         forked_children.remember(self)
-        worker_exit.remember(self, self._finish)
 
     @property
     def has_arrays(self) -> bool:
-        """Whether any array allocated under `arrays()` still exists."""
-        return self._has_arrays and not self.detached and self._memory.exports > 0
+        """Whether any array allocated under `arrays()` still exists, or in a forked child any array at all."""
+        return (self._has_arrays or not self._lock.is_creator) and not self.detached and self._memory.exports > 0
 
     @property
     def attachment_id(self) -> str:
@@ -210,9 +209,11 @@ class Attachment:
         With `flush=False`, unflushed writes are discarded. Raises StillExported while arrays or buffers of the memory
         exist, and the error of `flush` when a lender does not accept its pages; in both cases the attachment stays
         open. An error of the coordinator comes last, when the bytes are safe and the memory is unmapped; the lease then
-        expires by itself, or is broken when another local program attaches the region.
+        expires by itself, or is broken when another local program attaches the region. Forked children keep a `read`
+        attachment until they detach it or exit.
         """
-        if self.detached:
+        # A forked child's arrays are often those of its parent, which it cannot delete. The mapping ends with them.
+        if self.detached or (self.has_arrays and not self._lock.is_creator):
             return
         if flush and self.mode == "exclusive":
             if self._memory.exports:
@@ -293,10 +294,15 @@ class Attachment:
         self._finish.detach()
         if self.mode == "read":
             self._renewal = start_renewal(self._memory, self._lease, [])
+            self._finish_at_end()
 
     def __repr__(self) -> str:
         state = "detached" if self.detached else f"generation {self._generation}"
         return f"<Attachment of {self.region!r}, {self.mode}, {state}>"
+
+    def _finish_at_end(self) -> None:
+        self._finish = weakref.finalize(self, finish, self._memory, self._lease, self._renewal, self._lock, os.getpid())
+        worker_exit.remember(self, self._finish)
 
     def _release(self, patience_s: float | None) -> None:
         if self._finish.detach() is None:

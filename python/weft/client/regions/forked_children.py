@@ -1,8 +1,9 @@
 """Makes attachments work in forked children, such as workers of `multiprocessing` and torch's DataLoader.
 
 The threads that serve the faults of a mapping do not survive a fork. For sealed regions, the child starts its own
-threads and connections, at the same addresses, so it can read the parent's arrays. Memory that the parent may write is
-not available to the child: touching it ends the child with a message that says so.
+threads and connections, at the same addresses, so it can read the parent's arrays, and shares the parent's lease
+(`inherited_leases.py`). Memory that the parent may write is not available to the child: touching it ends the child with
+a message that says so.
 
 A child never uses its parent's connections: an endpoint refuses to work there (`rust/sys/src/fork.rs`), and requests
 over HTTP get connections of their own (`http.py`).

@@ -9,7 +9,8 @@ answer now, and nothing else shows that the holder is gone.
 The answer to a request for a temporary region may be lost. So its program locks a file for the region's name too, and
 before it asks.
 
-The locks are record locks, which a forked child does not inherit.
+The locks are record locks, which a forked child does not inherit. Only that of a `read` attachment belongs to the open
+file instead, so it is held until the last process that has inherited the mapping lets go (`inherited_leases.py`).
 
 The files lie where a logout does not remove them: when an ordinary user's last session ends, logind removes that user's
 files in /dev/shm and /run/user, also those of programs that go on. Processes of one machine may see different places,
@@ -33,6 +34,7 @@ _held: set[str] = set()
 _FOLDER: Final = "weft-attachments"
 _FLOCK: Final = "hh4xqqi4x"
 """fcntl(2), `struct flock` with 64 bits: type, whence, start, length and the holder's process id."""
+_WRITE_LOCK: Final = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
 
 
 class HolderLock:
@@ -41,9 +43,11 @@ class HolderLock:
     `attachment_id` may be what `region_key` returns, for a region that is about to be made.
     """
 
-    def __init__(self, attachment_id: str) -> None:
+    def __init__(self, attachment_id: str, *, is_inherited: bool = False) -> None:
         """Never fails: without the lock, only the lease shows that this process is gone."""
-        self._attachment_id = attachment_id
+        self.attachment_id = attachment_id
+        self._is_inherited = is_inherited
+        self._creator = os.getpid()
         self._descriptor: int | None = None
         self._path: Path | None = None
         # Before the file appears, because another thread may be scanning.
@@ -55,7 +59,8 @@ class HolderLock:
                 draft = path.with_name(f".{path.name}")
                 descriptor = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
                 try:
-                    fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK if is_inherited else fcntl.F_SETLK, _WRITE_LOCK)
+                    self._file = os.fstat(descriptor)
                     draft.rename(path)
                 except OSError:
                     draft.unlink(missing_ok=True)
@@ -64,6 +69,31 @@ class HolderLock:
                 self._descriptor, self._path = descriptor, path
                 return
         _held.discard(attachment_id)
+
+    @property
+    def is_creator(self) -> bool:
+        """Whether this process made the lock, and did not inherit it."""
+        return os.getpid() == self._creator
+
+    def take_alone(self) -> bool:
+        """Stop sharing an inherited lock. Returns whether no other process has it; this one then holds it alone.
+
+        Where that cannot be known, only its creator counts as the last.
+        """
+        if not self._is_inherited or self._path is None:
+            return self.is_creator
+        self.abandon()
+        try:
+            descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+        except OSError:
+            return self.is_creator
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_OFD_SETLK, _WRITE_LOCK)
+        except OSError:
+            os.close(descriptor)
+            return False
+        self._descriptor = descriptor
+        return True
 
     def release(self) -> None:
         """Release the lock when the attachment has ended. Releasing twice is harmless."""
@@ -77,9 +107,12 @@ class HolderLock:
         """Release the lock but keep its file, so that programs of this machine find the attachment abandoned."""
         if self._descriptor is None:
             return
-        os.close(self._descriptor)
+        # A child that became a daemon may have closed the descriptor, and opened another file under its number.
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.fstat(self._descriptor), self._file):
+                os.close(self._descriptor)
         self._descriptor = None
-        _held.discard(self._attachment_id)
+        _held.discard(self.attachment_id)
 
 
 def region_key(name: str) -> str:
@@ -134,8 +167,7 @@ def _is_unlocked(path: Path) -> bool:
     try:
         if os.getuid() not in (0, os.fstat(descriptor).st_uid):
             return False
-        wanted = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-        kind, *_ = struct.unpack(_FLOCK, fcntl.fcntl(descriptor, fcntl.F_GETLK, wanted))
+        kind, *_ = struct.unpack(_FLOCK, fcntl.fcntl(descriptor, fcntl.F_GETLK, _WRITE_LOCK))
         # The holder may have released it since it was opened. It unlinks before it unlocks, so check in reverse order.
         return bool(kind == fcntl.F_UNLCK) and os.fstat(descriptor).st_nlink > 0
     except OSError:

@@ -18,6 +18,7 @@ from weft.client.regions.array_sealing import complete_seal
 from weft.client.regions.attachment import Attachment, kept_by_arrays
 from weft.client.regions.coordinator_lease import CoordinatorLease, release_quietly
 from weft.client.regions.holder_lock import forget, is_abandoned
+from weft.client.regions.inherited_leases import is_left_to_descendants
 from weft.client.regions.private_page_storage import serve_places
 from weft.client.regions.region_layout import bands_of, copies_of, lenders_of, replicas_of
 from weft.client.regions.temporary_regions import end_abandoned_regions
@@ -239,7 +240,9 @@ class Region:
 
     def unseal(self) -> Self:
         """Make the region writable again. Raises RegionInUse while a program has the region attached."""
-        self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.unseal(self.name))
+        self._info = self._ask_without_dead_holders(
+            lambda: self._session.coordinator.unseal(self.name), ends_descendants=True
+        )
         return self
 
     def delete(self, *, force: bool = False) -> None:
@@ -247,7 +250,9 @@ class Region:
 
         Raises RegionInUse while attached, unless forced; TimedOut when a running lender does not release the memory.
         """
-        self._ask_without_dead_holders(lambda: self._session.coordinator.delete_region(self.name, force=force))
+        self._ask_without_dead_holders(
+            lambda: self._session.coordinator.delete_region(self.name, force=force), ends_descendants=True
+        )
         self._session.ask(self._session.coordinator.await_deletion(self.name))
 
     def _place_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
@@ -276,18 +281,29 @@ class Region:
                     return kept
         return None
 
-    def _ask_without_dead_holders(self, flow: Callable[[], Flow[Answer]]) -> Answer:
-        """Send the request. On a conflict, detach processes that died on this machine and send it again."""
+    def _ask_without_dead_holders(self, flow: Callable[[], Flow[Answer]], *, ends_descendants: bool = False) -> Answer:
+        """Send the request. On a conflict, detach processes that died on this machine and send it again.
+
+        With `ends_descendants`, also close what this process has detached and its children still have: idle workers
+        have an attachment merely because they were forked.
+        """
         try:
             return self._session.ask(flow())
         except (AttachmentConflict, RegionInUse):
-            dead = [held for held in self.refresh().info.attachments if is_abandoned(held.attachment_id)]
+            dead = [
+                held
+                for held in self.refresh().info.attachments
+                if is_abandoned(held.attachment_id) or (ends_descendants and is_left_to_descendants(held.attachment_id))
+            ]
             if not dead:
                 raise
         for held in dead:
-            _log.warning(
-                "region %r: %s exited without detaching; its unflushed writes are lost", self.name, held.holder
-            )
+            if not is_abandoned(held.attachment_id) and is_left_to_descendants(held.attachment_id):
+                _log.warning("region %r: processes that were forked while it was attached lose access", self.name)
+            elif held.mode != "read":
+                _log.warning(
+                    "region %r: %s exited without detaching; its unflushed writes are lost", self.name, held.holder
+                )
             with contextlib.suppress(AttachmentNotFound):
                 self._session.ask(self._session.coordinator.detach(self.name, held.attachment_id))
             forget(held.attachment_id)

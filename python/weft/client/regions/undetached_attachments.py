@@ -14,6 +14,7 @@ import time
 
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.holder_lock import HolderLock
+from weft.client.regions.inherited_leases import release_after_descendants
 from weft.client.regions.lease_renewal import Lease, flush_and_refuse_writes
 from weft.dataplane import RegionMemory, fail_at_exit
 from weft.model.constants import TRANSFER_BYTES_PER_S_MIN
@@ -32,7 +33,7 @@ RELEASE_PATIENCE_S = 2.0
 
 
 def finish(memory: RegionMemory, lease: Lease, renewal: PeriodicTasks, lock: HolderLock, process_id: int) -> None:
-    """Flush the writes and release the lease. A forked child leaves both to its parent."""
+    """Flush the writes and release the lease. A forked child does nothing, unless it has inherited the mapping."""
     if os.getpid() != process_id:
         return
     if memory.mode == "exclusive" and not memory.closed and not memory.is_discarded_at_end:
@@ -48,7 +49,13 @@ def finish(memory: RegionMemory, lease: Lease, renewal: PeriodicTasks, lock: Hol
 def release_lease(lease: Lease, lock: HolderLock, patience_s: float | None) -> None:
     """Release the lease, then the lock. If the coordinator does not answer, the next program on this machine that wants
     the region finds the attachment abandoned and ends it.
+
+    A lease that other processes have inherited is left to the last of them.
     """
+    if not lock.take_alone():
+        if lock.is_creator:
+            release_after_descendants(lease, lock)
+        return
     try:
         lease.release(patience_s)
     except BaseException:
