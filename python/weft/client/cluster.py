@@ -137,7 +137,8 @@ class Cluster(Session):
     ) -> Any:
         """Return a value published with `share`. It is paged in on access, and stays valid if it is replaced.
 
-        It is read-only, except that tensors are copy-on-write.
+        It is read-only, except that tensors are copy-on-write. Without access to /dev/userfaultfd, it is a copy if that
+        fits, because system calls would fail on its remote pages.
         `local` is how much of it may be in local memory, as for `Region.attach`. With `copy`, all of it is read at once
         into writable memory. Pickled parts raise BadArgument unless `allow_pickle` is set, because they can run code.
         """

@@ -110,8 +110,9 @@ class Array(ArrayProtocols):
     def map(self, *, local: int | str | None = None) -> NDArray[Any]:
         """Map a sealed array as a read-only, demand-paged `ndarray`.
 
-        `local` is how much of it may be in local memory, as for `Region.attach`. Where this process cannot use
-        userfaultfd, the result is a copy, or ArrayTooLarge if that does not fit. Raises RegionNotSealed.
+        `local` is how much of it may be in local memory, as for `Region.attach`. Without access to
+        /dev/userfaultfd, the result is a copy if that fits. Raises RegionNotSealed, and ArrayTooLarge if the array can
+        be neither paged nor copied.
         """
         return local_view(self._link.session, self.region, "read", self._dtype, self.shape, local)
 

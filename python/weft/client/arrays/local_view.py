@@ -1,8 +1,8 @@
-"""A sealed region as a local NumPy array: paged in on demand, or copied where this process has no userfaultfd."""
+"""A sealed region as a local NumPy array: paged in on demand, or copied where paging would not work."""
 
 import math
 from contextlib import closing
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -14,9 +14,19 @@ from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Mode, Region
 from weft.client.session import Session
-from weft.dataplane import measure_memory
+from weft.dataplane import measure_memory, report_machine
 from weft.model.errors import ArrayTooLarge, NoPrivilege, NotSupported, RegionNotFound
 from weft.model.sizes import format_size, parse_size
+
+_COPIED_PART_MAX: Final = 0.9
+"""The part of the available memory that a copy may take without being asked for. The program needs some too."""
+
+
+def is_better_copied(size_bytes: int, local: int | str | None) -> bool:
+    """Whether a copy fits, and system calls of this process, such as `write`, would fail on pages of a mapping."""
+    if report_machine()["kernel_faults"] or (local is not None and size_bytes > parse_size(local)):
+        return False
+    return size_bytes <= _COPIED_PART_MAX * measure_memory().available_bytes
 
 
 def local_view(
@@ -24,13 +34,19 @@ def local_view(
 ) -> NDArray[Any]:
     """The elements at the end of a sealed region, `read`-only or `private`. They are valid while referenced."""
     key, size_bytes = RegionKey.of(region.info), dtype.itemsize * math.prod(shape)
+
+    def copied(reason: str) -> NDArray[Any]:
+        copy = local_copy(session, region, size_bytes, None if local is None else parse_size(local), reason)
+        copy.flags.writeable = mode == "private"
+        return copy.view(dtype).reshape(shape)
+
+    # Only `attach` refuses a region that is not sealed, or damaged.
+    if region.sealed and region.state == "ready" and is_better_copied(size_bytes, local):
+        return copied("pass a smaller `local` to page it in")
     try:
         attachment = region.attach(mode, local=local)
     except (NoPrivilege, NotSupported) as failure:
-        limit = None if local is None else parse_size(local)
-        copy = local_copy(session, region, size_bytes, limit, f"it cannot be paged in: {failure}")
-        copy.flags.writeable = mode == "private"
-        return copy.view(dtype).reshape(shape)
+        return copied(f"it cannot be paged in: {failure}")
     if RegionKey.of(region.info) != key:
         attachment.detach()
         raise RegionNotFound(f"array {key.name!r} was deleted, and its name was reused", region=key.name)
