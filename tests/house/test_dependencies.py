@@ -12,7 +12,7 @@ MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 OPTIONAL = {
     "fsspec": ("client/filesystem.py",),
     "journals": ("journal/nats", "journal/postgres"),
-    "tables": ("client/sharing/arrow_values.py", "client/sharing/pandas_values.py"),
+    "tables": ("client/sharing/arrow_", "client/sharing/pandas_"),
     "torch": ("client/sharing/tensors.py",),
     "gpu": ("dataplane/gpu",),
 }

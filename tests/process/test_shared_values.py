@@ -289,6 +289,7 @@ def test_pandas_works_on_read_only_columns(pool: Pool) -> None:
     frame = round_trip(pool, expected)
     for use in (
         lambda one: one.iloc[[2, 0]],
+        lambda one: one[["nullable", "flag"]].cummax().cumsum(),
         lambda one: one[7].loc[one.index[:1]].to_frame(),
         lambda one: one.groupby("category", observed=True)[["float", "nullable"]].sum(),
         lambda one: one.merge(one, on=7).sort_values("float_x"),

@@ -41,7 +41,7 @@ def descr_of(dtype: np.dtype[Any]) -> str:
     if not dtype.itemsize:
         raise TypeError(f"dtype {dtype} has no size; give it one, as in 'U32' or 'S16'")
     try:
-        descr = ascii(dtype_to_descr(dtype if dtype.metadata is None else np.dtype(dtype.str)))
+        descr = ascii(dtype_to_descr(_without_metadata(dtype)))
         if len(descr) > DESCR_LENGTH_MAX:
             raise TypeError(
                 f"a dtype's description can have at most {DESCR_LENGTH_MAX} characters, and this one has {len(descr)}; "
@@ -52,6 +52,29 @@ def descr_of(dtype: np.dtype[Any]) -> str:
     except ValueError:
         pass
     raise TypeError(f"dtype {dtype} cannot be described in a .npy header; view the data as a built-in dtype")
+
+
+def with_field_types(dtype: np.dtype[Any], formats: list[np.dtype[Any]], *, align: bool = False) -> np.dtype[Any]:
+    """A structured dtype of the same layout, whose fields have these dtypes."""
+    assert dtype.names is not None and dtype.fields is not None, "it is structured"  # noqa: PT018
+    fields = [dtype.fields[name] for name in dtype.names]
+    layout: Any = {
+        "names": dtype.names,
+        "formats": formats,
+        "offsets": [field[1] for field in fields],
+        "titles": [next(iter(field[2:]), None) for field in fields],
+        "itemsize": dtype.itemsize,
+    }
+    made: np.dtype[Any] = np.dtype(layout, align=align)
+    return made
+
+
+def _without_metadata(dtype: np.dtype[Any]) -> np.dtype[Any]:
+    if dtype.subdtype is not None:
+        return np.dtype((_without_metadata(dtype.base), dtype.shape))
+    if dtype.names is not None:
+        return with_field_types(dtype, [_without_metadata(dtype[name]) for name in dtype.names])
+    return dtype if dtype.metadata is None else np.dtype(dtype.str)
 
 
 def dtype_of(descr: str) -> np.dtype[Any]:

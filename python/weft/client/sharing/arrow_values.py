@@ -1,5 +1,6 @@
 """Arrow and Polars values. Each column is an Arrow IPC stream of its own, so that reading one touches no other."""
 
+from collections.abc import Container
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -7,6 +8,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from weft.client.sharing.arrow_compaction import compact
 from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, Write
 from weft.model.errors import BadArgument
 
@@ -56,17 +58,39 @@ def unpack(node: Node, unpacker: Unpacker) -> Any:
             return table(part).column(0)
         case "pyarrow.Array", part:
             column = table(part).column(0)
-            return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+            return (
+                column.chunk(0)
+                if column.num_chunks == 1
+                else column.combine_chunks()
+                if len(column)
+                else pa.nulls(0, column.type)
+            )
     import polars as pl
 
     frame: Any = pl.from_arrow(unpacker.value(node[1]), rechunk=False)
     return frame if node[0] == "polars.DataFrame" else frame.to_series().alias(node[2])
 
 
-def _pack_table(table: Any, packer: Packer) -> Node:
+def restore(value: Any, state: dict[str, Any]) -> Any:
+    """A Polars frame or series with its enums, and the flags that say which columns are sorted."""
+    import polars as pl
+
+    frame = value.to_frame("values") if isinstance(value, pl.Series) else value
+    for name, categories in state.get("categories", {}).items():
+        frame = frame.with_columns(frame[name].cast(pl.String).cast(pl.Enum(categories)))
+    for name, descending in state.get("descending", {}).items():
+        frame = frame.with_columns(frame[name].set_sorted(descending=descending))
+    return frame.to_series().alias(value.name) if isinstance(value, pl.Series) else frame
+
+
+def _pack_table(table: Any, packer: Packer, enums: Container[str] = ()) -> Node:
+    """The dictionaries of `enums` are their types, so they keep their unused values."""
     if not table.num_columns:
         return ["pyarrow.Table", _stream(table, packer), []]
-    columns = [_stream(pa.table({"": column}), packer) for column in table.columns]
+    columns = [
+        _stream(pa.table({"": column}), packer, prunes=name not in enums)
+        for name, column in zip(table.column_names, table.columns, strict=True)
+    ]
     return ["pyarrow.Table", _stream(pa.Table.from_batches([], table.schema), packer), columns]
 
 
@@ -79,16 +103,36 @@ def _pack_polars(value: Any, packer: Packer) -> Node:
     # Arrow would get the objects' addresses.
     if pl.Object in frame.dtypes:
         raise UnsupportedValueError("a Polars column of Python objects")
-    table = _pack_table(frame.to_arrow(compat_level=pl.CompatLevel.newest()), packer)
-    return ["polars.Series", table, value.name] if type(value) is pl.Series else ["polars.DataFrame", table]
+    enums = {name for name, dtype in frame.schema.items() if "Enum(" in repr(dtype)}
+    try:
+        # pyarrow 15 has no string views.
+        has_views = hasattr(pa, "string_view")
+        exported = frame.to_arrow(compat_level=pl.CompatLevel.newest() if has_views else pl.CompatLevel.oldest())
+    except pa.ArrowInvalid:
+        raise UnsupportedValueError("a Polars column of a type that Arrow lacks, such as Int128,") from None
+    table = _pack_table(exported, packer, enums)
+    node = ["polars.Series", table, value.name] if type(value) is pl.Series else ["polars.DataFrame", table]
+    descending = {
+        name: flags["SORTED_DESC"]
+        for name, flags in (frame.flags.items() if len(frame) > 1 else ())
+        if (flags["SORTED_ASC"] or flags["SORTED_DESC"]) and not frame.schema[name].is_nested()
+    }
+    # Early versions of Polars import an Enum as a Categorical.
+    imported: Any = pl.from_arrow(exported.slice(0, 0)) if enums else None
+    categories = {
+        name: dtype.categories.to_list()
+        for name in enums
+        if isinstance(dtype := frame.schema[name], pl.Enum) and imported.schema[name] != dtype
+    }
+    return packer.with_state("polars", node, descending=descending, categories=categories)
 
 
-def _stream(table: Any, packer: Packer) -> list[int]:
+def _stream(table: Any, packer: Packer, *, prunes: bool = True) -> list[int]:
     if (name := _unsafe_extension(table.schema.serialize())) is not None:
         raise UnsupportedValueError(f"a column of the Arrow extension type {name!r}")
     counter = pa.MockOutputStream()
-    _write_stream(table, counter)
-    return packer.part(counter.size(), partial(_produce, table))
+    _write_stream(table, counter, prunes)
+    return packer.part(counter.size(), partial(_produce, table, prunes))
 
 
 def _unsafe_extension(schema_message: Any) -> str | None:
@@ -108,19 +152,25 @@ def _unsafe_extension(schema_message: Any) -> str | None:
     return None
 
 
-def _write_stream(table: Any, sink: Any) -> None:
+def _write_stream(table: Any, sink: Any, prunes: bool) -> None:
     # A reader touches the start of every chunk. They are combined twice, rather than held until the part is written.
     with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):  # Such as lists that overflow 32-bit offsets.
         table = table.combine_chunks()
+    if table.num_columns:
+        columns = [
+            pa.chunked_array([compact(one, prunes=prunes) for one in column.chunks], column.type)
+            for column in table.columns
+        ]
+        table = pa.Table.from_arrays(columns, schema=table.schema)
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
 
 
-def _produce(table: Any, write: Write) -> None:
+def _produce(table: Any, prunes: bool, write: Write) -> None:
     class Sink:
         closed = False
 
         def write(self, data: Any) -> None:
             write(np.frombuffer(data, np.uint8))
 
-    _write_stream(table, pa.PythonFile(Sink(), mode="w"))
+    _write_stream(table, pa.PythonFile(Sink(), mode="w"), prunes)

@@ -17,7 +17,7 @@ from weft.client.regions.holder_lock import HolderLock, region_key
 from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.client.sharing.stored_form import Bytes, Packer, Unpacker, Write
-from weft.client.sharing.values import node_of, value_of
+from weft.client.sharing.values import node_of, root_of, value_of
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
 from weft.model.errors import BadArgument, RegionExists, RegionNotFound, RegionNotReady
 from weft.model.ids import parse_region_name
@@ -36,7 +36,7 @@ def publish(session: Session, name: str, value: Any, replicas: int, *, allow_pic
     """See `Cluster.share`. Until the last step the region is temporary, so it is deleted if this process dies."""
     _check_name(session, parse_region_name(name))
     packer = Packer(node_of, allow_pickle=allow_pickle)
-    size_bytes, produce = packer.finish(packer.node(value))
+    size_bytes, produce = packer.finish(root_of(value, packer))
     unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
     lock = HolderLock(region_key(unique))
     try:

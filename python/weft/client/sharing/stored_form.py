@@ -8,7 +8,8 @@ first part, and its length.
 
 import re
 import struct
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Hashable
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -32,6 +33,10 @@ class UnsupportedValueError(TypeError):
     """A value has no stored form other than a pickle."""
 
 
+class CyclicValueError(Exception):
+    """A container holds itself, so only a pickle of the whole value can describe it."""
+
+
 class _Part(NamedTuple):
     size_bytes: int
     produce: Callable[[Write], object]
@@ -45,20 +50,74 @@ class Packer:
         self._node_of = node_of
         self._parts: list[_Part] = []
         self._parts_bytes = 0
+        self._open: set[int] = set()
+        self._known: dict[Hashable, list[int]] = {}
 
     def node(self, value: Any) -> Node:
-        """The node of a value."""
-        return self._node_of(value, self)
+        """The node of a value. Raises CyclicValueError."""
+        if id(value) in self._open:
+            raise CyclicValueError
+        self._open.add(id(value))
+        try:
+            return self._node_of(value, self)
+        finally:
+            self._open.discard(id(value))
 
-    def part(self, size_bytes: int, produce: Callable[[Write], object]) -> list[int]:
-        """Add a part, and return how a node names it."""
+    def with_state(self, library: str, node: Node, **state: Any) -> Node:
+        """A node whose value is passed to the library's `restore`, with those items of `state` that are true.
+
+        Without any, it is `node` itself, which earlier versions can read too.
+        """
+        state = {name: item for name, item in state.items() if item}
+        return ["state", library, node, self.node(state)] if state else node
+
+    def storable(self, items: dict[str, Any], owner: str) -> dict[str, Any]:
+        """Those attributes or metadata that can be stored without a pickle. Warns of the others."""
+        kept = {}
+        for name, item in items.items():
+            trial = Packer(self._node_of, allow_pickle=False)
+            trial._open = self._open
+            try:
+                trial.node(item)
+                kept[name] = item
+            except (TypeError, CyclicValueError, RecursionError):
+                message = (
+                    f"{name!r} of {owner} is not shared, because it is of type {type(item).__qualname__}; convert it"
+                )
+                warnings.warn(message, RuntimeWarning, stacklevel=1)
+        return kept
+
+    def part(self, size_bytes: int, produce: Callable[[Write], object], key: Hashable = None) -> list[int]:
+        """Add a part, and return how a node names it. Parts of the same `key` are stored once.
+
+        A key may be an address of something that `produce` refers to, because that is then not reused.
+        """
+        if key in self._known:
+            return self._known[key]
         offset, self._parts_bytes = self._parts_bytes, self._parts_bytes + _aligned(size_bytes)
         self._parts.append(_Part(size_bytes, produce))
+        if key is not None:
+            self._known[key] = [offset, size_bytes]
         return [offset, size_bytes]
+
+    @property
+    def part_count(self) -> int:
+        """The number of parts so far."""
+        return len(self._parts)
+
+    def drop_parts(self, first: int) -> None:
+        """Forget the parts from this one on, because their value is stored in another way."""
+        self._parts_bytes -= sum(_aligned(part.size_bytes) for part in self._parts[first:])
+        del self._parts[first:]
+        while self._known and next(reversed(self._known.values()))[0] >= self._parts_bytes:
+            self._known.popitem()
 
     def finish(self, root: Node) -> tuple[int, Callable[[Write], None]]:
         """The size of the stored form, and a function that writes it."""
-        manifest = msgspec.msgpack.encode(root)
+        try:
+            manifest = msgspec.msgpack.encode(root)
+        except msgspec.EncodeError as error:
+            raise BadArgument(f"a shared string must be under 4 GiB; encode it as bytes ({error})") from None
         head = np.frombuffer(_HEAD.pack(_MAGIC, len(manifest)) + manifest, np.uint8)
         parts = [_Part(len(head), lambda write: write(head)), *self._parts]
 

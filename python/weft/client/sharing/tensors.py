@@ -1,4 +1,4 @@
-"""PyTorch tensors, as their bytes. They come back on the CPU, without gradients."""
+"""PyTorch tensors, as their bytes. They come back on the CPU, and detached from autograd."""
 
 from typing import Any
 
@@ -14,14 +14,21 @@ def pack(value: Any, packer: Packer) -> Node:
         raise UnsupportedValueError(f"a value of type {type(value).__qualname__}")
     if value.layout != torch.strided or value.is_quantized or value.is_nested or value.is_meta:
         raise UnsupportedValueError("a sparse, quantized, nested or meta tensor")
+    names = getattr(value, "names", ())
 
     def produce(write: Write) -> None:
         if value.numel():
-            dense = value.detach().cpu().resolve_conj().resolve_neg().contiguous()
+            dense = (
+                (value.rename(None) if any(names) else value).detach().cpu().resolve_conj().resolve_neg().contiguous()
+            )
             write(dense.as_strided((dense.numel(),), (1,)).view(torch.uint8).numpy())
 
-    part = packer.part(value.numel() * value.element_size(), produce)
-    return ["torch.Tensor", str(value.dtype).removeprefix("torch."), list(value.shape), part]
+    # Tied weights are several tensors of the same elements, and stay tied.
+    view = (value.device, value.data_ptr(), value.dtype, value.shape, value.stride(), value.is_conj(), value.is_neg())
+    part = packer.part(value.numel() * value.element_size(), produce, view if value.data_ptr() else None)
+    node = ["torch.Tensor", str(value.dtype).removeprefix("torch."), list(value.shape), part]
+    attributes = packer.storable(vars(value), "a tensor")
+    return packer.with_state("torch", node, names=any(names) and names, attributes=attributes)
 
 
 def unpack(node: Node, unpacker: Unpacker) -> Any:
@@ -32,3 +39,11 @@ def unpack(node: Node, unpacker: Unpacker) -> Any:
     if 0 in shape:
         return torch.empty(shape, dtype=dtype)
     return torch.from_numpy(unpacker.part(part, writable=True)).view(dtype).reshape(shape)
+
+
+def restore(tensor: Any, state: dict[str, Any]) -> Any:
+    """A tensor with the names of its dimensions, and its attributes."""
+    if "names" in state:
+        tensor = tensor.refine_names(*state["names"])
+    vars(tensor).update(state.get("attributes", {}))
+    return tensor

@@ -5,6 +5,7 @@ function, so reading one runs no code of its writer's choice, except for a pickl
 """
 
 import pickle
+import sys
 from collections import OrderedDict
 from collections.abc import Callable
 from datetime import date
@@ -16,32 +17,57 @@ import numpy as np
 
 from weft.client.arrays.assigned_value import contiguous_parts
 from weft.client.arrays.opening import descr_of, dtype_of
-from weft.client.sharing.stored_form import Node, Packer, Unpacker, UnsupportedValueError, is_utf8
+from weft.client.sharing.dtypes import extras_of, with_extras, without_gaps
+from weft.client.sharing.stored_form import (
+    CyclicValueError,
+    Node,
+    Packer,
+    Unpacker,
+    UnsupportedValueError,
+    Write,
+    is_utf8,
+)
 from weft.model.errors import BadArgument
 
 _LIBRARIES: Final = {"pandas": "pandas_values", "polars": "arrow_values", "pyarrow": "arrow_values", "torch": "tensors"}
-"""The module with `pack` and `unpack` for each optional library. Its kinds of nodes begin with the library's name."""
+"""The module with `pack`, `unpack` and `restore` for each optional library, whose name begins its kinds of nodes."""
 _SEQUENCES: Final[dict[str, type]] = {"list": list, "tuple": tuple}
 _MAPPINGS: Final[dict[str, type]] = {"dict": dict, "OrderedDict": OrderedDict}
 _TEXTS: Final[dict[str, Callable[[str], object]]] = {
     "int": int,
+    "hex": lambda text: int(text, 16),
     "complex": complex,
     "date": date.fromisoformat,
     "Decimal": Decimal,
 }
 _PART_BYTES: Final = 64 << 20
 _INLINE_BYTES_MAX: Final = 4_096
+_DECIMAL_BITS_MAX: Final = 14_000
+"""Python refuses to convert integers of more than 4,300 decimal digits."""
+
+
+def root_of(value: Any, packer: Packer) -> Node:
+    """The node of a whole value. Raises TypeError if it has none, and the packer allows no pickle."""
+    try:
+        return packer.node(value)
+    except CyclicValueError:
+        packer.drop_parts(0)
+        return _pickled(value, packer, "a value that contains itself")
+    except RecursionError:
+        raise BadArgument(
+            f"the value is nested too deeply to be shared with Python's recursion limit of {sys.getrecursionlimit()}; "
+            "flatten it"
+        ) from None
 
 
 def node_of(value: Any, packer: Packer) -> Node:
-    """The node of a value. Raises TypeError if it has none, and the packer allows no pickle."""
+    """The node of a value, for `Packer`."""
+    first = packer.part_count
     try:
         return _pack(value, packer)
     except UnsupportedValueError as error:
-        if not packer.allow_pickle:
-            advice = "convert it, or pass allow_pickle=True to both share() and shared()"
-            raise TypeError(f"{error} cannot be shared; {advice}") from None
-    return ["pickle", _bytes_part(pickle.dumps(value, pickle.HIGHEST_PROTOCOL), packer)]
+        packer.drop_parts(first)
+        return _pickled(value, packer, str(error))
 
 
 def value_of(node: Node, unpacker: Unpacker) -> Any:
@@ -58,6 +84,9 @@ def value_of(node: Node, unpacker: Unpacker) -> Any:
             return unpacker.part(part).view(dtype_of(descr)).reshape(shape)
         case "scalar", [array]:
             return np.array(unpacker.value(array))[()]
+        case "state", [library, inner, state]:
+            restore = _restore if library == "python" else _module(library).restore
+            return restore(unpacker.value(inner), unpacker.value(state))
         case "pickle", [part] if unpacker.allow_pickle:
             return pickle.loads(unpacker.part(part).tobytes())  # noqa: S301 - the caller has allowed it.
         case "pickle", _:
@@ -83,30 +112,60 @@ def _pack(value: Any, packer: Packer) -> Node:
         return ["plain", value]
     if kind is bytes:
         return ["plain", value] if len(value) <= _INLINE_BYTES_MAX else ["bytes", _bytes_part(value, packer)]
+    if kind is int and value.bit_length() > _DECIMAL_BITS_MAX:
+        return ["hex", hex(value)]
     if kind in (int, complex, date, Decimal):
         return [kind.__name__, str(value)]
     if kind in _SEQUENCES.values():
         return [kind.__name__, list(map(packer.node, value))]
     if kind in _MAPPINGS.values():
-        return [kind.__name__, list(map(packer.node, value)), list(map(packer.node, value.values()))]
-    if isinstance(value, np.generic):
+        node = [kind.__name__, list(map(packer.node, value)), list(map(packer.node, value.values()))]
+        # PyTorch keeps the versions of a model's layers in an attribute of its `state_dict()`.
+        attributes = packer.storable(vars(value), "an OrderedDict") if kind is OrderedDict else None
+        return packer.with_state("python", node, attributes=attributes)
+    if kind in (np.str_, np.bytes_) and len(value) != len(np.asarray(value)[()]):
+        # An array would drop the trailing NULs.
+        text = value.tobytes() if kind is np.bytes_ else "".join(value)
+        return packer.with_state("python", packer.node(text), is_numpy=True)
+    if isinstance(value, np.generic) and kind.__module__ == "numpy":
         return ["scalar", _pack_array(np.asarray(value), packer)]
     # Mapped files and regions hold nothing but their elements.
     if kind in (np.ndarray, np.memmap) or (isinstance(value, np.ndarray) and kind.__module__.startswith("weft.")):
         return _pack_array(np.asarray(value), packer)
     if (library := kind.__module__.partition(".")[0]) in _LIBRARIES:
-        node: Node = _module(library).pack(value, packer)
-        return node
+        packed: Node = _module(library).pack(value, packer)
+        return packed
     raise UnsupportedValueError(f"a value of type {kind.__qualname__}")
 
 
 def _pack_array(array: np.ndarray[Any, Any], packer: Packer) -> Node:
     try:
         descr = descr_of(array.dtype)
-    except TypeError:
-        raise UnsupportedValueError(f"an array of dtype {array.dtype}") from None
-    part = packer.part(array.nbytes, lambda write: list(map(write, contiguous_parts(array, array.dtype, _PART_BYTES))))
-    return ["ndarray", descr, list(array.shape), part]
+    except TypeError as error:
+        raise UnsupportedValueError(f"this array ({error})") from None
+
+    def produce(write: Write) -> None:
+        for piece in contiguous_parts(array, array.dtype, _PART_BYTES):
+            write(without_gaps(piece, array.dtype))
+
+    node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce, id(array))]
+    return packer.with_state("python", node, dtype=extras_of(array.dtype, packer))
+
+
+def _restore(value: Any, state: dict[str, Any]) -> Any:
+    if "dtype" in state:
+        return value.view(with_extras(value.dtype, state["dtype"]))
+    if "is_numpy" in state:
+        return np.bytes_(value) if isinstance(value, bytes) else np.str_(value)
+    vars(value).update(state["attributes"])
+    return value
+
+
+def _pickled(value: Any, packer: Packer, what: str) -> Node:
+    if not packer.allow_pickle:
+        advice = "convert it, or pass allow_pickle=True to both share() and shared()"
+        raise TypeError(f"{what} cannot be shared; {advice}") from None
+    return ["pickle", _bytes_part(pickle.dumps(value, pickle.HIGHEST_PROTOCOL), packer)]
 
 
 def _bytes_part(content: bytes, packer: Packer) -> list[int]:
