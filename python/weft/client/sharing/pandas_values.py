@@ -134,7 +134,7 @@ def _series(node: Node, unpacker: Unpacker) -> Any:
     elif kind == "categorical":
         values = pd.Categorical.from_codes(values, unpacker.value(node[2]), node[3], validate=False)
     elif kind == "masked":
-        _let_read_only_columns_accumulate()
+        _let_read_only_columns_accumulate(_MASKED[values.dtype.kind])
         values = _MASKED[values.dtype.kind](values, unpacker.value(node[2]))
     elif kind == "arrow":
         values = pd.arrays.ArrowExtensionArray(values)
@@ -144,19 +144,18 @@ def _series(node: Node, unpacker: Unpacker) -> Any:
 
 
 @cache
-def _let_read_only_columns_accumulate() -> None:
+def _let_read_only_columns_accumulate(kind: Any) -> None:
     """`cumsum` and the like overwrite the missing values of a nullable column, so give them a copy of a read-only one.
 
     A copy of every such column would load it eagerly, and a private mapping would not survive a fork.
     """
-    base = next(kind for kind in pd.arrays.IntegerArray.__mro__ if "_accumulate" in vars(kind))
-    original = vars(base)["_accumulate"]
+    original = kind._accumulate  # noqa: SLF001
 
     @wraps(original)
     def accumulate(array: Any, *arguments: Any, **options: Any) -> Any:
         return original(array if array._data.flags.writeable else array.copy(), *arguments, **options)  # noqa: SLF001
 
-    base._accumulate = accumulate  # noqa: SLF001
+    kind._accumulate = accumulate  # noqa: SLF001
 
 
 def _as_table(array: Any) -> Any:
