@@ -1,6 +1,7 @@
 """GET /overview: one summary for all viewers, complete at first and then only the changes."""
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -8,6 +9,10 @@ import pytest
 from tests.api_client import ApiClient
 from tests.coordinator.test_watch import Watcher, found_cluster, watching
 from weft.coordinator.handlers import overview
+from weft.coordinator.handlers.overview_rows import NewestEvents
+from weft.model import events
+from weft.model.attachment import Closing, Mode
+from weft.model.region import Layout
 
 
 @pytest.fixture(autouse=True)
@@ -42,6 +47,7 @@ async def test_later_parts_have_only_changes(client: ApiClient) -> None:
     ):
         first = (await parts(viewer, 1))[0]
         sections = {"cluster", "nodes", "busy", "loads", "history", "jobs", "regions", "caches", "log", "ledger"}
+        sections.add("failed_jobs")
         assert set(first) == sections
         assert (first["cluster"]["nodes"], [node["id"] for node in first["nodes"]]) == (2, ["1", "2"])
         assert [line["kind"] for line in first["log"]][-3:] == [
@@ -88,3 +94,19 @@ async def test_summary_is_available_without_stream(client: ApiClient) -> None:
     await found_cluster(client, 1)
     only = await client.ok("GET", "/overview")
     assert (only["cluster"]["nodes"], only["nodes"][0]["id"]) == (1, "1")
+
+
+def test_log_names_regions_that_are_gone_and_omits_offers() -> None:
+    newest = NewestEvents(SimpleNamespace(now_ms=int), SimpleNamespace(regions={}))
+    layout = Layout(generation=1, bands=())
+    happened = [
+        events.RegionPlanned(region_id="r1", name="shared/v-1", size_bytes=1, reserved_bytes=1, layout=layout, at_ms=0),
+        events.AttachmentOpened(attachment_id="a1", region_id="r1", mode=Mode.READ, holder="h", generation=1, at_ms=0),
+        events.RegionPublished(region_id="r1", alias="v"),
+        *[events.LendingChanged(node_id="a", lend_bytes=1)] * 100,
+        events.AttachmentClosed(attachment_id="a1", reason=Closing.DETACHED),
+        events.RegionRemoved(region_id="r1"),
+    ]
+    newest.on_merged(SimpleNamespace(position=1), happened)
+    assert [line.about for line in newest.describe()] == ["v"] * 5
+    assert newest._names == {}

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from weft import config
 from weft.agent.objects.service import Stock
+from weft.agent.region_traffic import RegionTraffic
 from weft.api.heartbeat import PROTECTIONS
 from weft.dataplane import (
     Lender,
@@ -138,6 +139,7 @@ class NativeMemory:
         """`marker` shows programs of this machine that the server is here; it is closed with the server."""
         self._marker = marker
         self._lender = lender
+        self._traffic = RegionTraffic()
         self.stock = stock
         self.rdma = rdma
         self._rdma_choice = rdma_choice
@@ -205,7 +207,7 @@ class NativeMemory:
             "tls" if uses_tls() else "none" if config.text_of(os.environ, "WEFT_CHECKSUMS") == "off" else "checksums"
         )
         return {
-            **self._lender.counters(),
+            **self._traffic.limited(self._lender.counters()),
             "protection": PROTECTIONS.index(protection),
             **{name: number for name, number in disk.items() if number},
         }

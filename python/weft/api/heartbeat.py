@@ -23,6 +23,8 @@ TRANSPORTS_MAX: Final = 8
 """Transports in one report: twice the number that exist, to accept nodes of later versions."""
 REPORT_COUNT_MAX: Final = 16_384
 """Extents, peers or counters in one heartbeat. More would hardly fit into a body."""
+REGION_BYTES: Final = "region_bytes:"
+"""With a region's id, the counter of the bytes that peers have asked to read or write in it."""
 PROTECTIONS: Final = ("", "none", "checksums", "tls")
 """How a node protects its TCP connections, by the value of its counter `protection`. Earlier versions do not say."""
 OBJECT_REPORTS_MAX: Final = 1_024

@@ -13,7 +13,10 @@ from weft.model import errors
 
 
 class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
-    """The totals. Rates cover what nodes and programs last reported. `name` is None before the cluster is founded."""
+    """The totals. Rates cover what nodes and programs last reported. `name` is None before the cluster is founded.
+
+    `troubles` are short phrases for what is wrong now, the causes first, such as `machine b is offline`.
+    """
 
     name: str | None
     version: str
@@ -29,6 +32,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     fault_us_mean: float
     transfers_per_s: float
     bytes_per_s: float
+    troubles: list[str] = []
 
 
 class NodeOverview(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,7 +88,8 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
 
     `silent` are lenders that do not answer now. The programs have `local_bytes` in their own memory, of which
     `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders. `array` is the dtype and
-    shape of an array or a shared value, such as `float32[1000, 8]`.
+    shape of an array or a shared value, such as `float32[1000, 8]`, and `alias` the name that a value is shared as.
+    `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays.
     """
 
     name: str
@@ -104,12 +109,29 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     compressed_memory_bytes: int = 0
     away_bytes: int = 0
     array: str | None = None
+    alias: str | None = None
+    bytes_per_s: int = 0
+
+    @property
+    def condition(self) -> str:
+        """The state, or `unreachable` if a part may be only on lenders that do not answer."""
+        return "unreachable" if len(self.silent) >= self.replicas else self.state
 
 
 class JobOverview(JobUse, frozen=True, kw_only=True):
     """A program under `weft run` that has remote memory. `holder` is the host and process id of `weft run`."""
 
     holder: str
+
+
+class FailedJob(msgspec.Struct, frozen=True, kw_only=True):
+    """A job that ended at `at_ms`, in the last ten minutes, while a part of its memory was lost or unreachable."""
+
+    name: str
+    command: str
+    holder: str
+    at_ms: int
+    cause: str
 
 
 class LogLine(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,8 +156,8 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The summary. In a stream, the first part has everything, and each later one the lists that have changed.
 
     `nodes` and `regions` are the first `OVERVIEW_ROWS_MAX`, with those in trouble first, then the busiest regions.
-    `busy` are the nodes with the most traffic, and `log` are the newest events, oldest first. `loads` are of the nodes
-    that report theirs.
+    `busy` are the nodes with the most traffic, and `log` are the newest events, oldest first, without changes of
+    what nodes lend. `loads` are of the nodes that report theirs.
     `receipts` is left out while no committee signs receipts.
     """
 
@@ -145,6 +167,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     loads: list[NodeLoad] | None = None
     history: History | None = None
     jobs: list[JobOverview] | None = None
+    failed_jobs: list[FailedJob] | None = None
     regions: list[RegionOverview] | None = None
     caches: list[CacheSummary] | None = None
     log: list[LogLine] | None = None

@@ -239,6 +239,14 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     array: ArrayDescription | None = None
     alias: str | None = None
 
+    @property
+    def is_unreachable(self) -> bool:
+        """Whether a part is only on lenders that do not answer."""
+        extents = (extent for band in self.layout.bands for extent in band.extents)
+        return bool(self.silent) and any(
+            all(one.node_id in self.silent for one in extent.replicas) for extent in extents
+        )
+
 
 class RegionList(msgspec.Struct, frozen=True, kw_only=True):
     """All regions, and the lent and the free memory of all available nodes."""

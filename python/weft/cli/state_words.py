@@ -1,9 +1,10 @@
 """How commands name the state of a node and of a region: the words of the page at /ui."""
 
 import time
+from collections.abc import Sequence
 from typing import Final
 
-from weft.client import ClusterInfo, MemberBody, NodeOverview, RegionInfo, RegionOverview
+from weft.client import ClusterInfo, FailedJob, MemberBody, NodeOverview, RegionInfo
 from weft.model.sizes import format_size
 
 _WORDS: Final = {"active": "online", "leaving": "draining", "failed": "offline"}
@@ -23,16 +24,19 @@ def region_state(region: RegionInfo) -> str:
     """The state of a region, and the lenders that do not answer now."""
     if not region.silent:
         return region.state
-    extents = (extent for band in region.layout.bands for extent in band.extents)
-    is_missing = any(all(one.node_id in region.silent for one in extent.replicas) for extent in extents)
     more = f" and {len(region.silent) - _NAMED_MAX} more" if len(region.silent) > _NAMED_MAX else ""
-    state = _UNREACHABLE if is_missing else region.state
+    state = _UNREACHABLE if region.is_unreachable else region.state
     return f"{state}, no response from {', '.join(region.silent[:_NAMED_MAX])}{more}"
 
 
-def overview_state(region: RegionOverview) -> str:
-    """The state of a region in the overview, which does not say which machine has which part."""
-    return _UNREACHABLE if len(region.silent) >= region.replicas else region.state
+def headline(troubles: Sequence[str]) -> str:
+    """The first line of a view of a cluster in trouble."""
+    return f"trouble: {', '.join(troubles)}"
+
+
+def failed_job_words(job: FailedJob) -> str:
+    """When and why a job failed. Its command is last, where a narrow terminal cuts the line."""
+    return f"job failed at {time.strftime('%H:%M:%S', time.localtime(job.at_ms / 1_000))}, {job.cause}: {job.command}"
 
 
 def given_back(cluster: ClusterInfo) -> list[str]:

@@ -12,11 +12,29 @@ from weft.cli.cache import cache_table
 from weft.cli.connection import end_without_nodes, json_option, with_cluster
 from weft.cli.output import console, format_age, format_count, new_table, print_json
 from weft.cli.protection import describe_protection
-from weft.cli.state_words import given_back, node_state, region_state, region_title, troubles
-from weft.client import CacheSummary, Cluster, ClusterInfo, EndpointInfo, PeerInfo, RegionInfo, RegionList
+from weft.cli.state_words import (
+    failed_job_words,
+    given_back,
+    headline,
+    node_state,
+    region_state,
+    region_title,
+    troubles,
+)
+from weft.client import (
+    CacheSummary,
+    Cluster,
+    ClusterInfo,
+    EndpointInfo,
+    FailedJob,
+    OverviewPart,
+    PeerInfo,
+    RegionInfo,
+    RegionList,
+)
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
-from weft.model.errors import NotFound
+from weft.model.errors import NotFound, Unavailable
 from weft.model.sizes import format_size
 
 
@@ -27,6 +45,9 @@ class Status(Struct, frozen=True, kw_only=True):
     endpoints: dict[str, EndpointInfo]
     regions: RegionList
     caches: list[CacheSummary] = []
+    troubles: list[str] = []
+    suspect: list[str] = []
+    failed_jobs: list[FailedJob] = []
 
 
 @click.command()
@@ -40,16 +61,24 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         # A coordinator of an earlier version has no such route.
         with suppress(NotFound):
             caches = cluster.caches()
+        overview = OverviewPart()
+        with suppress(NotFound, Unavailable):
+            overview = cluster.ask(cluster.coordinator.overview())
         shown = Status(
             cluster=cluster.describe(),
             endpoints=cluster.endpoints().endpoints,
             regions=cluster.capacity(),
             caches=caches,
+            troubles=overview.cluster.troubles if overview.cluster else [],
+            suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
+            failed_jobs=overview.failed_jobs or [],
         )
     if as_json:
         print_json(shown)
         return
     out = console()
+    if shown.troubles:
+        out.print(headline(shown.troubles), style="bold red", soft_wrap=True)
     out.print(
         f"cluster {shown.cluster.name}: {format_count(shown.cluster.nodes, 'node')}, "
         f"{format_size(shown.regions.lent_bytes)} lent, "
@@ -59,6 +88,8 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
     protection = describe_protection(cluster.url, shown.cluster, shown.endpoints)
     for trouble in (protection.summary, *protection.gaps, *troubles(shown.cluster), *given_back(shown.cluster)):
         out.print(trouble, soft_wrap=True)
+    for job in shown.failed_jobs:
+        out.print(failed_job_words(job), style="red", soft_wrap=True)
     if shown.regions.regions:
         out.print(_region_table(shown.regions.regions))
     if shown.caches:
@@ -75,7 +106,7 @@ def _node_table(shown: Status) -> Table:
         endpoint = shown.endpoints.get(str(member.node_id))
         table.add_row(
             str(member.node_id),
-            node_state(member.status),
+            "suspect" if str(member.node_id) in shown.suspect else node_state(member.status),
             _address(endpoint),
             format_size(member.lend_bytes),
             format_size(member.free_bytes),

@@ -2,6 +2,7 @@
 
 import shutil
 import time
+from collections.abc import Sequence
 from typing import Final
 
 import click
@@ -12,9 +13,10 @@ from rich.table import Table
 from rich.text import Text
 
 from weft.cli.connection import PATIENCE_S, json_option, with_client
+from weft.cli.keyboard import keyboard
 from weft.cli.output import console, format_count, print_json
 from weft.cli.run.stalls import STALLED_PART_MIN
-from weft.cli.state_words import lending_words, overview_state
+from weft.cli.state_words import failed_job_words, headline, lending_words
 from weft.client import (
     Client,
     ClusterOverview,
@@ -41,12 +43,9 @@ _COLOURS: Final = {
     "unreachable": "red",
 }
 _BAR: Final = 12
-_HOLDERS_WIDTH: Final = 28
-_JOB_NUMBERS_WIDTH: Final = 60
-"""The columns of a job other than its host and command."""
+_GAP: Final = 2
 _HOST_COLUMNS_MIN: Final = 100
 """A narrower terminal has no space for both the host and the command."""
-_HOST_WIDTH: Final = 20
 _TROUBLES_MAX: Final = 2
 _LENDING_PART: Final = 5
 """The part of the screen for machines that lend less than they may."""
@@ -58,7 +57,7 @@ _HEADINGS: Final = 8
 @with_client
 @json_option
 def top(client: Client, as_json: bool) -> None:
-    """Monitor machines, jobs, regions and traffic. Press Ctrl-C to exit."""
+    """Monitor machines, jobs, regions and traffic. Press q or Ctrl-C to exit."""
     shown: OverviewPart = client.call("show_overview", patience_s=PATIENCE_S)
     if as_json:
         print_json(shown)
@@ -68,12 +67,13 @@ def top(client: Client, as_json: bool) -> None:
         out.print(draw(shown, lines=10_000, columns=out.width))
         return
     trouble = ""
-    with Live(console=out, screen=True, auto_refresh=False) as live:
+    with Live(console=out, screen=True, auto_refresh=False) as live, keyboard() as is_pressed:
         while True:
             columns, lines = shutil.get_terminal_size()
             live.update(draw(shown, lines=lines, columns=columns, trouble=trouble), refresh=True)
             try:
-                time.sleep(_EVERY_S)
+                if is_pressed(b"qQ", _EVERY_S):
+                    return
                 shown, trouble = client.call("show_overview", patience_s=PATIENCE_S), ""
             except KeyboardInterrupt:
                 return
@@ -89,7 +89,9 @@ def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "
     regions = _without_those_of_jobs(shown.regions or [], jobs)
     assert cluster is not None, "the whole summary has the totals"
     guests, compressed = _guests(regions), _compressed(regions)
-    room = max(3, lines - _HEADINGS - (guests is not None) - (compressed is not None))
+    alerts = [trouble] * bool(trouble) + [headline(cluster.troubles)] * bool(cluster.troubles)
+    alerts += map(failed_job_words, (shown.failed_jobs or [])[:_TROUBLES_MAX])
+    room = max(3, lines - _HEADINGS - len(alerts) - (guests is not None) - (compressed is not None))
     lending = _lending(nodes)[: room // _LENDING_PART]
     room -= len(lending)
     job_lines = min(len(jobs), max(1, room // 3))
@@ -98,25 +100,24 @@ def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "
     log_lines = min(len(shown.log or []), room // 3)
     node_lines = max(1, room - region_lines - log_lines)
     traffic = {one.id: one.bytes_per_s for one in shown.busy or []}
-    parts: list[RenderableType] = [_totals(cluster)]
+    parts: list[RenderableType] = [Text(one, style="bold red", overflow="ellipsis", no_wrap=True) for one in alerts]
+    parts.append(_totals(cluster))
     if shown.receipts is not None:
         parts.append(_receipts(shown.receipts))
     if guests is not None:
         parts.append(guests)
-    if trouble:
-        parts.append(Text(trouble, style="red", overflow="ellipsis", no_wrap=True))
-    parts.append(_nodes(nodes[:node_lines], traffic))
+    parts.append(_nodes(nodes[:node_lines], traffic, columns))
     parts += lending
     troubles = [node.trouble for node in nodes if node.trouble]
     parts += [Text(one, style="red") for one in troubles[:_TROUBLES_MAX]]
     if jobs:
         parts.append(_jobs(jobs[:job_lines], columns))
     if regions:
-        parts.append(_regions(regions[:region_lines]))
+        parts.append(_regions(regions[:region_lines], columns))
     if compressed is not None:
         parts.append(compressed)
     if log_lines:
-        parts.append(_log((shown.log or [])[-log_lines:]))
+        parts.append(_log((shown.log or [])[-log_lines:], columns))
     return Group(*parts)
 
 
@@ -155,21 +156,23 @@ def _receipts(receipts: ReceiptsOverview) -> Text:
     )
 
 
-def _nodes(nodes: list[NodeOverview], traffic: dict[str, float]) -> Table:
-    table = _table("machine", "state", "used / lent memory", ">traffic")
+def _nodes(nodes: list[NodeOverview], traffic: dict[str, float], columns: int) -> Table:
+    rows = []
     for node in nodes:
         share = node.held_bytes / node.lent_bytes if node.lent_bytes else 0.0
         filled = round(min(1.0, share) * _BAR)
         # With both the bar and what it gave back, a row would be wider than 80 columns.
         bar = "" if node.given_back_bytes else f"{'█' * filled}{'░' * (_BAR - filled)} "
         held = f"{bar}{format_size(node.held_bytes)} of {format_size(node.lent_bytes)}"
-        table.add_row(
-            Text(node.id),
-            _state(node.status),
-            Text((held if node.lent_bytes else "lends nothing") + _given_back(node)),
-            Text(f"{format_size(round(traffic[node.id]))}/s" if node.id in traffic else "-"),
+        rows.append(
+            [
+                Text(node.id),
+                _state(node.status),
+                Text((held if node.lent_bytes else "lends nothing") + _given_back(node)),
+                _rate(traffic.get(node.id)),
+            ]
         )
-    return table
+    return _table(("~machine", "state", "used / lent memory", ">traffic"), rows, columns)
 
 
 def _lending(nodes: list[NodeOverview]) -> list[Text]:
@@ -198,30 +201,36 @@ def _without_those_of_jobs(regions: list[RegionOverview], jobs: list[JobOverview
 
 def _jobs(jobs: list[JobOverview], columns: int) -> Table:
     has_host = columns >= _HOST_COLUMNS_MIN
-    table = _table("job", *["host"] * has_host, ">budget", ">local", ">compressed", ">remote", ">stalled")
-    command_width = max(len("job"), columns - _JOB_NUMBERS_WIDTH - (_HOST_WIDTH + 2) * has_host)
-    for job in jobs:
-        sizes = (job.budget_bytes, job.local_bytes, job.compressed_bytes, job.remote_bytes)
-        table.add_row(
-            _shortened(job.command, command_width),
-            *[_shortened(job.holder, _HOST_WIDTH)] * has_host,
-            *(Text(format_size(size_bytes)) for size_bytes in sizes),
+    rows = [
+        [
+            Text(job.command),
+            *[Text(job.holder)] * has_host,
+            *(
+                Text(format_size(one))
+                for one in (job.budget_bytes, job.local_bytes, job.compressed_bytes, job.remote_bytes)
+            ),
             Text(f"{job.stalled:.0%}", style="yellow" if job.stalled >= STALLED_PART_MIN else ""),
-        )
-    return table
+        ]
+        for job in jobs
+    ]
+    return _table(
+        ("~job", *["~host"] * has_host, ">budget", ">local", ">compressed", ">remote", ">stalled"), rows, columns
+    )
 
 
-def _regions(regions: list[RegionOverview]) -> Table:
-    table = _table("region", "state", ">size", "attached", ">faults/s")
-    for region in regions:
-        table.add_row(
-            Text(f"{region.name} {region.array}" if region.array else region.name),
-            _state(overview_state(region)),
+def _regions(regions: list[RegionOverview], columns: int) -> Table:
+    rows = [
+        [
+            Text(" ".join(filter(None, (region.alias or region.name, region.array)))),
+            _state(region.condition),
             Text(format_size(region.size_bytes)),
-            _shortened(", ".join(region.holders) or "-", _HOLDERS_WIDTH),
-            Text(f"{region.faults_per_s:,.0f}"),
-        )
-    return table
+            Text(", ".join(region.holders) or "-"),
+            Text(f"{region.faults_per_s:,.0f}" if region.holders else "-"),
+            _rate(region.bytes_per_s),
+        ]
+        for region in regions
+    ]
+    return _table(("~region", "state", ">size", "~attached", ">faults/s", ">traffic"), rows, columns)
 
 
 def _compressed(regions: list[RegionOverview]) -> Text | None:
@@ -240,33 +249,35 @@ def _compressed(regions: list[RegionOverview]) -> Text | None:
     )
 
 
-def _log(lines: list[LogLine]) -> Table:
-    table = _table("time    ", "log")
-    for line in lines:
-        at = time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000))
-        table.add_row(Text(at), Text(f"{line.kind} {line.about}"))
-    return table
+def _log(lines: list[LogLine], columns: int) -> Table:
+    rows = [
+        [Text(time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000))), Text(f"{line.kind} {line.about}")]
+        for line in lines
+    ]
+    return _table(("time", "~log"), rows, columns)
 
 
-def _shortened(text: str, width: int) -> Text:
-    """A text that leaves room for the names beside it."""
-    shortened = Text(text)
-    shortened.truncate(width, overflow="ellipsis")
-    return shortened
+def _rate(bytes_per_s: float | None) -> Text:
+    return Text(f"{format_size(round(bytes_per_s))}/s" if bytes_per_s else "-")
 
 
 def _state(status: str) -> Text:
     return Text(status, style=_COLOURS.get(status, ""))
 
 
-def _table(*columns: str) -> Table:
-    table = Table(box=None, header_style="dim", padding=(0, 2, 0, 0), pad_edge=False)
-    for name in columns:
-        table.add_column(
-            name.removeprefix(">"),
-            justify="right" if name.startswith(">") else "left",
-            no_wrap=True,
-            overflow="ellipsis",
-            min_width=len(name),
-        )
+def _table(headings: Sequence[str], rows: list[list[Text]], columns: int) -> Table:
+    """A heading that begins with `>` aligns right. Only those with `~` are cut to fit, so numbers keep their units."""
+    names = [heading.lstrip(">~") for heading in headings]
+    widths = [max([len(name), *(row[place].cell_len for row in rows)]) for place, name in enumerate(names)]
+    cut = [place for place, heading in enumerate(headings) if heading.startswith("~")]
+    for _ in range(sum(widths) + _GAP * (len(widths) - 1) - columns):
+        widest = max(cut, key=widths.__getitem__)
+        widths[widest] = max(1, widths[widest] - 1)
+    table = Table(box=None, header_style="dim", padding=(0, _GAP, 0, 0), pad_edge=False)
+    for heading, name in zip(headings, names, strict=True):
+        table.add_column(name, justify="right" if heading.startswith(">") else "left", no_wrap=True)
+    for row in rows:
+        for place in cut:
+            row[place].truncate(widths[place], overflow="ellipsis")
+        table.add_row(*row)
     return table

@@ -13,6 +13,7 @@ from weft.api.nodes import NodeMemoryInfo
 from weft.api.objects import ObjectInfo, ObjectList
 from weft.api.overview import (
     ClusterOverview,
+    FailedJob,
     JobOverview,
     LogLine,
     NodeOverview,
@@ -56,6 +57,7 @@ __all__ = [
     "EndpointInfo",
     "EventInfo",
     "ExtentInfo",
+    "FailedJob",
     "JobOverview",
     "JobUse",
     "LayoutInfo",

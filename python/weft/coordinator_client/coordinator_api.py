@@ -21,6 +21,7 @@ from weft.api.heartbeat import BeatBody, BeatReply
 from weft.api.names import NameBody, NameInfo, NameList, NameRemoved
 from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody
 from weft.api.objects import OBJECT_LIST_MAX, ObjectBody, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody
+from weft.api.overview import OverviewPart
 from weft.api.regions import (
     ATTACH_MS_MAX,
     AttachmentBody,
@@ -338,6 +339,10 @@ class CoordinatorApi:
     def cache(self, name: str, patience_s: float | None = None) -> Flow[CacheInfo]:
         """A cache and its lenders. Raises CacheNotFound."""
         return self._ask("show_cache", CacheInfo, patience_s, name)
+
+    def overview(self) -> Flow[OverviewPart]:
+        """The summary that the dashboard shows."""
+        return self._ask("show_overview", OverviewPart, None)
 
     def caches(self) -> Flow[CacheList]:
         """Every cache."""

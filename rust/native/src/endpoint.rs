@@ -293,7 +293,10 @@ impl Endpoint {
     }
 
     fn counters(&self) -> BTreeMap<String, u64> {
-        self.engine.server().counters().list().into_iter().collect()
+        let server = self.engine.server();
+        let regions = server.store().requested_bytes().into_iter();
+        let regions = regions.map(|(region_id, bytes)| (format!("region_bytes:{region_id}"), bytes));
+        server.counters().list().into_iter().chain(regions).collect()
     }
 
     pub fn close(&self, py: Python<'_>) {

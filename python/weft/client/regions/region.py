@@ -78,8 +78,11 @@ class Region:
 
     @property
     def state(self) -> str:
-        """`planned`, `ready`, `damaged`, `deleting` or `failed`, as of the last refresh."""
-        return self._info.state
+        """`planned`, `ready`, `unreachable`, `damaged`, `deleting` or `failed`, as of the last refresh.
+
+        An `unreachable` region has a part only on lenders that do not respond, and is `ready` again when they do.
+        """
+        return "unreachable" if self._info.state == "ready" and self._info.is_unreachable else self._info.state
 
     @property
     def sealed(self) -> bool:

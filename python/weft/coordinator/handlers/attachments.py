@@ -110,6 +110,9 @@ class AttachmentHandlers:
     async def close_attachment(self, call: Call) -> AttachmentDetached:
         """DELETE /regions/{name}/attachments/{attachment_id}."""
         name, attachment_id = _names(call)
+        if (job := self._faults.job_of(attachment_id)) is not None:
+            region, attachment = existing_attachment(self._writer.state, name, attachment_id)
+            self._faults.ended_jobs.note(job, attachment.holder, region, self._beats.silent())
         if call.query != FaultCounts():
             self._faults.see(attachment_id, call.query)
         command = CloseAttachment(region=name, attachment_id=attachment_id, reason=Closing.DETACHED)

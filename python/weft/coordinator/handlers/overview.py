@@ -28,7 +28,9 @@ from weft.coordinator.handlers.overview_rows import (
     describe_lending,
     describe_loads,
     describe_nodes,
+    region_traffic,
 )
+from weft.coordinator.handlers.overview_troubles import machine_troubles, other_troubles
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -63,6 +65,7 @@ class _Nodes(msgspec.Struct, frozen=True, kw_only=True):
     online: int = 0
     lent_bytes: int = 0
     held_bytes: int = 0
+    troubles: list[str] = []
 
 
 class OverviewHandlers:
@@ -159,7 +162,7 @@ class OverviewHandlers:
 
     async def _begin_log(self) -> None:
         """Follow the log from now on, beginning with its newest events."""
-        self._newest = NewestEvents(self._clock)
+        self._newest = NewestEvents(self._clock, self._writer.state)
         self._writer.listen(self._newest.on_merged)
         position = self._writer.state.marks.position
         after = max(position - OVERVIEW_LOG_MAX, await self._journal.oldest() - 1, 0)
@@ -187,17 +190,28 @@ class OverviewHandlers:
         """Make the summary, and note which of its lists differ from those before."""
         busy, transfers, moved = describe_busy(self._beats.heard, self._beats.silent())
         nodes = self._describe_nodes()
+        state, silent = self._writer.state, self._beats.silent()
+        jobs, ledger = describe_jobs(state, self._faults), self._layers.describe_ledger()
+        running = {job.name for job in jobs}
+        failed = [
+            job for job in self._faults.ended_jobs.failed(silent, self._beats.silence_ms) if job.name not in running
+        ]
+        regions = self._regions.describe(
+            state, self._reachability.unusable(), region_traffic(self._beats.heard, silent)
+        )
+        troubles = [*nodes.troubles, *other_troubles(regions, failed, ledger)]
         lists: dict[str, Any] = {
-            "cluster": self._describe_cluster(nodes, transfers, moved),
+            "cluster": self._describe_cluster(nodes, transfers, moved, troubles),
             "nodes": nodes.rows,
             "busy": busy,
             "loads": self._describe_loads(),
             "history": self.history.describe(),
-            "jobs": describe_jobs(self._writer.state, self._faults),
-            "regions": self._regions.describe(self._writer.state, self._reachability.unusable()),
+            "jobs": jobs,
+            "failed_jobs": failed,
+            "regions": regions,
             "caches": self._caches.summaries(),
-            "log": [] if self._newest is None else self._newest.describe(self._writer.state),
-            "ledger": self._layers.describe_ledger(),
+            "log": [] if self._newest is None else self._newest.describe(),
+            "ledger": ledger,
         }
         if (receipts := self._receipts.describe()) is not None:
             lists["receipts"] = receipts
@@ -216,11 +230,13 @@ class OverviewHandlers:
         if self._nodes.key != key:
             nodes = list(state.nodes.values())
             present = [node for node in nodes if node.status is not NodeStatus.OFFLINE and node.node_id not in silent]
+            rows = describe_nodes(state, silent, lost, troubles, lending)
             self._nodes = _Nodes(
                 key=key,
                 # JSON already, because encoding a thousand rows takes longer than all else here.
-                rows=msgspec.Raw(self._encode(describe_nodes(state, silent, lost, troubles, lending))),
-                online=sum(node.active for node in nodes) - len(lost),
+                rows=msgspec.Raw(self._encode(rows)),
+                troubles=machine_troubles(rows),
+                online=sum(node.active and node.node_id not in lost for node in present),
                 lent_bytes=sum(node.lend_bytes for node in present),
                 held_bytes=sum(node.reserved_bytes for node in present),
             )
@@ -238,7 +254,9 @@ class OverviewHandlers:
         held_bytes = sum(node.reserved_bytes for node in self._writer.state.nodes.values())
         return Moment(round(self._faults.remote_faults_per_s, 1), round(bytes_per_s), held_bytes)
 
-    def _describe_cluster(self, nodes: "_Nodes", transfers_per_s: float, bytes_per_s: float) -> ClusterOverview:
+    def _describe_cluster(
+        self, nodes: "_Nodes", transfers_per_s: float, bytes_per_s: float, troubles: list[str]
+    ) -> ClusterOverview:
         state, faults, replication = self._writer.state, self._faults.total, self._repair.replication
         return ClusterOverview(
             name=None if state.cluster is None else state.cluster.name,
@@ -256,6 +274,7 @@ class OverviewHandlers:
             fault_us_mean=round(faults.remote_fault_us_sum / faults.remote_faults, 1) if faults.remote_faults else 0.0,
             transfers_per_s=round(transfers_per_s, 1),
             bytes_per_s=round(bytes_per_s),
+            troubles=troubles,
         )
 
 

@@ -1,15 +1,16 @@
 """The rows of the overview: nodes, regions and log lines, each made again only if what it shows has changed."""
 
 import re
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 from heapq import nlargest
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from weft.api.heartbeat import Lending
+from weft.api.heartbeat import REGION_BYTES, Lending
 from weft.api.overview import BusyNode, JobOverview, LogLine, NodeLoad, NodeOverview, RegionOverview
 from weft.coordinator.handlers.regions import silent_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
@@ -17,7 +18,16 @@ from weft.coordinator.liveness.heartbeats import LastHeartbeat
 from weft.core.state import Draft, State
 from weft.model.batch import Batch
 from weft.model.endpoint import Endpoint
-from weft.model.events import Event
+from weft.model.events import (
+    AttachmentClosed,
+    AttachmentOpened,
+    ClusterDestroyed,
+    Event,
+    LendingChanged,
+    RegionPlanned,
+    RegionPublished,
+    RegionRemoved,
+)
 from weft.model.ids import NodeId, RegionId
 from weft.model.node import Node, NodeStats, NodeStatus
 from weft.model.object import ObjectHash, is_content_hash
@@ -32,7 +42,7 @@ OVERVIEW_LOG_MAX: Final = 50
 """Events of the log in the overview."""
 
 _CAPITAL: Final = re.compile(r"(?<!^)(?=[A-Z])")
-_ABOUT: Final = ("name", "node_id", "object_hash", "region_id", "attachment_id", "writer")
+_ABOUT: Final = ("name", "node_id", "object_hash", "writer")
 """The fields of events that say what an event is about, the best first."""
 _ABOUT_LENGTH_MAX: Final = 64
 _HASH_DIGITS: Final = 16
@@ -133,6 +143,18 @@ def describe_busy(
     return shown, sum(count for _, count, _ in busy), sum(size for size, _, _ in busy)
 
 
+def region_traffic(heard: Mapping[NodeId, LastHeartbeat], silent: Collection[NodeId]) -> Mapping[str, int]:
+    """The bytes a second that lenders serve of each region that is in use, by its id."""
+    rates = Counter[str]()
+    for node_id, (_, now, at_ms, earlier) in heard.items():
+        if earlier is None or now == earlier.counters or at_ms <= earlier.at_ms or node_id in silent:
+            continue
+        for name, count in now.items():
+            if name.startswith(REGION_BYTES) and (grown := count - earlier.counters.get(name, count)) > 0:
+                rates[name.removeprefix(REGION_BYTES)] += grown * 1_000 // (at_ms - earlier.at_ms)
+    return rates
+
+
 def describe_loads(state: State, stats: Mapping[NodeId, NodeStats]) -> list[NodeLoad]:
     """The load of each machine that runs and reports it, rounded, so that a machine at rest causes no traffic."""
     return [
@@ -165,7 +187,7 @@ class RegionRows:
         self._faults = faults
         self._rows: dict[RegionId, tuple[Region, RegionOverview]] = {}
 
-    def describe(self, state: State, unusable: frozenset[NodeId]) -> list[RegionOverview]:
+    def describe(self, state: State, unusable: frozenset[NodeId], traffic: Mapping[str, int]) -> list[RegionOverview]:
         """The regions: those in trouble first, then the busiest, then by name."""
         rates, reports = self._faults.rates, self._faults.reports
         rows: list[RegionOverview] = []
@@ -186,11 +208,20 @@ class RegionRows:
                     compressed_memory_bytes=sum(use.memory_bytes for use in uses),
                     away_bytes=sum(use.away_bytes for use in uses),
                 )
+            if region.region_id in traffic:
+                row = msgspec.structs.replace(row, bytes_per_s=traffic[region.region_id])
             if silent := silent_lenders(region, unusable):
                 row = msgspec.structs.replace(row, silent=list(silent))
             rows.append(row)
         self._rows = kept
-        rows.sort(key=lambda row: (row.state == "ready" and not row.silent, -row.faults_per_s, row.name))
+        rows.sort(
+            key=lambda row: (
+                row.state == "ready" and not row.silent,
+                -row.faults_per_s,
+                -row.bytes_per_s,
+                row.alias or row.name,
+            )
+        )
         return rows[:OVERVIEW_ROWS_MAX]
 
 
@@ -201,7 +232,8 @@ def _describe_region(state: State, region: Region) -> RegionOverview:
         holders.append(f"and {len(region.attachment_ids) - _HOLDERS_MAX} more")
     return RegionOverview(
         name=region.name,
-        array=None if region.array is None else f"{region.array}{f' as {region.alias}' if region.alias else ''}",
+        array=None if region.array is None else str(region.array),
+        alias=region.alias,
         state=RegionState(region.state).value,
         sealed=region.sealed,
         size_bytes=region.size_bytes,
@@ -216,40 +248,80 @@ def _describe_region(state: State, region: Region) -> RegionOverview:
     )
 
 
-class NewestEvents:
-    """The newest events of the log."""
+class _Seen(NamedTuple):
+    """An event, and the region that it is about, whose name outlives it here."""
 
-    def __init__(self, clock: Clock) -> None:
+    position: int
+    at_ms: int
+    event: Event
+    region: "_RegionName | None"
+
+
+@dataclass
+class _RegionName:
+    """A shared value gets its name only when it is published, which renames the lines about it."""
+
+    name: str
+
+
+class NewestEvents:
+    """The newest events of the log. Offers follow the machines' free memory, so their changes would drown the rest."""
+
+    def __init__(self, clock: Clock, state: State) -> None:
         self._clock = clock
-        self._newest: deque[tuple[int, int, Event]] = deque(maxlen=OVERVIEW_LOG_MAX)
+        self._newest: deque[_Seen] = deque(maxlen=OVERVIEW_LOG_MAX)
+        self._names: dict[str, _RegionName] = {}
+        """By the id of a region, or of one of its attachments."""
+        for region in state.regions.values():
+            name = _RegionName(region.alias or region.name)
+            self._names.update(dict.fromkeys((region.region_id, *region.attachment_ids), name))
 
     def begin(self, batches: Iterable[Batch]) -> None:
         """Start with the last batches of the journal. Events that were merged while these were read stay."""
-        read = [(batch.position, batch.at_ms, entry.event) for batch in batches for entry in batch.entries]
-        last = read[-1][0] if read else 0
-        self._newest = deque([*read, *(one for one in self._newest if one[0] > last)], maxlen=OVERVIEW_LOG_MAX)
+        names = dict(self._names)
+        read = [
+            _see(names, batch.position, batch.at_ms, entry.event)
+            for batch in batches
+            for entry in batch.entries
+            if not isinstance(entry.event, LendingChanged)
+        ]
+        last = read[-1].position if read else 0
+        self._newest = deque([*read, *(one for one in self._newest if one.position > last)], maxlen=OVERVIEW_LOG_MAX)
 
     def on_merged(self, draft: Draft, events: list[Event]) -> None:
-        """Keep the last events of a batch. They become words only while the overview is watched."""
-        if events:
-            at_ms = self._clock.now_ms()
-            self._newest.extend((draft.position, at_ms, event) for event in events[-OVERVIEW_LOG_MAX:])
+        """Keep the events of a batch. They become words only while the overview is watched."""
+        at_ms = self._clock.now_ms()
+        for event in events:
+            if isinstance(event, ClusterDestroyed):
+                self._names.clear()
+            if not isinstance(event, LendingChanged):
+                self._newest.append(_see(self._names, draft.position, at_ms, event))
 
-    def describe(self, state: State) -> list[LogLine]:
+    def describe(self) -> list[LogLine]:
         """A line for each, oldest first."""
         return [
-            LogLine(position=position, at_ms=at_ms, kind=_kind(event), about=_about(state, event))
-            for position, at_ms, event in self._newest
+            LogLine(position=position, at_ms=at_ms, kind=_kind(event), about=region.name if region else _about(event))
+            for position, at_ms, event, region in self._newest
         ]
 
 
-def _about(state: State, event: Event) -> str:
-    """The name of what an event is about. A region is named as its users know it, as long as it exists."""
+def _see(names: dict[str, _RegionName], position: int, at_ms: int, event: Event) -> _Seen:
+    """Find the region of an event, and update `names` for the next one."""
+    key: str = getattr(event, "region_id", "") or getattr(event, "attachment_id", "")
+    if isinstance(event, RegionPlanned):
+        names.setdefault(key, _RegionName(event.name))
+    region = names.pop(key, None) if isinstance(event, RegionRemoved | AttachmentClosed) else names.get(key)
+    if region is not None and isinstance(event, RegionPublished):
+        region.name = event.alias
+    elif region is not None and isinstance(event, AttachmentOpened):
+        names[event.attachment_id] = region
+    return _Seen(position, at_ms, event, region)
+
+
+def _about(event: Event) -> str:
+    """The name of what an event is about, other than a region."""
     subject: Any = getattr(event, "node", event)
     name = next((str(value) for field in _ABOUT if (value := getattr(subject, field, None))), "")
-    region = state.regions.get(RegionId(name))
-    if region is not None:
-        return region.name
     return name[:_HASH_DIGITS] if is_content_hash(ObjectHash(name)) else name[:_ABOUT_LENGTH_MAX]
 
 

@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from weft.api.regions import FaultCounts, FaultsBody, JobUse
+from weft.coordinator.liveness.ended_jobs import EndedJobs
 from weft.core.state import Draft, State
 from weft.model.events import AttachmentClosed, AttachmentOpened, ClusterDestroyed, Event
 from weft.model.ids import AttachmentId, Generation
@@ -38,6 +39,7 @@ class Faults:
         self._open: dict[AttachmentId, _Reported] = {}
         self._closed = FaultCounts()
         self._given: dict[AttachmentId, Generation] = {}
+        self.ended_jobs = EndedJobs(clock)
 
     def initialize(self, state: State) -> None:
         """Start with the open attachments of the replayed state."""
@@ -103,13 +105,18 @@ class Faults:
         """The last report of each open attachment that made one."""
         return {key: one.counts for key, one in self._open.items() if isinstance(one.counts, FaultsBody)}
 
+    def job_of(self, attachment_id: AttachmentId) -> JobUse | None:
+        """The job that an open attachment has last reported."""
+        report = self._open.get(attachment_id)
+        job = report.counts.job if report is not None and isinstance(report.counts, FaultsBody) else None
+        return job if isinstance(job, JobUse) else None
+
     @property
     def jobs(self) -> list[tuple[AttachmentId, JobUse]]:
         """The newest report of each job that still reports, and the attachment that it came with."""
         now_ms, newest = self._clock.monotonic_ms(), dict[str, tuple[int, AttachmentId, JobUse]]()
         for key, one in self._open.items():
-            job = one.counts.job if isinstance(one.counts, FaultsBody) else None
-            if not isinstance(job, JobUse) or now_ms - one.at_ms > _SILENT_MS:
+            if (job := self.job_of(key)) is None or now_ms - one.at_ms > _SILENT_MS:
                 continue
             if job.name not in newest or newest[job.name][0] < one.at_ms:
                 newest[job.name] = (one.at_ms, key, job)

@@ -111,6 +111,8 @@ pub struct Extent {
     pub(crate) copying: Copying,
     /// The bytes that were stored so far.
     pub(crate) stored_bytes: AtomicU64,
+    /// The bytes that peers have asked to read or write so far.
+    pub(crate) requested_bytes: AtomicU64,
 }
 
 /// The state of an extent that is being copied from another lender while a writer continues. The writer writes to both
@@ -156,6 +158,7 @@ impl Extent {
             torn: AtomicU64::new(0),
             copying: Copying::default(),
             stored_bytes: AtomicU64::new(0),
+            requested_bytes: AtomicU64::new(0),
         }
     }
 

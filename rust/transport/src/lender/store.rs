@@ -143,6 +143,13 @@ impl Store {
         lost
     }
 
+    /// For each region, the bytes that peers have asked to read or write in the extents that are held now.
+    pub fn requested_bytes(&self) -> Vec<(String, u64)> {
+        let table = self.table.read_unpoisoned();
+        let of = |extent: &Arc<Extent>| extent.requested_bytes.load(Ordering::Relaxed);
+        table.regions.iter().map(|(id, served)| (id.to_string(), served.extents.values().map(of).sum())).collect()
+    }
+
     fn extents_with(&self, has: impl Fn(&Extent) -> bool) -> Vec<(String, u32)> {
         let table = self.table.read_unpoisoned();
         let extents = table.regions.values().flat_map(|served| served.extents.values());

@@ -384,6 +384,7 @@ impl Session {
                 reply.length = header.length;
             }
         }
+        Counters::add(&extent.requested_bytes, header.length);
         Counters::add(&shared.counters.reads, 1);
         Counters::add(&shared.counters.read_bytes, reply.length);
         if header.flags.has(Flags::SPARSE) {
@@ -398,6 +399,7 @@ impl Session {
             return Err(read_only(&handle.region_id));
         }
         drop(extent.gate.enter(handle.generation)?);
+        Counters::add(&extent.requested_bytes, header.length);
         let ranges =
             if header.count == 0 { vec![Range { offset: header.offset, length: header.length }] } else { ranges };
         for range in &ranges {
