@@ -53,6 +53,9 @@ class Held:
         return 10_000_000
 
     def stop(self) -> None: ...
+    def take_alone(self) -> bool:
+        return True
+
     def abandon(self) -> None: ...
     def make_read_only(self) -> None: ...
 

@@ -116,4 +116,4 @@ def test_only_replica_on_a_disk_that_fails_is_an_error_and_not_zeros(pool: Pool,
     wait_until(lambda: "has write errors" in spill_trouble(pool, "thin"))
     with pytest.raises(WeftError), region.attach("exclusive") as memory:
         memory.read(19 * MIB, 4_096, timeout_ms=500)
-    wait_until(lambda: region.refresh().state != "ready")
+    wait_until(lambda: region.refresh().info.state != "ready")

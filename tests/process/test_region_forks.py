@@ -33,7 +33,9 @@ def test_forked_child_cannot_touch_exclusive_region(pool: Pool) -> None:
     assert parent.wait(DEADLINE_S) == 0
 
 
-@pytest.mark.parametrize("ending", ["detach", "kill", *(pytest.param(one, marks=pytest.mark.long) for one in ("close", "exit"))])
+@pytest.mark.parametrize(
+    "ending", ["detach", "kill", *(pytest.param(one, marks=pytest.mark.long) for one in ("close", "exit"))]
+)
 def test_child_keeps_an_attachment_that_its_parent_ends(pool: Pool, tmp_path: Path, ending: str) -> None:
     region = pool.filled("sealed", bytes([7]) * 4 * MIB)
     parent = pool.run("outliving_readers", "sealed", ending, tmp_path / "go", WEFT_TRANSPORT="tcp")
