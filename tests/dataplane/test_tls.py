@@ -1,5 +1,6 @@
 """TLS between endpoints: transfers, and the errors for connections that cannot be made."""
 
+import ssl
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ import weft
 from tests.dataplane.gpus import Driver, GpuArray
 from weft import _native
 from weft.client.security import configure_tls
+from weft.coordinator.tls_context import server_context
 from weft.dataplane import issue_certificate, leave_tls, make_authority, prepare_tls, tls_names
 from weft.dataplane.endpoint import Endpoint
 from weft.model.errors import BadArgument, CertificateRefused, Misconfigured, NotSupported, TlsMismatch
@@ -125,3 +127,25 @@ def test_rdma_setting_conflicts_with_certificates(
         weft.Endpoint(secret=SECRET)
     assert configure_tls({}) is None
     assert tls_names() == ("gpu-1",)
+
+
+@pytest.mark.parametrize("header", ["ENCRYPTED PRIVATE KEY-----", "EC PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED"])
+def test_key_with_a_password_is_refused_with_the_remedy(authority: Authority, header: str) -> None:
+    certificate, _ = issue_certificate(authority.key, ["a"], now_s=int(time.time()), lasts_s=3600)
+    key = f"-----BEGIN {header}\nAAAA\n-----END {header.splitlines()[0]}\n"
+    with pytest.raises(Misconfigured, match=r"^WEFT_TLS_KEY .* password; decrypt it"):
+        prepare_tls(authority=authority.certificate.encode(), certificate=certificate.encode(), key=key.encode())
+
+
+def test_derived_certificate_passes_strict_verification() -> None:
+    """Python 3.13 verifies like this by default, which requires an authority key identifier."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_verify_locations(cadata=_native.coordinator_certificate(b"a secret")[0])
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    client = context.wrap_bio(down, up, server_hostname="coordinator.weft.invalid")
+    for side in (client, server_context(b"a secret").wrap_bio(up, down, server_side=True)):
+        with pytest.raises(ssl.SSLWantReadError):
+            side.do_handshake()
+    client.do_handshake()
+    assert ssl.cert_time_to_seconds(client.getpeercert()["notBefore"]) == 0

@@ -100,6 +100,13 @@ impl Tls {
             roots.add(root).map_err(|error| wrong(TlsPart::Authority)(format!("holds no CA certificate: {error}")))?;
         }
         let chain = certificates(&certificate).map_err(wrong(TlsPart::Certificate))?;
+        // The label of PKCS #8, and the header of OpenSSL's older format.
+        if key.contains("BEGIN ENCRYPTED PRIVATE KEY") || key.contains("Proc-Type: 4,ENCRYPTED") {
+            return Err(wrong(TlsPart::Key)(
+                "holds a key that is encrypted with a password; decrypt it with `openssl pkey -in FILE -out NEW_FILE`"
+                    .to_owned(),
+            ));
+        }
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| wrong(TlsPart::Key)(format!("holds no PEM private key: {error}")))?;
         let names = names(&chain[0]).map_err(|error| wrong(TlsPart::Certificate)(unusable(&error)))?;

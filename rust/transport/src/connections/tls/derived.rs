@@ -1,8 +1,8 @@
 //! Certificates that follow from the cluster's secret, so that a cluster is encrypted without an authority or any file.
 //!
 //! Every holder of the secret derives the same Ed25519 keys with HMAC-SHA256: one for an authority, and one for a
-//! certificate that it signs. TLS then verifies them like any others. They never expire, so clocks do not matter, and they
-//! prove membership only: all members share one identity.
+//! certificate that it signs. TLS then verifies them like any others. They are valid from 1970 and never expire, so clocks do
+//! not matter. They prove membership only: all members share one identity.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -11,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519,
 };
+use time::OffsetDateTime;
 use weft_sys::lock::MutexExt;
 use weft_wire::tls_seed;
 
@@ -49,6 +50,7 @@ impl Derived {
             let mut own = named(CertificateParams::new([name.to_owned()])?, name);
             own.is_ca = IsCa::ExplicitNoCa;
             own.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            own.use_authority_key_identifier_extension = true;
             own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             let root = authority.self_signed(&authority_key)?.pem();
             let certificate = own.signed_by(&own_key, &Issuer::new(authority, authority_key))?.pem();
@@ -59,6 +61,8 @@ impl Derived {
 }
 
 fn named(mut params: CertificateParams, name: &str) -> CertificateParams {
+    // A board without a battery boots in 1970. The default is 1975, and webpki cannot parse earlier years than 1970.
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params
@@ -111,5 +115,28 @@ impl Encryption {
         let Derived { authority, issued } = Derived::new(&self.hello_key, MEMBER_NAME);
         let tls = Tls::from_pem(authority.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes());
         self.tls.get_or_init(|| tls.expect("the three parts were made together"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::RootCertStore;
+    use rustls::pki_types::pem::PemObject;
+    use rustls::pki_types::{CertificateDer, UnixTime};
+
+    use super::super::config::provider;
+    use super::super::verify::SignedByCluster;
+    use super::*;
+
+    #[test]
+    fn certificate_is_valid_when_the_clock_starts_at_zero() {
+        let Derived { authority, issued } = Derived::new(b"a secret", MEMBER_NAME);
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
+        let own = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
+        let signed = SignedByCluster::new(Arc::new(roots), provider().signature_verification_algorithms);
+        signed.check(&own, &[], UnixTime::since_unix_epoch(Duration::ZERO)).unwrap();
     }
 }
