@@ -206,6 +206,8 @@ class LocalCluster:
     """The memory of nodes' machines; those without a reading always offer all that they may lend."""
     power: dict[str, PowerState] = field(default_factory=dict)
     """What tells nodes that their machines are about to sleep."""
+    lends_share: bool = False
+    """Whether nodes start as with `--lend auto`."""
     _order: Iterator[int] = field(default_factory=itertools.count)
 
     async def ask(self, flow: Flow[T]) -> T:
@@ -252,7 +254,7 @@ class LocalCluster:
 
         stop = asyncio.Event()
         node = Agent(
-            msgspec.structs.replace(node_settings(name, lend_mib, cloud), gpus=self.gpus),
+            msgspec.structs.replace(node_settings(name, lend_mib, cloud), gpus=self.gpus, lends_share=self.lends_share),
             token=self.token,
             read_token=lambda: self.token,
             http=self.wire,

@@ -80,3 +80,21 @@ def test_battery_is_read(tmp_path: Path, supplies: list[str], charge: float | No
         (folder := tmp_path / f"sys/class/power_supply/{number}").mkdir(parents=True)
         (folder / "uevent").write_text("".join(f"POWER_SUPPLY_{line}\n" for line in supply.split()))
     assert read_battery(tmp_path) == charge
+
+
+async def test_automatic_share_follows_the_limit_of_the_container(
+    local: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.agent.memory_offer._WAIT_FIRST_S", 0)
+    monkeypatch.setattr("weft.agent.memory_watch._LOOK_S", 0.01)
+    local.lends_share = True
+    node = await local.start("pod", lend_mib=448)
+    for total_mib in (512, 256, 2048):
+        local.memory["pod"] = MemoryReading(total_bytes=total_mib * MIB, available_bytes=total_mib * MIB)
+        await wait_for_value(
+            lambda: local.ask(local.questions.cluster()),
+            lambda seen, share=total_mib * MIB * 7 // 8: seen.members[0].lend_bytes == share,
+        )
+    await local.ask(local.questions.plan_region("large", 1024 * MIB))
+    await wait_for_value(lambda: local.ask(local.questions.region("large")), lambda seen: seen.state == "ready")
+    assert sum(node.memory.held.values()) == 1024 * MIB

@@ -49,7 +49,12 @@ from weft.runtime.system_clock import SystemClock
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.option("--lend", default="0", metavar="SIZE", help="Maximum memory to lend, such as 4GiB; by default none.")
+@click.option(
+    "--lend",
+    default="0",
+    metavar="SIZE",
+    help="Maximum memory to lend, such as 4GiB, or `auto` for 7/8 of the machine or container; by default none.",
+)
 @click.option("--name", metavar="NAME", help="This node's name; by default the hostname.")
 @click.option("--host", metavar="ADDRESS", help="The address that other machines connect to; detected by default.")
 @click.option(

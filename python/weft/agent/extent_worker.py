@@ -38,6 +38,10 @@ class ReservationWorker:
         self._reservations_due = asyncio.Event()
         self._copies_due = asyncio.Event()
 
+    def set_most(self, lend_bytes: int) -> None:
+        """Change the most that the node may lend."""
+        self._lend_bytes = lend_bytes
+
     def wake(self) -> None:
         """Wake all lanes after a change of the target."""
         self._fences_due.set()

@@ -54,6 +54,11 @@ class MemoryReading(Struct, frozen=True, kw_only=True):
     battery: float | None = None
 
 
+def automatic_share(total_bytes: int) -> int:
+    """The most that a node lends with `--lend auto`, in whole stripes. An eighth stays for cached files."""
+    return total_bytes * 7 // 8 // STRIPE_BYTES * STRIPE_BYTES
+
+
 class MemoryOffer:
     """What a node offers of the `lend_bytes` that it may lend at most.
 
@@ -92,13 +97,17 @@ class MemoryOffer:
         fitting_bytes = (
             self._lend_bytes if fitting_bytes >= self._lend_bytes else fitting_bytes // step_bytes * step_bytes
         )
-        if self.offered_bytes > max(0, room_bytes):
+        if self.offered_bytes > min(max(0, room_bytes), self._lend_bytes):
             self._fall(fitting_bytes, held_bytes, now_s)
         else:
             self._rise(fitting_bytes, now_s)
         is_steady = now_s - self._gave_back_at_s >= _CALM_S and now_s - self._slept_at_s >= _AWAKE_S
         self.is_avoided = reading.battery is not None or not is_steady
         return self.offered_bytes
+
+    def set_most(self, lend_bytes: int) -> None:
+        """Change the most that the node may lend. `update` then follows it."""
+        self._lend_bytes = lend_bytes
 
     def note_sleep(self, now_s: float) -> None:
         """Note that the machine sleeps, and so will again."""

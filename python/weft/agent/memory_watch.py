@@ -10,7 +10,7 @@ from msgspec import structs
 
 from weft.agent.extent_plan import Holdings
 from weft.agent.heartbeats import HeartbeatSender
-from weft.agent.memory_offer import MemoryOffer, MemoryReading
+from weft.agent.memory_offer import MemoryOffer, MemoryReading, automatic_share
 from weft.agent.memory_server import Memory
 from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
@@ -44,7 +44,10 @@ class MemoryWatch:
         clock: AsyncClock,
         now_ms: Callable[[], int],
         status_log: StatusLog,
+        on_share: Callable[[int], None] | None = None,
     ) -> None:
+        """With `on_share`, `lend_bytes` follows the machine's total memory, and that function gets each value."""
+        self._on_share = on_share
         self._read = read
         self._offer = MemoryOffer(lend_bytes)
         self._lend_bytes = lend_bytes
@@ -70,6 +73,10 @@ class MemoryWatch:
         """Read the machine once, and pass on what follows from it."""
         if (reading := await self._read()) is None:
             return
+        if self._on_share is not None:
+            self._lend_bytes = automatic_share(reading.total_bytes)
+            self._offer.set_most(self._lend_bytes)
+            self._on_share(self._lend_bytes)
         reading = structs.replace(reading, lent_bytes=reading.lent_bytes + self._memory.cache_bytes())
         offer, held_bytes = self._offer, self._holdings.reserved_bytes
         spilled_bytes, spill_error = self._memory.spill_report()

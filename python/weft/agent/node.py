@@ -173,7 +173,7 @@ class Agent:
                 tasks |= {"repairing objects": object_worker.run_tasks, "scrubbing": object_worker.scrub}
             if engines is not None:
                 tasks["watching engines"] = engines.watch
-            tasks |= await self._watches(memory, holdings, heartbeats)
+            tasks |= await self._watches(memory, holdings, heartbeats, reservation_worker)
             tasks |= {
                 _HEARTBEATS: partial(self._send_heartbeats, heartbeats, cluster_id, memory.port),
                 "fencing": reservation_worker.run_fences,
@@ -188,7 +188,9 @@ class Agent:
             ready_to_go.cancel()
             await memory.close()
 
-    async def _watches(self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender) -> dict[str, Work]:
+    async def _watches(
+        self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender, reservation_worker: ReservationWorker
+    ) -> dict[str, Work]:
         """The tasks that follow changes of this machine: its devices, address, programs, free memory and power."""
         tasks: dict[str, Work] = {}
         if memory.looks_for_rdma:
@@ -210,6 +212,7 @@ class Agent:
                 clock=self._clock,
                 now_ms=self._now_ms,
                 status_log=self._status_log,
+                on_share=reservation_worker.set_most if self._settings.lends_share else None,
             )
             # The first heartbeat must not offer memory that programs use.
             await watch.look()

@@ -8,6 +8,7 @@ from msgspec import Struct
 from weft import config
 from weft.agent.cloud_settings import CloudSettings, coordinator_of, name_of, read_cloud
 from weft.agent.gpu_meter import GpuReading
+from weft.agent.memory_offer import automatic_share
 from weft.agent.objects.worker import SCRUB_BYTES_PER_S, SCRUB_EVERY_MS
 from weft.client.announced_address import choose_addresses
 from weft.dataplane import MachineMemory
@@ -18,6 +19,7 @@ from weft.model.sizes import format_size, parse_size
 from weft.model.stripes import STRIPE_BYTES
 
 CLUSTER_NAME = "weft"
+_AUTO = "auto"
 
 
 class NodeSettings(Struct, frozen=True, kw_only=True):
@@ -29,6 +31,8 @@ class NodeSettings(Struct, frozen=True, kw_only=True):
 
     name: NodeId
     lend_bytes: int
+    # Whether that is a share of the machine's memory, and changes with the limit of its container.
+    lends_share: bool = False
     listen_host: str
     host: str
     given_host: str | None = None
@@ -77,7 +81,7 @@ def read_settings(
     Raises `Misconfigured` for more memory than the machine has, an invalid port range, or an address that other
     machines can reach if there is no secret to protect the memory.
     """
-    lend_bytes = _lent(lend, memory)
+    lend_bytes = automatic_share(memory.total_bytes) if lend == _AUTO else _lent(lend, memory)
     url = config.coordinator_url(coordinator_of(env, coordinator))
     node_id = _named(name_of(env, name, hostname))
     addresses = choose_addresses(url, host, listen, route_to)
@@ -94,6 +98,7 @@ def read_settings(
     return NodeSettings(
         name=node_id,
         lend_bytes=lend_bytes,
+        lends_share=lend == _AUTO,
         listen_host=addresses.listen_host,
         host=addresses.host,
         given_host=host,
