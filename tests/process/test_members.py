@@ -73,7 +73,7 @@ def test_member_beside_the_coordinator_announces_what_others_reach(
     founded: weft.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     host = "127.0.0.7"
-    monkeypatch.setattr("weft.client.announced_address.own_address", lambda: host)
+    monkeypatch.setattr("weft.client.announced_address.reachable_address", lambda: host)
     far = NodeBody(node_id="far", hostname="far", ip_address="192.0.2.1", cpu_count=1, memory_mb=0)
     founded.ask(founded.coordinator.join(far))
     founded.ask(founded.coordinator.register_endpoint("far", "192.0.2.1", 50051))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from weft import config
-from weft.dataplane.own_address import chooses_among, own_address
+from weft.dataplane.own_address import chooses_among, reachable_address
 from weft.model.errors import Misconfigured
 
 ADDRESS_CHECK_MS: Final = 1_000
@@ -55,7 +55,7 @@ def find_host(url: str, host: str | None, route_to: RouteTo | None = None) -> st
         return (route_to or _address_towards)(_host_of(url))
     if not chooses_among(host):
         return _resolve(host)
-    if (found := own_address(host)) is None:
+    if (found := reachable_address(host)) is None:
         raise Misconfigured(f"this machine has no address at {host} yet", variable="--host")
     return found
 
@@ -71,12 +71,12 @@ def _resolve(host: str) -> str:
     """The address of a name. Many systems have 127.0.1.1 for their own, which others cannot use."""
     address = config.resolve_host(host, "--host")
     is_own_name = config.is_loopback(address) and host != "localhost" and address != host.strip("[]")
-    return own_address() or _ONLY_HERE if is_own_name else address
+    return reachable_address() or _ONLY_HERE if is_own_name else address
 
 
 def _address_towards(coordinator: str) -> str:
     """The address that this machine uses to reach the coordinator. If that runs here, the one that others reach."""
-    return own_address() or _ONLY_HERE if config.is_loopback(coordinator) else config.route_from(coordinator)
+    return reachable_address() or _ONLY_HERE if config.is_loopback(coordinator) else config.route_from(coordinator)
 
 
 def _host_of(url: str) -> str:

@@ -21,7 +21,7 @@ _INTERNAL: Final = re.compile(r"lo$|docker|br-[0-9a-f]{12}$|veth|virbr|cni|podma
 
 def interface_addresses(wanted: str | None) -> Iterator[tuple[str, str]]:
     """The addresses of this machine that others may reach, IPv4 first, each with its interface."""
-    names = [name for _, name in socket.if_nameindex() if name == wanted or not _INTERNAL.match(name)]
+    names = _names(wanted)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
         for name in names:
             try:
@@ -29,13 +29,24 @@ def interface_addresses(wanted: str | None) -> Iterator[tuple[str, str]]:
             except OSError:
                 continue
             yield name, socket.inet_ntoa(answer[20:24])
+    yield from ((name, str(address)) for name, address in _of_ipv6(names) if not address.is_link_local)
+
+
+def link_local_addresses(wanted: str | None = None) -> list[tuple[str, str]]:
+    """The IPv6 addresses that are valid only on one link, each with its interface. Every connected one has such."""
+    return [(name, str(address)) for name, address in _of_ipv6(_names(wanted)) if address.is_link_local]
+
+
+def _names(wanted: str | None) -> list[str]:
+    return [name for _, name in socket.if_nameindex() if name == wanted or not _INTERNAL.match(name)]
+
+
+def _of_ipv6(names: list[str]) -> Iterator[tuple[str, IPv6Address]]:
     try:
         lines = _IPV6_ADDRESSES.read_text().splitlines()
     except OSError:
         return  # The kernel has no IPv6.
     for line in lines:
         digits, _, _, _, flags, name = line.split()
-        address = IPv6Address(bytes.fromhex(digits))
-        # Link-local addresses need an interface's name, which differs on each machine.
-        if name in names and not address.is_link_local and not int(flags, 16) & _UNUSABLE:
-            yield name, str(address)
+        if name in names and not int(flags, 16) & _UNUSABLE:
+            yield name, IPv6Address(bytes.fromhex(digits))

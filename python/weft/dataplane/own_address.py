@@ -4,7 +4,7 @@ import ipaddress
 import socket
 from typing import Final
 
-from weft.dataplane.network_interfaces import interface_addresses
+from weft.dataplane.network_interfaces import interface_addresses, link_local_addresses
 
 _FAMILIES: Final = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
 _OUTWARD: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
@@ -47,6 +47,12 @@ def own_address(among: str | None = None) -> str | None:
     ]
     outward = (outward_address(family) for family in (socket.AF_INET, socket.AF_INET6))
     return next((address for address in outward if address in known), known[0] if known else None)
+
+
+def reachable_address(among: str | None = None) -> str | None:
+    """`own_address`, or else a link-local one, as on a cable without a router. The data plane finds its interface."""
+    on_link = (address for name, address in link_local_addresses(among) if among in (None, "::", name))
+    return own_address(among) or next(on_link, None)
 
 
 def own_addresses(among: str | None = None) -> list[str]:

@@ -14,6 +14,7 @@ pub mod fork;
 pub mod granted_files;
 pub mod guarded_copy;
 pub mod lent_memory;
+mod link_local;
 pub mod lock;
 pub mod memory;
 pub mod memory_left_for_others;

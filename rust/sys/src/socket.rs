@@ -13,6 +13,7 @@ use std::time::Duration;
 use rustix::net::sockopt;
 
 use crate::congestion_control::{congestion, set_congestion};
+use crate::link_local;
 use crate::memory::Span;
 
 /// Most spans passed to the kernel in one call (`IOV_MAX` is 1024; a header and a full range list need one more call).
@@ -97,7 +98,10 @@ pub fn configure(socket: &TcpStream, options: &Options) -> io::Result<()> {
 
 /// Connects within `timeout`, with all options set before the first byte.
 pub fn connect(address: SocketAddr, options: &Options, timeout: Duration) -> io::Result<TcpStream> {
-    let stream = refuse_itself(TcpStream::connect_timeout(&address, timeout)?)?;
+    let stream = refuse_itself(match address {
+        SocketAddr::V6(address) if link_local::lacks_interface(&address) => link_local::connect(address, timeout)?,
+        _ => TcpStream::connect_timeout(&address, timeout)?,
+    })?;
     configure(&stream, options)?;
     Ok(stream)
 }
