@@ -70,6 +70,11 @@ def is_secret_given(env: Mapping[str, str]) -> bool:
     return "WEFT_SECRET" in env or path_of(env, "WEFT_SECRET_FILE") is not None
 
 
+def is_secret_quoted(env: Mapping[str, str]) -> bool:
+    """Whether the value of WEFT_SECRET begins and ends with quotes, which count as part of it."""
+    return text_of(env, "WEFT_SECRET", with_quotes=True) != text_of(env, "WEFT_SECRET")
+
+
 def find_secret(env: Mapping[str, str], directory: Path | None = None) -> bytes | None:
     """The cluster secret: from the variables, else from the file in the data directory, else None."""
     if is_secret_given(env):
