@@ -1,20 +1,24 @@
 """Finds out from /proc why the preload library does not serve a running process."""
 
 import re
+import struct
 from collections import Counter
 from pathlib import Path
 from typing import Final
 
 from weft.cli.run.unservable_programs import LIBRARY, find_obstacle_in_file
 
-INHERITED: Final = "it is a forked child, and its inherited memory stays local"
+INHERITED: Final = "it is a forked child, so that is probably inherited memory, which stays local"
 _RUNTIMES: Final = {"/libjvm.so": "Java", "/libnode.so": "Node.js", "/libcoreclr.so": ".NET"}
 _ALLOCATORS: Final = re.compile(r"/lib(jemalloc|tcmalloc|mimalloc)")
 _MAPPING: Final = re.compile(
     r"^[0-9a-f]+-[0-9a-f]+ (?P<rights>\S+) \S+ \S+ \S+ *(?P<name>.*)\n(?:.*\n)*?Anonymous: +(?P<kib>\d+)", re.MULTILINE
 )
+_LOCKED: Final = re.compile(r"^Locked: +(\d+)", re.MULTILINE)
 _FORKED_WITHOUT_EXEC: Final = 0x40
 """`PF_FORKNOEXEC` among a task's flags."""
+_AT_SECURE: Final = 23
+"""getauxval(3): set if the loader ignores LD_PRELOAD."""
 _OPEN_FILES_MIN: Final = 32
 """`FILES_MIN` of `rust/preload/src/obstacles.rs`."""
 
@@ -30,10 +34,12 @@ def find_cause(process: Path, *, is_connected: bool) -> str | None:
         if LIBRARY.name not in maps:
             return _why_not_loaded(process)
         if (runtime := next((name for file, name in _RUNTIMES.items() if file in maps), None)) is not None:
-            return f"it uses the {runtime} runtime, whose heap the library cannot page"
+            return (
+                f"that is probably the heap of the {runtime} runtime that it has loaded, which the library cannot page"
+            )
         return (None if is_connected else _why_not_connected(process)) or _describe_memory(process, maps)
     except PermissionError:
-        return "it runs with different privileges, so `weft run` cannot inspect it"
+        return "`weft run` may not inspect it (it has other privileges, or is not dumpable), so the cause is unknown"
     except OSError:
         return None
 
@@ -42,7 +48,11 @@ def _why_not_loaded(process: Path) -> str:
     variables = (process / "environ").read_bytes().split(b"\0")
     if not any(one.startswith(b"LD_PRELOAD=") and LIBRARY.name.encode() in one for one in variables):
         return "its LD_PRELOAD lacks Weft's library; append to that variable instead of replacing it"
-    return f"its loader ignored LD_PRELOAD, because it is setuid or its user cannot read {LIBRARY}"
+    if dict(struct.iter_unpack("LL", (process / "auxv").read_bytes())).get(_AT_SECURE):
+        return "its loader ignored LD_PRELOAD, because it was started setuid, setgid or with file capabilities"
+    if not (process / "root" / LIBRARY.relative_to("/")).exists():
+        return f"its loader could not load {LIBRARY}, which does not exist in its container or chroot"
+    return f"its loader has not loaded {LIBRARY}; check that its user can read that file"
 
 
 def _why_not_connected(process: Path) -> str | None:
@@ -61,7 +71,11 @@ def _describe_memory(process: Path, maps: str) -> str:
         name = mapping["name"]
         kind = name if name in ("[heap]", "[stack]") else "file" if name.startswith("/") else "anonymous"
         sizes["code" if kind == "anonymous" and "x" in mapping["rights"] else kind] += int(mapping["kib"])
-    allocator = "its allocator" if (found := _ALLOCATORS.search(maps)) is None else f"its allocator, {found[1]},"
+    allocator = (
+        "its allocator" if (found := _ALLOCATORS.search(maps)) is None else f"its allocator, probably {found[1]},"
+    )
+    if 2 * sum(map(int, _LOCKED.findall(maps))) > sizes.total():
+        return "it has locked that memory (mlock)"
     flags = int((process / "stat").read_text(errors="replace").rpartition(")")[2].split()[6])
     return {
         "[heap]": f"{allocator} allocates with brk, which the library does not page",
@@ -70,5 +84,5 @@ def _describe_memory(process: Path, maps: str) -> str:
         "code": "that memory is mapped executable, which the library does not page",
         "anonymous": INHERITED
         if flags & _FORKED_WITHOUT_EXEC
-        else f"{allocator} does not allocate that memory through the library's malloc or a plain mmap",
+        else f"the cause is unknown; {allocator} may bypass malloc and mmap, or map memory in a way that is not paged",
     }[max(sizes, key=sizes.__getitem__, default="anonymous")]
