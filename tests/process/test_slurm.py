@@ -82,6 +82,7 @@ print("saved", int(state[:].sum()), flush=True)
 # sbatch's options, the variables that the script exports, and the nodes and MiB that the job gets
 SHAPES = [
     ("-N2 --mem=1000M", "", 2, 2000),
+    ("-N1 --array=0-1 --mem-per-cpu=1000M", "SLURM_MEM_PER_NODE=100", 1, 1000),
     ("-N1 --mem=0", "", 1, 4096),
     ("-N1 --exclusive --mem-per-cpu=500M", "", 1, 2000),
     ("-n5 -N2 --mem-per-cpu=1000M", "", 2, 5000),
@@ -186,7 +187,10 @@ def test_pool_has_the_memory_of_the_job(
     check_pool(cluster.output(job), node_count, mib)
 
 
-@pytest.mark.parametrize("session", ["srun -N2 --mem=1000M --pty", "salloc -N2 -n4 --mem-per-cpu=500M"])
+@pytest.mark.parametrize(
+    "session",
+    ["srun -N2 --mem=1000M --pty", "salloc -N2 -n4 --mem-per-cpu=500M", "salloc -N2 --mem=1000M srun -N1 -n1 --pty"],
+)
 def test_interactive_session_gets_a_pool(cluster: Slurm, session: str) -> None:
     # As in an interactive shell, nothing runs in the tasks that have no terminal.
     typed = f"{session} sh -c '[ ! -t 0 ] || weft job -- python pool.py'"

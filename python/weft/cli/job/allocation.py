@@ -41,8 +41,11 @@ def read_components(env: Mapping[str, str]) -> list[Component]:
 
 def is_ending(env: Mapping[str, str]) -> bool:
     """Whether Slurm is terminating the job: it was cancelled or preempted, or has reached its time limit."""
-    state = _ask(env, "squeue", "--noheader", "--format=%T", f"--jobs={config.text_of(env, 'SLURM_JOB_ID')}")
-    return "COMPLETING" in state
+    job_id = config.text_of(env, "SLURM_JOB_ID")
+    # The ID of a job array also selects the other members.
+    return (
+        f"{job_id} COMPLETING" in _ask(env, "squeue", "--noheader", "--format=%A %T", f"--jobs={job_id}").splitlines()
+    )
 
 
 def expand_hosts(hosts: str) -> Iterator[str]:
