@@ -8,9 +8,10 @@ from typing import Final
 from weft.agent.memory_server import Memory
 from weft.agent.rtt_schedule import PeerAddress, Peers
 from weft.agent.status_log import StatusLog
+from weft.api.heartbeat import HANDSHAKE_FAILED
 from weft.coordinator_client.interfaces import AsyncClock
 from weft.model.constants import ERROR_LENGTH_MAX
-from weft.model.errors import WeftError
+from weft.model.errors import RefusedByPeer, WeftError
 from weft.model.ids import NodeId
 from weft.runtime.waiting import wait_for_first
 
@@ -76,5 +77,7 @@ class RttProbe:
 
 def _reason(error: WeftError) -> str:
     """Why a peer could not be reached, in a few words where the system gave an error."""
+    if isinstance(error, RefusedByPeer):
+        return f"{HANDSHAKE_FAILED}{error}"[:ERROR_LENGTH_MAX]
     found = _SYSTEM_ERROR.search(str(error))
     return (found[1].lower() if found else str(error))[:ERROR_LENGTH_MAX]

@@ -62,6 +62,10 @@ class PeerReport(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     reasons: Annotated[list[Sentence], Meta(max_length=TRANSPORTS_MAX)] = []
 
 
+HANDSHAKE_FAILED: Final = "the handshake failed: "
+"""Begins the error of a peer whose port is open, but which refused the connection or was refused."""
+
+
 class UnreachablePeer(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A peer whose data port did not respond: the address that was tried, as host:port, and why."""
 

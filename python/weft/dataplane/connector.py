@@ -52,6 +52,9 @@ def use_best_transport(
             return choice
 
 
+_PROBE_MS: Final = 2_000
+
+
 def connect_by_tcp(endpoint: Endpoint, theirs: RegisteredEndpoint, *, timeout_ms: int | None = None) -> Peer:
     """Connect to a node by TCP. Raises Unreachable, also when another node answers at its registered address."""
     peer = endpoint.connect((theirs.host, theirs.port), timeout_ms=timeout_ms, plainly=True)
@@ -96,6 +99,15 @@ class Connector:
             self._logged[name] = sentence
             _log.info("%s", sentence)
         return peer
+
+    def drops_large_packets(self, name: str) -> bool:
+        """Whether a node answers small requests, but not large ones. Takes up to two seconds."""
+        theirs = self._records[name]
+        try:
+            self._endpoint.survey(theirs.host, theirs.port, _PROBE_MS)
+        except WeftError as error:
+            return "large packets" in error.message  # `probe_path` in rust/engine/src/calls/rpc.rs
+        return False
 
 
 def client_record(name: str, only: str | None) -> RegisteredEndpoint:

@@ -8,13 +8,17 @@ from weft.model.errors import WeftError
 
 Method = TypeVar("Method", bound=Callable[..., Any])
 
+_LENDER_DOWN: Final = (
+    "`weft status` shows which machines are down; try again when the lender is back. If it will not return, start over "
+    "with `weft region delete NAME`"
+)
 _REMEDIES: Final = {
     "extent_lost": (
         "Recover the remaining data with attach(salvage=True), or create the region again; replicas=2 prevents this"
     ),
     "stale_generation": "Another program has taken over the region; detach(flush=False), then attach it again",
-    "unreachable": "`weft status` shows which machines are down; try again when the lender is back",
-    "timed_out": "`weft status` shows which machines are down; try again when the lender is back",
+    "unreachable": _LENDER_DOWN,
+    "timed_out": _LENDER_DOWN,
 }
 
 

@@ -21,6 +21,11 @@ _REMEDIES: Final[Mapping[int | None, str]] = {
 
 _PASSING: Final = (errno.ENOSPC, errno.EDQUOT)
 """After these, a process that keeps running tries again."""
+MTU_REMEDY: Final = (
+    "An interface's MTU is larger than the path allows: lower it on both machines (`ip link set DEVICE mtu 1280`), "
+    "or run `sysctl -w net.ipv4.tcp_mtu_probing=2` there."
+)
+"""For a network that passes small packets and drops large ones."""
 
 
 def remedy(number: int | None) -> str:

@@ -53,6 +53,7 @@ from weft.dataplane.buffers import memory_of
 from weft.dataplane.connector import Connector
 from weft.model.errors import (
     BadArgument,
+    Disconnected,
     InvalidField,
     NotFound,
     ObjectConflict,
@@ -60,10 +61,12 @@ from weft.model.errors import (
     ObjectNotFound,
     ObjectNotStored,
     ObjectUnavailable,
+    TimedOut,
     WeftError,
 )
 from weft.model.object import CHUNK_BYTES, ObjectHash, chunk_count, chunk_size
 from weft.model.object_name import OWN_FOLDER, parse_object_name
+from weft.model.remedy import MTU_REMEDY
 
 T = TypeVar("T")
 
@@ -356,7 +359,12 @@ def _with_holder(connector: Connector, node_id: str, work: Callable[[Holder, int
         with Holder(connector.connect(node_id), node_id) as holder:
             return work(holder, errand)
 
-    return retry_transfer(attempt)
+    try:
+        return retry_transfer(attempt)
+    except (TimedOut, Disconnected) as error:
+        if not connector.drops_large_packets(node_id):
+            raise
+        raise type(error)(f"small packets reach {node_id}, but large packets do not. {MTU_REMEDY}") from error
 
 
 def _put_on(connector: Connector, node_id: str, object_hash: ObjectHash, size_bytes: int, source: Source) -> None:

@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeAlias
 
-from weft.api.heartbeat import UnreachablePeer
+from weft.api.heartbeat import HANDSHAKE_FAILED, UnreachablePeer
 from weft.model.ids import NodeId
+from weft.model.remedy import MTU_REMEDY
 
 Failures: TypeAlias = Mapping[tuple[NodeId, NodeId], UnreachablePeer]
 """What each node said about each peer that it could not reach."""
@@ -12,10 +13,7 @@ _NAMED_MAX: Final = 3
 """Nodes named in a sentence."""
 _LARGE_PACKETS: Final = "large packets"
 """In the error of a node whose large probe alone got no answer (`rust/engine/src/calls/rpc.rs`)."""
-_MTU: Final = (
-    "An interface's MTU is larger than the path allows: lower it on both machines (`ip link set DEVICE mtu 1280`), "
-    "or run `sysctl -w net.ipv4.tcp_mtu_probing=2` there."
-)
+_HANDSHAKE: Final = "The port is open: compare the secret, the TLS settings and the Weft version of both machines."
 
 
 def describe(failures: Failures, left_out: frozenset[NodeId], stopped: frozenset[NodeId]) -> dict[NodeId, str]:
@@ -39,7 +37,7 @@ def describe(failures: Failures, left_out: frozenset[NodeId], stopped: frozenset
             )
         else:
             failure = failures[node_id, targets[node_id][0]]
-            remedy = _MTU if _LARGE_PACKETS in failure.error else "Check the firewalls between them."
+            remedy = _other_remedy(failure.error) or "Check the firewalls between them."
             if stopped.issuperset(targets[node_id]):
                 remedy = "They have stopped sending heartbeats too."
             troubles[node_id] = f"{node_id} cannot reach {_named(targets[node_id])} ({failure.error}){effect}. {remedy}"
@@ -49,12 +47,17 @@ def describe(failures: Failures, left_out: frozenset[NodeId], stopped: frozenset
 def _remedy(node_id: NodeId, error: str, *, is_stopped: bool) -> str:
     if is_stopped:
         return "It has stopped sending heartbeats too: check that the machine is on, and run `weft up` there."
-    if _LARGE_PACKETS in error:
-        return _MTU
-    return (
+    return _other_remedy(error) or (
         f"Open this port in the firewall of {node_id}, or run `weft up --host ADDRESS` there with an address that "
         "others can reach."
     )
+
+
+def _other_remedy(error: str) -> str | None:
+    """The remedy for an error that shows that the port is open."""
+    if _LARGE_PACKETS in error:
+        return MTU_REMEDY
+    return _HANDSHAKE if error.startswith(HANDSHAKE_FAILED) else None
 
 
 def _named(node_ids: Sequence[NodeId]) -> str:
