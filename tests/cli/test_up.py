@@ -80,6 +80,7 @@ def invoke(*arguments: str) -> Result:
         ("mailto:s3cret@ada:9000", "http://ada:9000"),
         ("<s3cret@ada>.", "http://ada:8080"),
         ("s3c\n  ret@ada", "http://ada:8080"),
+        ("s3cret@https://weft.example.com/weft/", "https://weft.example.com/weft"),
         ("s3cret@[fd00::1]", "http://[fd00::1]:8080"),
         ("s3cret@[fd00::1]:9000", "http://[fd00::1]:9000"),
     ],

@@ -49,3 +49,22 @@ def test_up_announces_an_address_that_a_router_has(tmp_path: Path) -> None:
         ada.type(["get", "kept", "--output", "copy"])
         assert (machine.home / "copy").read_bytes() == content_of(2 * MIB)
         ada.type(["region", "delete", "here"])
+
+
+@pytest.mark.long
+def test_two_machines_on_a_cable_form_a_cluster(tmp_path: Path) -> None:
+    """Both have only link-local addresses, and bob has another interface that leads nowhere."""
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        bob.run(
+            "sh",
+            "-ec",
+            "ip link add wlan0 index 2000 type veth peer name wlan1; ip link set wlan0 up; ip link set wlan1 up",
+        )
+        for machine in (ada, bob):
+            set_addresses(machine)
+            wait_until(lambda one=machine: one.run("ip", "-6", "address", "show", "dev", "eth0", "-tentative"))
+        invitation = re.search(r"--join (\S+@\[fe80:\S+)", ada.run("weft", "up", "--lend", "8MiB"))
+        bob.run("weft", "up", "--lend", "8MiB", "--join", invitation[1])
+        fill = "import weft; x = weft.connect().array('x', 12 << 20, 'u1'); x[:] = 1; assert x[:].all()"
+        for machine in (ada, bob):
+            machine.run("python", "-c", fill)

@@ -3,6 +3,7 @@
 import os
 import secrets
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -98,6 +99,25 @@ def test_status_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
         invitation = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].split()[0]
         bob.run("weft", "up", "--lend", "64MiB", "--join", invitation)
         wait_until(lambda: "MTU" in ada.run("weft", "status"), deadline_s=DEADLINE_S)
+
+
+@pytest.mark.long
+def test_put_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
+    """The only node has no peer that could find it out."""
+    with machines(tmp_path, "ada", "bob") as (ada, bob):
+        send_jumbo_frames(ada)
+        send_jumbo_frames(bob)
+        secret = ada.run("weft", "up", "--lend", "64MiB").partition("--join ")[2].partition("@")[0]
+        (bob.home / "file").write_bytes(os.urandom(1 << 20))
+        put = bob.try_run("env", f"WEFT_SECRET={secret}", f"WEFT_COORDINATOR={ada.address}:8080", "weft", "put", "file")
+        assert "large packets do not. An interface's MTU" in put.stderr
+
+
+def test_two_starts_at_once_both_succeed(tmp_path: Path) -> None:
+    with machines(tmp_path, "ada") as (ada,), ThreadPoolExecutor() as threads:
+        said = list(threads.map(lambda _: ada.run("weft", "up", "--lend", "64MiB"), range(2)))
+        assert "weft up --join" in said[0]
+        assert said[0] == said[1] == ada.run("weft", "up", "--lend", "64MiB")
 
 
 def test_background_mount_returns_when_it_is_ready_or_has_failed(tmp_path: Path) -> None:

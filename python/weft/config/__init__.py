@@ -54,6 +54,7 @@ from weft.config.join_text import (
     parse_invitation,
     parse_secret,
     write_invitation,
+    write_invitation_to,
 )
 from weft.config.layers import (
     CelestiaSettings,

@@ -9,6 +9,7 @@ import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -52,8 +53,10 @@ def clean_invitation(text: str) -> str:
 
 
 def parse_invitation(text: str) -> Invitation:
-    """Parse `SECRET@HOST` or `SECRET@HOST:PORT`. Raises `Misconfigured`, without repeating the secret."""
+    """Parse `SECRET@HOST`, `SECRET@HOST:PORT` or `SECRET@URL`. Raises `Misconfigured`, without the secret."""
     secret, at, host = clean_invitation(text).rpartition("@")
+    if secret and host.startswith(("http://", "https://")):
+        return Invitation(parse_web_address(host, "--join"), parse_secret(secret))
     if not at or not secret or not host or "/" in host:
         raise Misconfigured(
             "--join expects SECRET@HOST, as printed by `weft up` on the first machine; `weft join` there prints it "
@@ -74,11 +77,23 @@ def parse_secret(text: str) -> str:
 
 
 def write_invitation(secret: str, host: str, port: int) -> str:
-    """The text that `parse_invitation` reads. A secret that a shell or a terminal would change is encoded."""
-    if shlex.quote(secret) != secret:
-        secret = _ENCODED + secret.encode().hex()
+    """The text that `parse_invitation` reads."""
     bracketed = join_address(host, port).rpartition(":")[0]
-    return f"{secret}@{bracketed}" if port == COORDINATOR_PORT else f"{secret}@{bracketed}:{port}"
+    return f"{_write_secret(secret)}@{bracketed}" + ("" if port == COORDINATOR_PORT else f":{port}")
+
+
+def write_invitation_to(secret: str, url: str) -> str:
+    """The same for a coordinator's URL. Only that of a proxy is written in full."""
+    parts = urlsplit(url)
+    if parts.scheme != "http" or parts.path or parts.port is None:
+        return f"{_write_secret(secret)}@{url}"
+    # The interface of a link-local address differs on each machine.
+    return write_invitation(secret, (parts.hostname or "").partition("%")[0], parts.port)
+
+
+def _write_secret(secret: str) -> str:
+    """A secret that a shell or a terminal would change is encoded."""
+    return secret if shlex.quote(secret) == secret else _ENCODED + secret.encode().hex()
 
 
 def keep_secret(directory: Path, secret: str) -> None:

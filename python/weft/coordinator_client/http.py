@@ -16,13 +16,16 @@ from weft.coordinator_client.encryption import PROBE, CoordinatorEncryption
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.runtime.http_pool import HttpPool
-from weft.runtime.https import causes_of, common_authorities, refused_certificate
+from weft.runtime.https import causes_of, common_authorities, tls_failure
 from weft.runtime.httpx_import import httpx
 
 # A waiting heartbeat holds one connection, and so does each thread that sends requests; more than this is a leak.
 _CONNECTIONS_MAX = 32
 # Errors when this machine lacks resources for a connection: no byte of the request was sent.
 _RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
+
+_NOT_YET_VALID: Final = 9
+"""OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`. The certificates of earlier versions begin in 1975."""
 
 _Security = Literal["plain", "https", "cluster"]
 """How a request travels: in clear text, to an https:// URL, or through the TLS of an encrypted cluster."""
@@ -264,11 +267,13 @@ def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> 
             "(ulimit -n), or close files and connections",
             url=url,
         )
-    if (refused := refused_certificate(error, url)) is not None:
+    if (refused := tls_failure(error, url)) is not None:
         return Unreachable(refused, url=url)
     match error:
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout():
-            return Unreachable(f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url)
+            return Unreachable(
+                f"cannot reach the coordinator at {url}; {remedy_without_answer(url)}", url=url, is_silent=True
+            )
         case httpx.TimeoutException():
             return TimedOut(
                 f"the coordinator at {url} did not respond to {request.method} {request.target} within "
@@ -283,6 +288,8 @@ def _failure(error: Exception, request: Request, url: str, timeout_s: float) -> 
 def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
     """The exception if the peer is not a coordinator of this encrypted cluster. Nothing was sent to it."""
     for one in causes_of(error):
+        if isinstance(one, ssl.SSLCertVerificationError) and one.verify_code == _NOT_YET_VALID:
+            return Unreachable(f"the certificate of {url} is not valid yet; set this machine's clock", url=url)
         if isinstance(one, ssl.SSLCertVerificationError):
             return BadToken(
                 f"the coordinator at {url} has a different secret; `weft join` there prints the correct one"

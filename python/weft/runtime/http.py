@@ -111,10 +111,10 @@ class HttpxHttp:
 
 def _failure(error: "httpx.HTTPError | httpx.InvalidURL", method: str, url: str, timeout_s: float) -> Failed:
     """Convert an httpx error. The class tells the caller whether the request may have arrived."""
-    from weft.runtime.https import refused_certificate
+    from weft.runtime.https import tls_failure
     from weft.runtime.httpx_import import httpx
 
-    if (refused := refused_certificate(error, url)) is not None:
+    if (refused := tls_failure(error, url)) is not None:
         return Unreachable(refused, url=url)
     match error:
         case httpx.ConnectError() | httpx.ConnectTimeout() | httpx.PoolTimeout() | httpx.InvalidURL():

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import json
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -26,6 +27,7 @@ from weft.cli.up.discovery import OtherClusters, announce, watch_for_copies
 from weft.cli.up.joining import (
     Flags,
     await_cluster,
+    changes_settings,
     check_invitation,
     follow_coordinator,
     has_own_log,
@@ -37,15 +39,17 @@ from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
+from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
-from weft.dataplane import measure_memory
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import WeftError
-from weft.model.stripes import STRIPE_BYTES
 from weft.runtime.command_line import mask_argument
 from weft.runtime.oom_score import HELPER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import start_background
+
+_NOTICE_S = 15.0
+"""A start that takes longer is reported, as when a long log is replayed or restored."""
 
 
 def _masked(_context: click.Context, _option: click.Parameter, invitation: str | None) -> str | None:
@@ -109,7 +113,7 @@ def up(
 
     The flags are saved: after a reboot, `weft up` alone rejoins the same cluster.
     """
-    with failures_as_sentences():
+    with failures_as_sentences(), contextlib.ExitStack() as turn:
         directory = config.data_directory(os.environ)
         flags = Flags(invitation=invitation, lend=lend, name=name, host=host, port=port, no_encryption=no_encryption)
         if again and config.read_machine(directory) is None:
@@ -118,6 +122,8 @@ def up(
                 "mount it first; otherwise run `weft up` without --again"
             )
         invited = await_cluster(flags) if foreground else parse_flags(flags)
+        if ready_fd is None:
+            turn.enter_context(await_turn(directory))
         pid = running_pid(directory)
         if pid is None:
             earlier_cluster.finish(directory)
@@ -126,7 +132,7 @@ def up(
             or is_here(directory, invited)
             or (flags.has_only_invitation and follow_coordinator(directory, invited))
         ):
-            if not flags.has_only_invitation:
+            if not flags.has_only_invitation and (foreground or changes_settings(directory, flags)):
                 raise CommandFailed(
                     "weft is already up on this machine; run `weft down`, then `weft up` with new flags"
                 )
@@ -155,7 +161,7 @@ def up(
                 click.echo("weft: this machine has rejoined its previous cluster", err=True)
             raise
         if foreground:
-            _stay(directory, settings, _Starter(ready_fd))
+            _stay(directory, settings, _Starter(ready_fd, on_told=turn.close))
         else:
             describe(directory, settings)
             is_first = others is not None and earlier is None
@@ -237,6 +243,8 @@ def start_in_background(directory: Path) -> None:
             )
         finally:
             os.close(writing)
+        if not select.select([ready], [], [], _NOTICE_S)[0]:
+            click.echo(f"weft: still starting; {directory / LOG_FILE} shows the progress", err=True)
         # The pipe closes when that process ends, and every wait in it has a deadline.
         answer = ready.readline()
     if not answer:
@@ -248,7 +256,8 @@ def start_in_background(directory: Path) -> None:
 class _Starter:
     """The `weft up` that started this process in the background and waits until it is ready, if there is one."""
 
-    def __init__(self, descriptor: int | None) -> None:
+    def __init__(self, descriptor: int | None, on_told: Callable[[], None] = lambda: None) -> None:
+        self._on_told = on_told
         self._descriptor = descriptor
         self.is_there = descriptor is not None
 
@@ -259,6 +268,7 @@ class _Starter:
 
     def tell(self, reason: str | None) -> None:
         """Tell it why the start failed, or that it did not."""
+        self._on_told()
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             with contextlib.suppress(OSError):
@@ -316,7 +326,7 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
 def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list[Part]:
     """The processes of this machine: the coordinator, unless another machine has it, and the node."""
     parts = []
-    node = ["weft.agent", "--remembered", "--lend", settings.lend or str(_share_bytes())]
+    node = ["weft.agent", "--remembered", "--lend", settings.lend or "auto"]
     if name:
         node += ["--name", name]
     if settings.coordinator is None:
@@ -331,11 +341,6 @@ def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list
         node += ["--host", settings.host]
     # A machine that starts before the coordinator's does waits for it.
     return [*parts, Part("node", tuple(node), " lending ", "trying again until it answers")]
-
-
-def _share_bytes() -> int:
-    """The most that a node lends of what is idle, in whole stripes. An eighth of the memory stays for cached files."""
-    return measure_memory().total_bytes * 7 // 8 // STRIPE_BYTES * STRIPE_BYTES
 
 
 def _notify_service_manager() -> None:

@@ -20,14 +20,17 @@ from weft.cli.failure import CommandFailed
 from weft.cli.up import earlier_cluster
 from weft.cli.up.discovery import NoClusterYet, find_cluster
 from weft.cli.up.lock import lock_pid
+from weft.cli.up.messages import answers
 from weft.client import connect as connect_to
 from weft.dataplane.encryption import requires_encryption
-from weft.model.errors import Misconfigured, Unauthorized, WeftError
+from weft.dataplane.network_interfaces import link_local_addresses
+from weft.model.errors import Failed, Misconfigured, Unauthorized, WeftError
 from weft.model.sizes import parse_size
 
 _JOURNAL = "journal.sqlite"
 _HEAD_S = 600.0
 """How long `--foreground --join` waits for the first machine, which a scheduler may start minutes later."""
+_TRY_S = 1.0
 _NOT_HERE = "--no-encryption applies only to the coordinator's machine; the others follow its setting"
 
 
@@ -63,7 +66,21 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
     text = config.clean_invitation(_prompt() if flags.invitation == "-" else flags.invitation)
     if text and "@" not in text and config.is_discovery_on(os.environ):
         return find_cluster(config.parse_secret(text))
-    return config.parse_invitation(text)
+    return _with_interface(config.parse_invitation(text))
+
+
+def _with_interface(invited: config.Invitation) -> config.Invitation:
+    """Add to a link-local address the interface of this machine on which the coordinator answers."""
+    host = urlsplit(invited.url).hostname or ""
+    if not host.startswith("fe80:") or "%" in host:
+        return invited
+    urls = [invited.url.replace("]", f"%{name}]", 1) for name, _ in link_local_addresses()]
+    if (url := next((url for url in urls if answers(url, _TRY_S, invited.secret)), None)) is None:
+        raise NoClusterYet(
+            f"no coordinator responds at the link-local address {host} on any interface of this machine; check that "
+            "the cable is connected, and that `weft up` runs there"
+        )
+    return config.Invitation(url, invited.secret)
 
 
 def _prompt() -> str:
@@ -107,6 +124,14 @@ def is_here(directory: Path, invited: config.Invitation) -> bool:
     return False
 
 
+def changes_settings(directory: Path, flags: Flags) -> bool:
+    """Whether the flags ask for anything else than what this machine remembers."""
+    before = config.read_machine(directory)
+    if before is None or (flags.no_encryption and (directory / config.ENCRYPTION_FILE).exists()):
+        return True
+    return _merge(before, flags, None) != before
+
+
 def has_own_log(directory: Path) -> bool:
     """Whether this machine's coordinator is the only one that writes its log."""
     return (directory / _JOURNAL).exists() and not config.text_of(os.environ, "WEFT_PEERS")
@@ -143,10 +168,19 @@ def check_invitation(invited: config.Invitation) -> None:
         except Unauthorized as error:
             raise CommandFailed(
                 f"the coordinator at {invited.url} has a different secret; `weft join` there prints the correct command"
+                + ("" if invited.url.startswith("https:") else ". If that is a TLS proxy, use SECRET@https://HOST")
             ) from error
         except WeftError as error:
+            # A proxy's own answer, such as a redirect or a login page, has no code of Weft's.
+            if type(error) is Failed:
+                raise CommandFailed(
+                    f"cannot join at {invited.url}: {error.message}. If a proxy is in front of the coordinator, give "
+                    "its full URL, as in SECRET@https://HOST/PATH; it must not require a login of its own"
+                ) from error
             if not error.temporary:
                 return  # It answers, and its cluster is only about to be founded.
+            if not error.facts.get("is_silent"):
+                raise NoClusterYet(f"cannot join at {invited.url}: {error.message}") from error
             raise NoClusterYet(
                 f"cannot reach the coordinator at {invited.url}; is `weft up` running there, and is the port open in "
                 "its firewall?"

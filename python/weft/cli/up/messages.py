@@ -11,8 +11,7 @@ import click
 from weft import config
 from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
-from weft.dataplane.own_address import chooses_among, own_address
-from weft.model.constants import COORDINATOR_PORT
+from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
 from weft.model.errors import Misconfigured, WeftError
 
 _LOOK_S = 1.0
@@ -20,6 +19,7 @@ _TRIED_S = 5.0
 """By then other nodes have tried this machine's port: connecting has a deadline of two seconds."""
 _TRY_S = 0.1
 _STALE_S = 1.5
+_OTHER_NETWORKS = "This machine also has {}. To use such a network, run `weft down`, then `weft up --host ADDRESS`."
 
 
 def describe(directory: Path, settings: config.MachineSettings) -> None:
@@ -98,20 +98,23 @@ def answers(url: str, patience_s: float, secret: str | None = None) -> bool:
 
 def invitation_lines(directory: Path, settings: config.MachineSettings) -> list[str]:
     """The command for the other machines. It has the cluster's secret."""
-    if settings.coordinator is not None:
-        parts = urlsplit(settings.coordinator)
-        host, port = parts.hostname, parts.port or COORDINATOR_PORT
-    else:
+    url, others = settings.coordinator, list[str]()
+    if url is None and (advertised := config.text_of(os.environ, "WEFT_ADVERTISE")):
+        url = config.parse_web_address(advertised, "WEFT_ADVERTISE")
+    if url is None:
         is_found = settings.host is None or chooses_among(settings.host)
-        host, port = own_address(settings.host) if is_found else settings.host, settings.port
+        if (host := reachable_address(settings.host) if is_found else settings.host) is not None:
+            url = f"http://{config.join_address(host, settings.port)}"
+            others = [one for one in own_addresses(settings.host) if one != host and (":" in one) is (":" in host)]
     secret = config.find_secret(os.environ, directory)
-    if host is None or secret is None:
+    if url is None or secret is None:
         return ["This machine has no network address, so no other machine can join it yet."]
     return [
         "On each other machine:",
         "",
-        f"  weft up --join {config.write_invitation(secret.decode(), host, port)}",
+        f"  weft up --join {config.write_invitation_to(secret.decode(), url)}",
         "",
+        *([_OTHER_NETWORKS.format(", ".join(others))] if others else []),
         "That command contains the cluster's secret, which gives access to all its memory and data. Keep it private.",
         *tls_lines(),
     ]
