@@ -91,6 +91,8 @@ def test_unsealed_array_names_the_coordinator_that_it_needs_to_fail_over(
 
 
 def test_plan_that_a_restarting_lender_fails_is_made_again(pool: Pool) -> None:
+    # The first plan waits until the lenders have tried each other, and would avoid a stopped one.
+    pool.cluster.array("first", 1).delete()
     with ThreadPoolExecutor() as threads:
         stop(pool.nodes["a"].child)
         shared = threads.submit(pool.cluster.share, "v", CONTENT)

@@ -76,7 +76,7 @@ def test_pager_spares_memory_of_node_with_its_number(pool: Pool) -> None:
     child = start_pager(pool, 0)
     child.say("stop")
     assert child.wait(DEADLINE_S) == 0
-    assert region.refresh().state == "ready"
+    assert region.refresh().info.state == "ready"
 
 
 def test_unregistered_node_cannot_start_pager(pool: Pool) -> None:
