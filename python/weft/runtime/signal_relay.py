@@ -14,6 +14,7 @@ import re
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -42,9 +43,10 @@ _PENDING: Final = re.compile(rb"^ShdPnd:\s*([0-9a-f]+)", re.MULTILINE)
 class SignalRelay:
     """For a program that has just been started. `FORWARDED` must be blocked in all threads of this process."""
 
-    def __init__(self, program: int) -> None:
-        self._program = program
-        self._bystander = _start_bystander()
+    def __init__(self, program: int, place: Callable[[int], None] = lambda _: None) -> None:
+        """`place` moves a process into the program's cgroup, if that is not the cgroup of this process."""
+        self._program, self._place = program, place
+        self._bystander = _start_bystander(place)
 
     @property
     def own_processes(self) -> frozenset[int]:
@@ -70,7 +72,7 @@ class SignalRelay:
             return False
         # A pending signal cannot be cleared from outside, so the bystander is replaced.
         for _ in range(_ROUNDS_MAX):
-            earlier, self._bystander = self._bystander, _start_bystander()
+            earlier, self._bystander = self._bystander, _start_bystander(self._place)
             for number in _pending(earlier):
                 signal.sigtimedwait({number}, 0)
             _stop(earlier)
@@ -79,10 +81,10 @@ class SignalRelay:
         return True
 
 
-def _start_bystander() -> "subprocess.Popen[bytes] | None":
+def _start_bystander(place: Callable[[int], None]) -> "subprocess.Popen[bytes] | None":
     """It inherits the blocked signals, and exits with this process. None if it cannot be started."""
     try:
-        return subprocess.Popen(
+        bystander = subprocess.Popen(
             ["cat"],  # noqa: S607 - its path differs between systems
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
@@ -92,6 +94,12 @@ def _start_bystander() -> "subprocess.Popen[bytes] | None":
         )
     except OSError:
         return None
+    try:
+        place(bystander.pid)
+    except OSError:
+        _stop(bystander)
+        return None
+    return bystander
 
 
 def _pending(bystander: "subprocess.Popen[bytes] | None") -> set[int]:

@@ -95,7 +95,11 @@ class ControlGroup:
 
     def add_this_process(self) -> None:
         """Move this process into the group. Only memory that it touches from now on counts."""
-        self._write("cgroup.procs", os.getpid())
+        self.add(os.getpid())
+
+    def add(self, process_id: int) -> None:
+        """Move a process into the group."""
+        self._write("cgroup.procs", process_id)
 
     def end(self) -> None:
         """Kill its processes, wait until they have ended, and remove it. Does nothing if it is gone."""

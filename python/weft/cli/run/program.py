@@ -29,10 +29,17 @@ _OPEN_FILES: Final = resource.getrlimit(resource.RLIMIT_NOFILE)
 """The user's limit, before a connection to the cluster raises it."""
 
 
-def run(command: Sequence[str], prepare: Callable[[], None], started: Callable[[], None] = lambda: None) -> int:
+def run(
+    command: Sequence[str],
+    prepare: Callable[[], None],
+    started: Callable[[], None] = lambda: None,
+    *,
+    place: Callable[[int], None] = lambda _: None,
+) -> int:
     """Run the program and return its exit status, or 128 and the number of the signal that ended it.
 
     `prepare` is called in the new process before it becomes the program, `started` here once there is that process.
+    If `prepare` changes the cgroup, `place` must move the process with a given id there too.
     What the program leaves running in the background ends with it, because its memory does.
     """
     waited_for = {*FORWARDED, signal.SIGCHLD}
@@ -44,7 +51,7 @@ def run(command: Sequence[str], prepare: Callable[[], None], started: Callable[[
     if child == 0:
         _become(command, prepare, parent, before)
     try:
-        with contextlib.closing(SignalRelay(child)) as relay:
+        with contextlib.closing(SignalRelay(child, place)) as relay:
             started()
             return _await_end(child, relay, others, waited_for)
     finally:

@@ -67,7 +67,8 @@ def run_by_swap(coordinator: str, region: str, command: Sequence[str], sizes: Si
         replicas=sizes.replicas,
     )
     with failures_as_sentences(), _kept(setting) as keeping:
-        status = program.run(command, ControlGroup(Path(setting.group)).add_this_process)
+        group = ControlGroup(Path(setting.group))
+        status = program.run(command, group.add_this_process, place=group.add)
     if keeping.returncode not in (0, OUTGROWN):
         click.echo(f"weft: {command[0]} was killed because its remote memory was lost", err=True)
     return status
