@@ -1,6 +1,7 @@
 """The relay's bystander. The program is this process, and signals to it are recorded instead of sent."""
 
 import os
+import re
 import signal
 from collections.abc import Iterator
 from contextlib import closing
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from weft.cli.run.control_group import ControlGroup
+from weft.runtime import signal_relay
 from weft.runtime.signal_relay import FORWARDED, SignalRelay
 
 FROM_USER, FROM_KERNEL = 0, 128
@@ -40,3 +42,30 @@ def test_each_bystander_joins_the_cgroup_and_ends_with_the_relay(forwarded: list
         assert relay.own_processes == {second} != {first}
     assert forwarded == []
     assert not Path(f"/proc/{second}").exists()
+
+
+def test_signal_to_the_bystander_alone_hides_no_later_one(
+    forwarded: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(SignalRelay(os.getpid())) as relay:
+        (bystander,) = relay.own_processes
+        events = iter([lambda: os.kill(bystander, signal.SIGTERM), lambda: signal.raise_signal(signal.SIGTERM)])
+        monkeypatch.setattr(signal_relay, "_await_pending", lambda *_: next(events)())
+        relay.forward(relay.wait(FORWARDED))
+    assert forwarded == [signal.SIGTERM]
+
+
+@pytest.mark.parametrize("trouble", ["killed", "not shown"])
+def test_only_kernel_signals_are_held_back_without_a_bystander(
+    forwarded: list[int], monkeypatch: pytest.MonkeyPatch, trouble: str
+) -> None:
+    with closing(SignalRelay(os.getpid())) as relay:
+        (bystander,) = relay.own_processes
+        if trouble == "killed":
+            os.kill(bystander, signal.SIGKILL)
+            os.waitid(os.P_PID, bystander, os.WEXITED | os.WNOWAIT)
+        else:
+            monkeypatch.setattr(signal_relay, "_PENDING", re.compile(rb"no such field"))
+        relay.forward(arrival(signal.SIGINT, FROM_KERNEL))
+        relay.forward(arrival(signal.SIGTERM))
+    assert forwarded == [signal.SIGTERM]

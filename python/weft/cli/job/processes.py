@@ -138,7 +138,7 @@ def run_command(command: Sequence[str], env: Mapping[str, str]) -> int:
     is_srun = Path(command[0]).name == "srun"
     with closing(SignalRelay(program.pid)) as relay:
         while (status := program.poll()) is None:
-            arrived = signal.sigwaitinfo(_AWAITED)
+            arrived = relay.wait(_AWAITED)
             # When a job ends, Slurm sends SIGTERM to the tasks of all steps. srun would answer ours with SIGKILL.
             is_for_tasks = is_srun and arrived.si_signo == signal.SIGTERM and is_ending(env)
             if arrived.si_signo != signal.SIGCHLD and not is_for_tasks:

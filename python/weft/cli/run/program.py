@@ -81,7 +81,7 @@ def _children(process: int) -> list[int]:
 
 def _await_end(child: int, relay: SignalRelay, others: Set[int], waited_for: set[signal.Signals]) -> int:
     while True:
-        arrived = signal.sigwaitinfo(waited_for)
+        arrived = relay.wait(waited_for)
         if arrived.si_signo != signal.SIGCHLD:
             relay.forward(arrived)
             continue
