@@ -47,7 +47,7 @@ If a value is invalid, the process names the variable and exits with status 2 (c
 
 - Surrounding whitespace, a byte-order mark and one pair of quotes are stripped, since `docker --env-file` and editors
   leave them in. To keep quotes, use two pairs. Quotes in the cluster secret are never stripped, so a coordinator
-  refuses to create a cluster with a quoted `WEFT_SECRET`. For an existing one, write it identically everywhere.
+  warns about a quoted `WEFT_SECRET`. A shell removes such quotes and `docker --env-file` does not, so leave them out.
 - `~` expands to the home directory.
 - A `COORDINATOR_PORT` such as `tcp://10.0.0.1:8080`, which Kubernetes sets for a service named `coordinator`,
   is ignored.

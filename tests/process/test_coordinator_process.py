@@ -20,7 +20,6 @@ import pytest
 from tests.api_client import node_body
 from tests.process.servers import Coordinator, attempt, environment
 from tests.waiting import wait_until
-from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.cli.demo.crew import Crew
 
 pytestmark = pytest.mark.process
@@ -169,14 +168,8 @@ def test_coordinator_runs_without_space_for_its_log(tmp_path: Path) -> None:
     assert child.wait(20) == 0
 
 
-def test_quoted_secret_creates_no_cluster_but_opens_an_existing_one(crew: Crew, tmp_path: Path) -> None:
-    quoted, path = '"a secret"', tmp_path / "secret"
+def test_quoted_secret_creates_a_cluster_with_a_warning(crew: Crew, tmp_path: Path) -> None:
     command = ("coordinator", "-m", "weft.coordinator", "--port", "0", "--data-dir", str(tmp_path / "data"))
-    refused = crew.start(*command, environment={"WEFT_SECRET": quoted})
-    assert refused.wait(60) == 2
-    assert "remove the quotes on every machine" in refused.last_line
-    path.write_text(quoted)
-    path.chmod(0o600)
-    with Crew({}, without=OWN_SETTINGS) as first:
-        first.start(*command, environment={"WEFT_SECRET_FILE": str(path)}).line_with("listening on", 60)
-    crew.start(*command, environment={"WEFT_SECRET": quoted}).line_with("listening on", 60)
+    child = crew.start(*command, environment={"WEFT_SECRET": '"a secret"'})
+    child.line_with("WEFT_SECRET has quotes around it", 60)
+    child.line_with("listening on", 60)

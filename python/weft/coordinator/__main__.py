@@ -59,7 +59,6 @@ from weft.journal import Journal, SharedJournal, open_journal, open_shared_journ
 from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
-from weft.journal.sqlite import holds_nothing
 from weft.model.availability import Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
@@ -116,7 +115,11 @@ async def _serve(
     configured = read_layer_settings(os.environ)
     for variable, reason in unused_settings(os.environ).items():
         log.warning("a setting has no effect", variable=variable, reason=reason)
-    _check_quotes(settings, has_layers=configured.primary is not None, log=log)
+    if is_secret_quoted(os.environ):
+        log.warning(
+            "WEFT_SECRET has quotes around it, which `docker --env-file` keeps and a shell removes; they are part of "
+            "the secret, so every machine must keep them"
+        )
     # A journal in a file has its own lock. With a shared journal, the rest of the data directory still belongs to one
     # process.
     lock = ProcessLock.take(settings.data_dir / SHARED_LOCK) if settings.journal.is_shared else None
@@ -150,20 +153,6 @@ async def _serve(
         if lock is not None:
             lock.close()
         log.info("stopped")
-
-
-def _check_quotes(settings: CoordinatorSettings, *, has_layers: bool, log: Log) -> None:
-    """Refuse to create a cluster with a quoted WEFT_SECRET. One that may exist already needs its quotes."""
-    if not is_secret_quoted(os.environ):
-        return
-    problem = "WEFT_SECRET has quotes around it, which `docker --env-file` keeps and a shell removes"
-    if settings.journal.kind is JournalKind.SQLITE and not has_layers and holds_nothing(settings.data_dir):
-        raise Misconfigured(
-            f"{problem}, so machines would disagree on the secret; remove the quotes on every machine, or pass the "
-            "secret in WEFT_SECRET_FILE if they belong to it",
-            variable="WEFT_SECRET",
-        )
-    log.warning(f"{problem}; they are part of the secret, so every machine must keep them")
 
 
 class _OpenedLog(NamedTuple):

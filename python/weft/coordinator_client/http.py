@@ -292,7 +292,8 @@ def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
             return Unreachable(f"the certificate of {url} is not valid yet; set this machine's clock", url=url)
         if isinstance(one, ssl.SSLCertVerificationError):
             return BadToken(
-                f"the coordinator at {url} has a different secret; `weft join` there prints the correct one"
+                f"the coordinator at {url} has a different secret; `weft join` there prints the correct one. "
+                "Quotes around WEFT_SECRET are part of the secret"
             )
         if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return Unreachable(
