@@ -10,7 +10,7 @@ import numpy as np
 
 from weft.client.arrays.copying import progress
 from weft.client.arrays.keep_alive import KeepAlive
-from weft.client.arrays.local_view import is_better_copied, local_copy, local_view
+from weft.client.arrays.local_view import local_copy, paged_view, preferred_copy
 from weft.client.arrays.opening import create_region
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.holder_lock import HolderLock, region_key
@@ -57,14 +57,17 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
     """See `Cluster.shared`."""
     for attempt in range(_OPENINGS_MAX):
         region = _find(session, name)
-        is_copied = copy or region.size_bytes <= _COPIED_BYTES_MAX or is_better_copied(region.size_bytes, local)
         try:
-            if is_copied:
+            own: Bytes | None
+            if copy or region.size_bytes <= _COPIED_BYTES_MAX:
                 own = local_copy(session, region, region.size_bytes, None, "leave out copy=True to page it in")
+            else:
+                own = preferred_copy(session, region, region.size_bytes, local)
+            if own is not None:
                 content = own.view()
                 content.flags.writeable = copy
             else:
-                content = local_view(session, region, "read", _BYTE, (region.size_bytes,), local)
+                content = paged_view(session, region, "read", _BYTE, (region.size_bytes,), local)
             break
         except (RegionNotFound, RegionNotReady):
             if attempt + 1 == _OPENINGS_MAX or _find(session, name).name == region.name:
@@ -72,9 +75,9 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
 
     @cache
     def writable() -> Bytes:
-        if is_copied:
+        if own is not None:
             return own
-        return local_view(session, region, "private", _BYTE, (region.size_bytes,), local)
+        return paged_view(session, region, "private", _BYTE, (region.size_bytes,), local)
 
     unpacker = Unpacker(content, writable, value_of, allow_pickle=allow_pickle)
     return unpacker.value(unpacker.root)
