@@ -142,3 +142,19 @@ def test_copies_of_a_handle_are_handles(pool: Pool) -> None:
     assert isinstance(pickle.loads(pickle.dumps(x)), weft.Array)
     assert {x: 1}[x] == 1
     assert f"{x}" == repr(x)
+
+
+@pytest.mark.parametrize("function", [operator.eq, operator.iadd, np.add])
+def test_handle_that_is_both_operands_is_read_once(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch, function: Callable[[Any, Any], Any]
+) -> None:
+    x, read = pool.cluster.array("x", 3), weft.Array.__getitem__
+    indices: list[Any] = []
+
+    def counted(self: weft.Array, index: Any) -> Any:
+        indices.append(index)
+        return read(self, index)
+
+    monkeypatch.setattr(weft.Array, "__getitem__", counted)
+    function(x, x)
+    assert indices == [...]

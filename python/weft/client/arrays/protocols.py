@@ -22,8 +22,15 @@ def _local(value: Any) -> Any:
     return value[...] if isinstance(value, ArrayProtocols) else value
 
 
+def _locals(operands: tuple[Any, ...]) -> list[Any]:
+    """A handle that occurs twice is read once, so that a concurrent write cannot make it differ from itself."""
+    distinct = {id(one): one for one in operands}
+    read = {key: _local(one) for key, one in distinct.items()}
+    return [read[id(one)] for one in operands]
+
+
 def _forward(function: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda *operands: function(*map(_local, operands))
+    return lambda *operands: function(*_locals(operands))
 
 
 def _reflected(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
@@ -32,7 +39,7 @@ def _reflected(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]
 
 def _in_place(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
     def update(self: Any, other: Any) -> Any:
-        self[...] = function(self[...], _local(other))
+        self[...] = function(*_locals((self, other)))
         return self
 
     return update
@@ -126,7 +133,7 @@ class ArrayProtocols(ABC):
                 f"numpy.{ufunc.__name__} cannot write to a weft.Array; compute on a copy, x[:], and assign the result "
                 "with x[:] = result"
             )
-        return getattr(ufunc, method)(*map(_local, inputs), **{name: _local(one) for name, one in options.items()})
+        return getattr(ufunc, method)(*_locals(inputs), **{name: _local(one) for name, one in options.items()})
 
     def __copy__(self) -> Self:
         # Objects that hold a handle, such as datasets, are copied too, and must keep writing to the cluster.
