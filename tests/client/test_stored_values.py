@@ -107,6 +107,11 @@ def test_subclass_of_a_numpy_scalar_is_not_taken_for_its_base() -> None:
         stored(type("Metres", (np.float64,), {})(1))
 
 
+def test_array_that_occurs_twice_comes_back_as_two() -> None:
+    zeros = np.zeros(3)
+    assert not np.shares_memory(*round_trip([zeros, zeros]))
+
+
 def test_attributes_are_kept_or_named() -> None:
     value: Any = OrderedDict(a=1)
     value.version, value.other, value.itself = {"layer": 2}, Fraction(1), value

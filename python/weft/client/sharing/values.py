@@ -148,7 +148,7 @@ def _pack_array(array: np.ndarray[Any, Any], packer: Packer) -> Node:
         for piece in contiguous_parts(array, array.dtype, _PART_BYTES):
             write(without_gaps(piece, array.dtype))
 
-    node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce, id(array))]
+    node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce)]
     return packer.with_state("python", node, dtype=extras_of(array.dtype, packer))
 
 
