@@ -102,9 +102,10 @@ def test_numpy_state_is_kept() -> None:
         assert (type(found := round_trip(text)), len(found), found) == (type(text), len(text), text)
 
 
-def test_subclass_of_a_numpy_scalar_is_not_taken_for_its_base() -> None:
-    with pytest.raises(TypeError, match="type Metres cannot be shared"):
-        stored(type("Metres", (np.float64,), {})(1))
+def test_subclass_of_a_numpy_scalar_becomes_its_base_with_a_warning() -> None:
+    with pytest.warns(RuntimeWarning, match="type Metres is shared as a plain NumPy scalar"):
+        found = round_trip(type("Metres", (np.float64,), {})(1))
+    assert (type(found), found) == (np.float64, 1)
 
 
 def test_array_that_occurs_twice_comes_back_as_two() -> None:

@@ -6,6 +6,7 @@ function, so reading one runs no code of its writer's choice, except for a pickl
 
 import pickle
 import sys
+import warnings
 from collections import OrderedDict
 from collections.abc import Callable
 from datetime import date
@@ -127,7 +128,10 @@ def _pack(value: Any, packer: Packer) -> Node:
         # An array would drop the trailing NULs.
         text = value.tobytes() if kind is np.bytes_ else "".join(value)
         return packer.with_state("python", packer.node(text), is_numpy=True)
-    if isinstance(value, np.generic) and kind.__module__ == "numpy":
+    if isinstance(value, np.generic) and (kind.__module__ == "numpy" or not packer.allow_pickle):
+        if kind.__module__ != "numpy":
+            message = f"a value of type {kind.__qualname__} is shared as a plain NumPy scalar; convert it"
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
         return ["scalar", _pack_array(np.asarray(value), packer)]
     # Mapped files and regions hold nothing but their elements.
     if kind in (np.ndarray, np.memmap) or (isinstance(value, np.ndarray) and kind.__module__.startswith("weft.")):
