@@ -1,10 +1,12 @@
 """Nothing is placed on a node that its peers cannot reach, and its record says why."""
 
 import asyncio
+from itertools import combinations
 from typing import Any
 
 from tests.api_client import ApiClient, FakeLender, tcp_endpoint
 from weft.config import join_address
+from weft.coordinator.handlers.overview_rows import RegionRows
 from weft.model.stripes import STRIPE_BYTES
 
 
@@ -85,3 +87,17 @@ async def test_region_waits_until_a_neighbour_has_tried_a_new_node(client: ApiCl
     first.unreachable = [refused("b")]
     await first.send_heartbeat()
     assert await planned == {"a"}
+
+
+async def test_region_is_reachable_while_each_extent_has_a_replica_that_answers(client: ApiClient) -> None:
+    lenders = [FakeLender(client, name) for name in "abcd"]
+    await client.create_cluster(*lenders)
+    body = {"name": "r", "size_bytes": 8 * STRIPE_BYTES, "replicas": 2}
+    bands = (await client.ok("POST", "/regions", body))["layout"]["bands"]
+    pairs = [{one["node_id"] for one in extent["replicas"]} for band in bands for extent in band["extents"]]
+    conditions = {}
+    for silent in map(frozenset, combinations("abcd", 2)):
+        rows = RegionRows(client.coordinator._faults).describe(client.coordinator.writer.state, silent, {})  # type: ignore[arg-type]
+        conditions[silent] = rows[0].condition
+    assert {silent for silent, one in conditions.items() if one == "unreachable"} == set(map(frozenset, pairs))
+    assert len(set(conditions.values())) == 2

@@ -89,7 +89,8 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     `silent` are lenders that do not answer now. The programs have `local_bytes` in their own memory, of which
     `compressed_memory_bytes` hold `compressed_bytes`, and `away_bytes` only at lenders. `array` is the dtype and
     shape of an array or a shared value, such as `float32[1000, 8]`, and `alias` the name that a value is shared as.
-    `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays.
+    `bytes_per_s` is what its lenders serve over TCP, which includes the indexing of arrays. `unreachable` says
+    whether an extent is only on silent lenders; it is null if none is silent, and from an older coordinator.
     """
 
     name: str
@@ -111,11 +112,13 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
     array: str | None = None
     alias: str | None = None
     bytes_per_s: int = 0
+    unreachable: bool | None = None
 
     @property
     def condition(self) -> str:
-        """The state, or `unreachable` if a part may be only on lenders that do not answer."""
-        return "unreachable" if len(self.silent) >= self.replicas else self.state
+        """The state, or `unreachable` if a part is only on lenders that do not answer."""
+        is_unreachable = len(self.silent) >= self.replicas if self.unreachable is None else self.unreachable
+        return "unreachable" if is_unreachable else self.state
 
 
 class JobOverview(JobUse, frozen=True, kw_only=True):

@@ -211,7 +211,7 @@ class RegionRows:
             if region.region_id in traffic:
                 row = msgspec.structs.replace(row, bytes_per_s=traffic[region.region_id])
             if silent := silent_lenders(region, unusable):
-                row = msgspec.structs.replace(row, silent=list(silent))
+                row = msgspec.structs.replace(row, silent=list(silent), unreachable=_is_unreachable(region, unusable))
             rows.append(row)
         self._rows = kept
         rows.sort(
@@ -223,6 +223,13 @@ class RegionRows:
             )
         )
         return rows[:OVERVIEW_ROWS_MAX]
+
+
+def _is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
+    return any(
+        extent.replicas and all(replica.node_id in unusable for replica in extent.replicas)
+        for extent in region.layout.extents()
+    )
 
 
 def _describe_region(state: State, region: Region) -> RegionOverview:
