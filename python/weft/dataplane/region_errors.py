@@ -16,6 +16,7 @@ _REMEDIES: Final = {
     "extent_lost": (
         "Recover the remaining data with attach(salvage=True), or create the region again; replicas=2 prevents this"
     ),
+    "grant_forged": "Use the same secret on all machines; quotes around WEFT_SECRET are part of it",
     "stale_generation": "Another program has taken over the region; detach(flush=False), then attach it again",
     "unreachable": _LENDER_DOWN,
     "timed_out": _LENDER_DOWN,
