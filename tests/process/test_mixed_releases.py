@@ -23,7 +23,7 @@ from weft.client.regions.region_layout import lenders_of
 pytestmark = [pytest.mark.process, pytest.mark.long, pytest.mark.timeout(120, func_only=True)]
 
 RELEASES = ("222fa45c", "c2a9732")
-"""The last one before links were compressed, and the latest."""
+"""The last one before links were compressed, and the last before encryption."""
 _OF_THIS_RELEASE = {"WEFT_COMPRESSION": "always"}
 _REPLACE_PYTHON = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
 

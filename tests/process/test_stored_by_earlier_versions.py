@@ -9,6 +9,7 @@ import json
 import tarfile
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import weft
@@ -22,6 +23,10 @@ pytestmark = pytest.mark.process
 
 ARCHIVES = sorted((Path(__file__).parents[1] / "data").glob("*.tar.xz"))
 SECRET = "5ec2e7" * 8
+
+
+def described(regions):
+    return [[one.get(key) for key in ("name", "size_bytes", "sealed", "array", "alias")] for one in regions]
 
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
@@ -40,9 +45,8 @@ def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
             assert {node.node_id for node in cluster.describe().members} == {
                 node["node_id"] for node in answers["/cluster"]["members"]
             }
-            (region,) = cluster.regions()
-            (known,) = answers["/regions"]["regions"]
-            assert (region.name, region.size_bytes, region.sealed) == (known["name"], known["size_bytes"], True)
+            listed = msgspec.to_builtins(cluster.ask(cluster.coordinator.regions()).regions)
+            assert described(json.loads(json.dumps(listed))) == described(answers["/regions"]["regions"])
             ObjectCluster(crew, coordinator, url, cluster).start("ada")
             for known in answers["/objects"]["objects"]:
                 assert len(cluster.get(known["hash"])) == known["size"], "an object has another size"
