@@ -43,8 +43,11 @@ def paging() -> list[Row]:
     heading(f"paging (a touch from Python; {PAGED_RANDOM} random pages, {PAGED_IN_ORDER} in order; cubic)")
     os.environ["WEFT_TCP_CONGESTION"] = "cubic"
     rows = random_page("random, one CPU", "≤ 1.30", "one_cpu")
-    rows += random_page("random, default", "≤ 0.75", "unpinned")
-    rows += random_page("random, served inline", "≤ 1.30", "unpinned", "inline")
+    # With a CPU to spare, Weft polls, so the floor does too.
+    rows += random_page("random, default", "", "unpinned", wait="spin")
+    rows += random_page("random, served inline", "", "unpinned", "inline", wait="spin")
+    rows += random_page("default, sleeping floor", "≤ 0.75", "unpinned")
+    rows += random_page("inline, sleeping floor", "≤ 1.30", "unpinned", "inline")
     with busy_process():
         rows += random_page("default, a CPU busy", "", "unpinned")
         rows += random_page("inline, a CPU busy", "", "unpinned", "inline")
@@ -61,10 +64,11 @@ def paging() -> list[Row]:
     return rows
 
 
-def random_page(name: str, bound: str, placement: str, *inline: str) -> list[Row]:
+def random_page(name: str, bound: str, placement: str, *inline: str, wait: str = "block") -> list[Row]:
+    handler = "inline" if inline else "thread"
     return in_turn(
         {"p50_us": Row(name, "µs", bound)},
-        lambda: floor_program("paging", placement, "random", 1, 0, PAGED_RANDOM, "cubic", *inline),
+        lambda: floor_program("paging", placement, "random", 1, 0, PAGED_RANDOM, "cubic", handler, wait),
         lambda: weft_program("fault", placement, "random", PAGED_RANDOM, *inline),
     )
 
