@@ -40,6 +40,11 @@ def find_excess(local_bytes: int, processes: Iterable[int], connected: Set[int])
     )
 
 
+def measure_job(processes: Iterable[int]) -> int:
+    """The anonymous resident memory of the `processes`. Pages that they share count once."""
+    return sum(_read_bytes(process, "smaps_rollup", "Pss_Anon") for process in processes)
+
+
 def _read_bytes(process: int, file: str, field: str) -> int:
     """0 if the process has exited, or may not be inspected."""
     with suppress(OSError, IndexError):

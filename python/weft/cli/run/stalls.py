@@ -45,10 +45,21 @@ class Stalls:
 
 def describe_stalls(name: str, part: float, time: str, peak_bytes: int, free_bytes: int, may_grow: bool = False) -> str:
     """The advice for `--local`. A process is stalled while at least one of its threads waits for memory."""
-    local_mib = -(-(peak_bytes + max(peak_bytes // _HEADROOM_PART, _HEADROOM_BYTES_MIN)) // _MIB)
     peak, kept = ("peak so far is", "that much") if may_grow else ("peak was", "all of it")
     sentence = (
         f"{name} was stalled on memory for {min(part, 1.0):.0%} of {time}. The job's {peak} "
-        f"{format_size(peak_bytes)}, and `--local {local_mib}MiB` would keep {kept} local"
+        f"{format_size(peak_bytes)}, and `--local {_fitting_mib(peak_bytes)}MiB` would keep {kept} local"
     )
     return sentence if peak_bytes <= free_bytes else f"{sentence}, but this machine has {format_size(free_bytes)} free"
+
+
+def describe_fit(peak_bytes: int, *, is_upper_bound: bool) -> str:
+    """The advice for `--local` after a job of which nothing was evicted."""
+    return (
+        f"the job fit in --local. Its peak was {'at most ' if is_upper_bound else ''}{format_size(peak_bytes)}, and "
+        f"`--local {_fitting_mib(peak_bytes)}MiB` would keep all of it local"
+    )
+
+
+def _fitting_mib(peak_bytes: int) -> int:
+    return -(-(peak_bytes + max(peak_bytes // _HEADROOM_PART, _HEADROOM_BYTES_MIN)) // _MIB)
