@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -27,6 +28,10 @@ MIB = 1 << 20
 # The program holds 40 MiB with 16 MiB on this machine.
 HELD_MIB = 40
 WHOLE_S = 2 * DEADLINE_S
+PYTHON = str(Path(sys.executable).with_name("python3"))
+CAN_CHECK_ACCESS = " ospke" in Path("/proc/cpuinfo").read_text()
+CHECKED = ("env", "WEFT_RUN_CHECK_ACCESS=on") if CAN_CHECK_ACCESS else ()
+"""Precedes a program whose pager threads are to fail when they touch paged memory. Its signal handlers must not."""
 
 
 def start(pool: Pool, *arguments: str, before: tuple[str, ...] = ()) -> Child:
@@ -36,7 +41,7 @@ def start(pool: Pool, *arguments: str, before: tuple[str, ...] = ()) -> Child:
 
 def grow(pool: Pool, what: str, *before: str) -> Child:
     """Start the program of these tests."""
-    return start(pool, "python3", str(PROGRAMS / "growing.py"), str(HELD_MIB), what, before=before)
+    return start(pool, *CHECKED, PYTHON, str(PROGRAMS / "growing.py"), str(HELD_MIB), what, before=before)
 
 
 @pytest.mark.parametrize(
@@ -65,6 +70,18 @@ def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
     assert child.wait(WHOLE_S) == 0, child.lines
     assert lines_of_program(child) == ["filled", "whole"]
     wait_until(lambda: not pool.cluster.regions())
+
+
+@pytest.mark.parametrize("size_mib", [1, 100])
+def test_verbose_run_reports_the_peak_of_a_job_that_fits(pool: Pool, size_mib: int) -> None:
+    code = f"bytearray(b'x') * ({size_mib} << 20)"
+    child = pool.run_module("weft.cli", "run", "-v", "--library", "--local", "1GiB", "--", PYTHON, "-c", code)
+    assert child.wait(WHOLE_S) == 0, child.lines
+    found = re.search(
+        r"fit in --local. Its peak was (?:at most )?([\d.]+) MiB, and `--local (\d+)MiB`", child.last_line
+    )
+    assert found, child.lines
+    assert size_mib < float(found[1]) < int(found[2]) < size_mib + 150
 
 
 def test_program_has_no_more_memory_here_than_its_share(pool: Pool) -> None:

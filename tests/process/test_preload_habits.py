@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
-from tests.process.test_preload import WHOLE_S, start
+from tests.process.test_preload import CHECKED, WHOLE_S, start
 from tests.process.test_preload import pytestmark as pytestmark
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges, and fork with evicted pages")
@@ -24,7 +24,7 @@ def build(folder: Path, *options: str) -> str:
 
 
 def output_of(pool: Pool, *command: str) -> list[str]:
-    child = start(pool, *command)
+    child = start(pool, *CHECKED, *command)
     assert child.wait(WHOLE_S) == 0, child.lines
     return lines_of_program(child)
 

@@ -147,8 +147,8 @@ impl Served {
                 Some(Why::Changing) => self.follow_change(table),
                 // Versions of Firecracker put other memory in the place of what a guest gives back. The kernel serves
                 // that, and refuses every range that reaches into it. If the VMM has ended, it is not asked again.
-                Some(Why::Gone) if !self.memory.can_leave() && count > 1 => step = count / 2,
-                Some(Why::Gone) if !self.memory.can_leave() => {
+                Some(Why::Unregistered) if !self.memory.can_leave() && count > 1 => step = count / 2,
+                Some(Why::Unregistered | Why::Exited) if !self.memory.can_leave() => {
                     add(&self.counters.pages_returned, table.returned(page..page + 1));
                     page += 1;
                 }
@@ -185,7 +185,7 @@ impl Served {
 
     fn fail_on(&self, why: &Why) {
         self.fail(match why {
-            Why::Gone => "the VMM has exited, or unmapped its guest's memory".to_owned(),
+            Why::Unregistered | Why::Exited => "the VMM has exited, or unmapped its guest's memory".to_owned(),
             other => format!("the guest's memory cannot be served: {other:?}"),
         });
     }

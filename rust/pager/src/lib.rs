@@ -17,6 +17,7 @@
 
 #![deny(unsafe_code)]
 
+mod announcer;
 mod blocking_reader;
 mod calls;
 mod children;
@@ -47,8 +48,9 @@ mod window;
 
 pub use blocking_reader::BlockingReader;
 pub use calls::pager::{Compressed, Pager};
-pub use children::evicting_thread::ChildEvictor;
-pub use children::forked_child::{ChildWatch, NotInherited, end_child};
+pub use children::forked_child::{ChildWatch, NotInherited};
+pub use children::lost_children::end_child;
+pub use children::parent_link::{ParentLink, Unlinked};
 pub use children::unserved_forks::{FORKS, UnservedForks};
 pub use counters::{Counter, Counters};
 pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};

@@ -1,4 +1,4 @@
-//! Pages that were given up: the record of each, and the message written before the process gets SIGBUS.
+//! The record of the pages that were given up.
 //!
 //! A page is lost when a thread waits for it and its home node does not return it by the deadline. The thread must
 //! continue, but not with zeros. So the page is poisoned: every touch raises SIGBUS. The message on standard error
@@ -16,6 +16,7 @@ use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
+use crate::announcer::Announcer;
 use crate::error_messages::PageUnavailable;
 
 /// A lost page.
@@ -29,7 +30,7 @@ struct Lost {
 /// Lost pages by number. Bounded by the window's pages, and each one cost a thread a fault and a deadline.
 #[derive(Debug)]
 pub struct LostPages {
-    region: String,
+    announcer: Arc<Announcer>,
     pages: Mutex<BTreeMap<u64, Lost>>,
     /// The size of the map, so that the common case, no lost pages, takes no lock.
     count: AtomicUsize,
@@ -37,13 +38,18 @@ pub struct LostPages {
 
 impl LostPages {
     /// Creates an empty record.
-    pub fn new(region: String) -> Self {
-        Self { region, pages: Mutex::default(), count: AtomicUsize::new(0) }
+    pub fn new(announcer: Arc<Announcer>) -> Self {
+        Self { announcer, pages: Mutex::default(), count: AtomicUsize::new(0) }
     }
 
     /// The region's name.
     pub fn region(&self) -> &str {
-        &self.region
+        self.announcer.region()
+    }
+
+    /// Prints the window's messages.
+    pub fn announcer(&self) -> &Announcer {
+        &self.announcer
     }
 
     /// Whether no page is lost.
@@ -126,7 +132,7 @@ impl LostPages {
     /// Turns a home node's error into the error for `page`.
     pub fn describe(&self, page: u64, error: &FetchError) -> PageUnavailable {
         PageUnavailable {
-            region: self.region.clone(),
+            region: self.region().to_owned(),
             offset: page * PAGE_BYTES,
             node: error.node.clone(),
             code: error.code,
@@ -134,28 +140,4 @@ impl LostPages {
             temporary: error.temporary,
         }
     }
-}
-
-/// Writes a warning about a region to standard error.
-pub fn warn(region: &str, what: &str) {
-    let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: region {region}: {what}\n").as_bytes());
-}
-
-/// Reports a lost page on standard error. It uses one `write`, so that lines of several threads do not mix, and no
-/// buffer, because the process may end right after.
-pub fn announce(region: &str, offset: u64, node: &str, code: &str, reason: &str) {
-    let remedy = match code {
-        "extent_lost" => "Its content is gone: delete the region, create it again and refill it.",
-        "stale_generation" => "Another attachment has taken over the region: attach it again when that one is closed.",
-        "not_inherited" => "Attach the region in this process, or start workers by `spawn` instead of `fork`.",
-        "grant_expired" => "The attachment was not renewed: attach the region again.",
-        _ => "Check `weft status`, then attach the region again.",
-    };
-    let reason = reason.trim_end_matches('.');
-    let end = if reason.ends_with('?') { "" } else { "." };
-    let line = format!(
-        "weft: page lost: region {region} offset {offset:#x} node {node}: {reason}{end} Touching it raises SIGBUS. {remedy}\n"
-    );
-    // If standard error is closed, there is nowhere to report it.
-    let _ = rustix::io::write(rustix::stdio::stderr(), line.as_bytes());
 }

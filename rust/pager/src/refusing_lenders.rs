@@ -11,7 +11,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
-use crate::lost_pages::warn;
+use crate::announcer::Announcer;
 
 /// How long a home node may refuse pages before the program is told. When an extent has moved, the new home node is known
 /// within a few seconds.
@@ -53,13 +53,13 @@ enum Refused {
 
 impl Refusals {
     /// Notes the first error of an eviction, or that it had none. Tells the program if pages are refused for too long.
-    pub fn note(&self, region: &str, error: Option<&FetchError>) {
+    pub fn note(&self, announcer: &Announcer, error: Option<&FetchError>) {
         let next = match (self.0.get(), error) {
             (_, None) => Refused::No,
             (Refused::No, Some(_)) => Refused::Since(clock::now()),
             (Refused::Since(first), Some(error)) if clock::since(first) > REFUSAL_GRACE => {
                 // Once is enough: the pages stay here, and every flush names the error again.
-                warn(region, &format!("{error}: its pages stay in local memory, which may exceed its budget"));
+                announcer.warn(&format!("{error}: its pages stay in local memory, which may exceed its budget"));
                 Refused::Said
             }
             (same, Some(_)) => same,

@@ -28,12 +28,17 @@ const ALLOCATING: [&CStr; 12] = [
     c"malloc_trim",
 ];
 /// Those that always must.
-const REPLACED: [&CStr; 11] = [
+const REPLACED: [&CStr; 16] = [
     c"mmap",
     c"mmap64",
     c"munmap",
     c"mremap",
     c"madvise",
+    c"mprotect",
+    c"pread",
+    c"pread64",
+    c"pwrite",
+    c"pwrite64",
     c"pthread_create",
     c"fork",
     c"forkpty",

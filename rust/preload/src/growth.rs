@@ -33,10 +33,7 @@ use crate::resident_size::ResidentSize;
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
 use crate::use_report::{self, LastReport};
-use crate::{
-    child_threads, own_stacks, pending_forks, program_heap, program_threads, replaced, reserved_range, threads,
-    throttle,
-};
+use crate::{child_threads, program_heap, program_threads, replaced, reserved_range, threads, throttle};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -133,7 +130,7 @@ fn heap() -> Option<&'static Heap> {
 pub fn begin_anew() {
     PROCESS.store(process_id(), Ordering::Relaxed);
     if let Some(parents) = heap().filter(|heap| heap.serves_children()) {
-        OWN_FROM.store(parents.handed_over.load(Ordering::Acquire), Ordering::Relaxed);
+        OWN_FROM.store(parents.claimed.load(Ordering::Acquire), Ordering::Relaxed);
     }
     HEAP.store(null_mut(), Ordering::Relaxed);
     if SUPERVISOR.get().is_some() {
@@ -145,11 +142,18 @@ pub fn begin_anew() {
     }
 }
 
-/// Called before each fork.
-pub fn before_fork() {
-    if heap().is_some_and(Heap::serves_children) {
-        pending_forks::expect();
-    }
+/// How much of the room, from its beginning on, the pagers of this process's ancestors serve.
+pub fn inherited_bytes() -> u64 {
+    OWN_FROM.load(Ordering::Relaxed)
+}
+
+/// Checks that the pager can serve another child.
+///
+/// # Errors
+/// Why not, for people.
+pub fn admit_child() -> Result<(), String> {
+    let served = heap().filter(|heap| heap.serves_children()).and_then(|heap| heap.served.get());
+    served.map_or(Ok(()), |served| served.pager.admit_child())
 }
 
 /// The process is about to end. Returns when its children need it no more.
@@ -160,10 +164,7 @@ pub fn end() {
         return;
     }
     if let Some(served) = heap().and_then(|heap| heap.served.get()) {
-        threads::set_ours(true);
-        pending_forks::await_served();
         served.pager.complete_children();
-        threads::set_ours(false);
     }
     heap().filter(|heap| heap.has_handed_over()).inspect(|heap| heap.last_report.request(wake_follower));
 }
@@ -190,6 +191,8 @@ struct Heap {
     /// Where it begins in the room, and up to where the pager serves it.
     own_from: u64,
     handed_over: AtomicU64,
+    /// Up to where it does, or is about to. A child that is forked in between must not serve that itself.
+    claimed: AtomicU64,
     /// What memory outside the heap takes of the share.
     outside_bytes: AtomicU64,
     last_report: LastReport,
@@ -206,8 +209,7 @@ struct Served {
 
 /// The thread that follows the growth.
 extern "C-unwind" fn follow(_: *mut c_void) -> *mut c_void {
-    threads::set_ours(true);
-    own_stacks::begin();
+    threads::begin_own();
     if let Err(error) = obstacles::check_open_files().and_then(|()| connect()).and_then(Heap::follow) {
         give_up(&error);
     }
@@ -223,6 +225,7 @@ fn connect() -> io::Result<&'static Heap> {
         share: AtomicU64::new(share),
         own_from,
         handed_over: AtomicU64::new(own_from),
+        claimed: AtomicU64::new(own_from),
         outside_bytes: AtomicU64::new(0),
         last_report: LastReport::default(),
         served: OnceLock::new(),
@@ -255,7 +258,8 @@ impl Heap {
 
     /// Whether a child that is forked now gets its missing pages from the pager.
     fn serves_children(&self) -> bool {
-        self.has_handed_over() && self.served.get().is_some_and(|served| served.pager.serves_children())
+        self.claimed.load(Ordering::Acquire) > self.own_from
+            && self.served.get().is_some_and(|served| served.pager.serves_children())
     }
 
     /// Hands memory to the pager as the program grows. Returns only with an error.
@@ -353,8 +357,9 @@ impl Heap {
     fn hand_over(&self, served: &Served, until: u64, allowed: u64) -> io::Result<()> {
         if until > self.handed_over.load(Ordering::Relaxed) {
             if !self.has_handed_over() {
-                served.pager.greeting_page()?.into_iter().for_each(child_threads::add_ancestor);
+                served.pager.meeting_pages()?.into_iter().for_each(child_threads::add_ancestor);
             }
+            self.claimed.store(until, Ordering::Release);
             replaced::hold(|| {
                 let parts = replaced::parts(self.handed_over.load(Ordering::Relaxed), until);
                 let ours = parts.iter().filter(|part| part.is_ours);
@@ -391,7 +396,7 @@ impl Heap {
         let local = LocalBudget::Bytes(self.budget_bytes(self.fresh_bytes()));
         let options = Options { local, serves_children: true, outgrows_machine: true, ..Options::default() };
         let watch = Some(Arc::new(Watch(self)) as Arc<dyn ChildWatch>);
-        let (pager, pages) = Pager::over("the program's memory", span, watch, &options).map_err(io::Error::other)?;
+        let (pager, pages) = Pager::over(span, watch, &options).map_err(io::Error::other)?;
         if !pager.serves_system_calls() {
             let what = "this process has no permission to handle page faults in system calls: run it as root, or make \
                  /dev/userfaultfd readable and writable by it";
@@ -497,7 +502,6 @@ impl ChildWatch for Watch {
     fn began(&self, number: u64, descriptor: BorrowedFd<'_>, span: Span) {
         let child = Said::Child { number, address: span.base() as u64, size_bytes: span.len() as u64 };
         let _ = self.0.supervisor.pass_on(&child, Some(descriptor));
-        pending_forks::note_served();
     }
 
     fn ended(&self, number: u64) {

@@ -10,10 +10,12 @@
 //! one outgrows its share, `growth` hands the oldest part of the room to the pager.
 //!
 //! One rule keeps this from waiting for itself: the threads that bring pages back never touch the room, and never wait for
-//! a lock of the program's heap. So they have a heap of their own (`own_heap`), and files of their own (`supervisor`).
+//! a lock of the program's heap. So they have a heap of their own (`own_heap`), and files of their own (`supervisor`), and
+//! `c_library` closes the ways in which the C library would lead them there.
 
 mod address_space_limits;
 mod allocation_calls;
+mod c_library;
 mod child_threads;
 mod deep_binding;
 mod exec_calls;
@@ -22,13 +24,14 @@ mod library_search;
 mod loaded_objects;
 mod lock;
 mod mapping_calls;
+mod memory_file_calls;
 mod messages;
 mod obstacles;
 mod other_allocator;
 mod own_heap;
 mod own_mappings;
 mod own_stacks;
-mod pending_forks;
+mod page_properties;
 mod process_calls;
 mod program_heap;
 mod program_threads;
@@ -36,7 +39,6 @@ mod ranges_outside_room;
 mod replaced;
 mod reserved_range;
 mod resident_size;
-mod sticky_advice;
 mod supervisor;
 mod temporary_regions;
 mod threads;
@@ -81,24 +83,24 @@ extern "C" fn begin() {
     let setting = env::var("WEFT_RUN").unwrap_or_default();
     let [supervisor, token, local, space] = setting.split(' ').collect::<Vec<_>>()[..] else { return };
     let (Ok(local), Ok(space)) = (local.parse(), space.parse()) else { return };
+    c_library::begin();
+    threads::begin();
     deep_binding::begin();
     exec_calls::begin();
+    memory_file_calls::begin();
     own_stacks::measure_thread_local_data();
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
     }
+    c_library::redirect_loader();
     // Where the address space is limited, the program has ordinary memory.
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();
         program_threads::begin();
         growth::begin(supervisor.to_owned(), token.to_owned(), local);
         // SAFETY: the last handler does only what a child with one thread may do.
-        unsafe { libc::pthread_atfork(Some(before_fork), Some(process_calls::after_fork), Some(begin_anew)) };
+        unsafe { libc::pthread_atfork(None, Some(process_calls::after_fork), Some(begin_anew)) };
     }
-}
-
-extern "C" fn before_fork() {
-    growth::before_fork();
 }
 
 /// Called in each forked child.
@@ -107,11 +109,12 @@ unsafe extern "C" fn begin_anew() {
     reserved_range::begin_anew();
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
-    pending_forks::forget();
+    page_properties::fill_gaps();
     weft_pager::FORKS.begin_anew();
     program_threads::begin_anew();
     growth::begin_anew();
     child_threads::begin();
+    page_properties::wipe_evicted_pages();
 }
 
 /// Called when the program has returned or called `exit`.

@@ -133,8 +133,28 @@ impl Object {
         names > self.base && table().windows(wanted.len()).any(|one| one == wanted)
     }
 
+    /// Whether it is the dynamic loader.
+    pub fn is_loader(&self) -> bool {
+        // SAFETY: this has no conditions.
+        self.base == unsafe { libc::getauxval(libc::AT_BASE) } as usize
+    }
+
+    /// Has it call `ours` instead of the function `name`, which is at `theirs`. Returns whether it does.
+    ///
+    /// # Safety
+    /// Both functions have the same signature.
+    pub unsafe fn redirect(&self, name: &CStr, theirs: usize, ours: usize) -> bool {
+        let mut slots: Vec<_> = self.imports().filter(|one| one.name == name).map(|one| one.slot).collect();
+        if self.is_loader() {
+            // Since glibc 2.32, the loader keeps these addresses in variables.
+            slots.extend(self.sealed_words_equal_to(theirs));
+        }
+        // SAFETY: the slots hold the address of a function with this signature.
+        slots.into_iter().filter(|slot| unsafe { self.write(*slot, ours) }).count() > 0
+    }
+
     /// The words of its read-only data that have this value.
-    pub fn sealed_words_equal_to(&self, value: usize) -> impl Iterator<Item = *mut usize> {
+    fn sealed_words_equal_to(&self, value: usize) -> impl Iterator<Item = *mut usize> {
         let words = self.sealed.start.div_ceil(size_of::<usize>())..self.sealed.end / size_of::<usize>();
         // SAFETY: the range is mapped, and the words are aligned.
         words.map(|word| (word * size_of::<usize>()) as *mut usize).filter(move |at| unsafe { at.read() } == value)

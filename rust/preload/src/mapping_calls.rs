@@ -8,7 +8,8 @@ use std::ffi::{c_int, c_void};
 use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, off_t, size_t};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{own_mappings, replaced, reserved_range, set_errno, sticky_advice, threads};
+use crate::page_properties::{self, Properties};
+use crate::{own_mappings, replaced, reserved_range, set_errno, threads};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
@@ -21,6 +22,8 @@ const ADVISORY_FLAGS: c_int = libc::MAP_NORESERVE
     | libc::MAP_EXECUTABLE;
 /// The most that one system call populates.
 const POPULATED_BYTES_MAX: usize = 2 << 20;
+/// Linux 6.13. It drops the content without telling the pager.
+const MADV_GUARD_INSTALL: c_int = 102;
 /// The addresses that mimalloc suggests for its memory. It takes any other.
 const MIMALLOC_HINTS: std::ops::Range<usize> = 2 << 40..30 << 40;
 
@@ -105,6 +108,7 @@ unsafe fn map_over(
         return if unsafe { empty(at, len, protection) } { at } else { MAP_FAILED };
     }
     let from = reserved_range::offset_of(at.cast());
+    page_properties::forget(at, len);
     replaced::replace(from, from + len as u64, map).unwrap_or_else(|| {
         set_errno(libc::ENOMEM);
         MAP_FAILED
@@ -113,12 +117,8 @@ unsafe fn map_over(
 
 /// Makes memory of the room read as zeros, with these permissions. Returns whether that worked.
 unsafe fn empty(at: *mut c_void, len: size_t, protection: c_int) -> bool {
-    sticky_advice::reset(at, len);
     // SAFETY: the callers' promise: nobody needs the content.
-    unsafe {
-        libc::syscall(libc::SYS_mprotect, at, len, protection) == 0
-            && own_mappings::madvise(at, len, libc::MADV_DONTNEED) == 0
-    }
+    page_properties::reset(at, len, protection) && unsafe { own_mappings::madvise(at, len, libc::MADV_DONTNEED) } == 0
 }
 
 #[unsafe(no_mangle)]
@@ -180,12 +180,19 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
         set_errno(libc::ENOMEM);
         return MAP_FAILED;
     }
+    let properties = Properties::at(at);
     // SAFETY: both are mapped, and the caller is done with the old place.
     unsafe {
+        if properties.protection & PROT_READ == 0 {
+            page_properties::protect(at, from, PROT_READ);
+        }
         std::ptr::copy_nonoverlapping(at.cast::<u8>(), found.cast(), from.min(to));
+        page_properties::protect(found, to, properties.protection);
+        properties.advice().for_each(|advice| _ = advise(found, to, advice));
         if flags & libc::MREMAP_DONTUNMAP == 0 {
             unmap(at, from);
         } else {
+            page_properties::protect(at, from, properties.protection);
             own_mappings::madvise(at, from, libc::MADV_DONTNEED);
         }
     }
@@ -193,18 +200,30 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
-    if reserved_range::has(at.cast()) {
-        sticky_advice::note(advice);
-        if advice == libc::MADV_POPULATE_WRITE && len > POPULATED_BYTES_MAX {
-            return populate(at, len);
-        }
-    }
-    // A page that the kernel drops later would come back with what a lender has of it.
-    let advice =
-        if advice == libc::MADV_FREE && reserved_range::serves(at.cast()) { libc::MADV_DONTNEED } else { advice };
+unsafe extern "C" fn mprotect(at: *mut c_void, len: size_t, protection: c_int) -> c_int {
     // SAFETY: the caller's promise.
-    unsafe { own_mappings::madvise(at, len, advice) }
+    unsafe { page_properties::protect(at, len, protection) }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
+    // SAFETY: the caller's promise.
+    unsafe { advise(at, len, advice) }
+}
+
+unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
+    // SAFETY: the caller's promise.
+    let call = |advice| unsafe { own_mappings::madvise(at, len, advice) };
+    if !reserved_range::has(at.cast()) {
+        return call(advice);
+    }
+    match advice {
+        libc::MADV_POPULATE_WRITE if len > POPULATED_BYTES_MAX => populate(at, len),
+        // A page that the kernel drops later would come back with what a lender has of it.
+        libc::MADV_FREE if reserved_range::serves(at.cast()) => call(libc::MADV_DONTNEED),
+        MADV_GUARD_INSTALL if call(advice) == 0 => call(libc::MADV_DONTNEED),
+        _ => page_properties::advise(at, len, advice).unwrap_or_else(|| call(advice)),
+    }
 }
 
 /// Populates in pieces. The kernel holds the lock of the address space during each, and the pager needs that to begin evicting.

@@ -19,6 +19,9 @@ use crate::{own_heap, threads};
 /// An object that has `malloc` and one of these is an allocator, and not a tracer that wraps the C library's.
 const MARKS: [&CStr; 4] = [c"_Znwm", c"mallocx", c"tc_malloc", c"mi_malloc"];
 
+pub type Malloc = extern "C" fn(size_t) -> *mut c_void;
+pub type Calloc = extern "C" fn(size_t, size_t) -> *mut c_void;
+
 /// The functions of an allocator.
 pub struct Allocator {
     pub malloc: unsafe extern "C" fn(size_t) -> *mut c_void,
@@ -101,23 +104,21 @@ pub fn redirect_c_library() -> bool {
         (c"realloc", first.realloc as usize, realloc as *const () as usize),
         (c"free", first.free as usize, free as *const () as usize),
     ];
-    // SAFETY: this has no conditions.
-    let loader = unsafe { libc::getauxval(libc::AT_BASE) } as usize;
     let c_library = base_of(crate::next_function(c"gnu_get_libc_version"));
     let mut loader_count = 0;
     loaded_objects::for_each(|object| {
-        for (name, theirs, ours) in redirected.into_iter().filter(|_| [loader, c_library].contains(&object.base)) {
-            let mut slots: Vec<_> = object.imports().filter(|one| one.name == name).map(|one| one.slot).collect();
-            if object.base == loader {
-                // Since glibc 2.32, the loader keeps these addresses in variables.
-                slots.extend(object.sealed_words_equal_to(theirs));
-            }
-            // SAFETY: the slots hold the address of a function with this signature.
-            let written = slots.into_iter().filter(|slot| unsafe { object.write(*slot, ours) }).count();
-            loader_count += usize::from(object.base == loader && written > 0);
+        for (name, theirs, ours) in redirected.into_iter().filter(|_| object.is_loader() || object.base == c_library) {
+            // SAFETY: both functions have the same signature.
+            let is_redirected = unsafe { object.redirect(name, theirs, ours) };
+            loader_count += usize::from(object.is_loader() && is_redirected);
         }
     });
     loader_count == redirected.len() || !is_in_use()
+}
+
+/// The `malloc` and `calloc` that the C library and the loader were redirected to, if they were.
+pub fn of_c_library() -> Option<(Malloc, Calloc)> {
+    FIRST.get().map(|_| (malloc as Malloc, calloc as Calloc))
 }
 
 fn first() -> &'static Allocator {

@@ -1,52 +1,112 @@
-//! The heap of this library's own threads.
+//! The heaps of this library, which are never paged.
 //!
-//! They bring the program's pages back, so they must never touch the program's heap. They must not wait for its locks
+//! Its threads bring the program's pages back, so they must never touch the program's heap. They must not wait for its locks
 //! either: `fork` holds those until one of these threads has read the kernel's message.
 //!
-//! What if the process forks while a thread holds this heap's lock? The child begins a new heap, and keeps what it finds in
-//! the old one for ever.
+//! * Why two? A thread of the program can fault at any instruction, if its stack is paged or a signal handler runs. So what it
+//!   allocates in this library's code comes from a second heap, whose lock no thread of the pager ever takes.
+//! * What if memory is freed on the other side? It is put on a list, without a lock, and its own side frees it later.
+//! * What if the process forks while a thread holds a lock? The child begins new heaps, and keeps what it finds in the old ones
+//!   for ever.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::null_mut;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
 use dlmalloc::{Allocator, Dlmalloc};
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::lock::Lock;
-use crate::own_mappings;
+use crate::{own_mappings, threads};
 
-/// Address space for small allocations. Only what is used takes memory.
-pub const SPACE_BYTES: usize = 1 << 30;
+/// Address space for the small allocations of each heap. Only what is used takes memory.
+const HEAP_BYTES: [usize; 2] = [1 << 30, 256 << 20];
+/// That of both.
+pub const SPACE_BYTES: usize = HEAP_BYTES[0] + HEAP_BYTES[1];
 /// Larger allocations are mapped one by one: the kernel clears them, and only when they are touched.
 const LARGE_BYTES: usize = 256 << 10;
 
-/// Where the space begins; 0 before its first use.
-static BASE: AtomicUsize = AtomicUsize::new(0);
-/// How much of it was handed to the heap.
-static USED: AtomicUsize = AtomicUsize::new(0);
-/// Up to here it belongs to the heap of a parent process.
-static PARENTS: AtomicUsize = AtomicUsize::new(0);
-static HEAP: Lock<Dlmalloc<Space>> = Lock::new(Dlmalloc::new_with_allocator(Space));
+/// That of this library's threads, and that of the program's.
+static HEAPS: [Heap; 2] = [Heap::new(0), Heap::new(1)];
 
-/// Hands the space out from its beginning, and takes nothing back.
-struct Space;
+struct Heap {
+    index: usize,
+    /// Where its space begins; 0 before its first use.
+    base: AtomicUsize,
+    /// How much of that was handed to the allocator.
+    used: AtomicUsize,
+    /// Up to here it belongs to the heap of a parent process.
+    parents: AtomicUsize,
+    allocator: Lock<Dlmalloc<Space>>,
+    /// What the other side has freed. Each allocation begins with the address of the next.
+    returned: AtomicPtr<u8>,
+}
+
+impl Heap {
+    const fn new(index: usize) -> Self {
+        Self {
+            index,
+            base: AtomicUsize::new(0),
+            used: AtomicUsize::new(0),
+            parents: AtomicUsize::new(0),
+            allocator: Lock::new(Dlmalloc::new_with_allocator(Space(index))),
+            returned: AtomicPtr::new(null_mut()),
+        }
+    }
+
+    fn of_this_thread() -> &'static Self {
+        &HEAPS[usize::from(!threads::is_own())]
+    }
+
+    /// The heap that an allocation is from, and its offset there.
+    fn of(at: *const u8) -> Option<(&'static Self, usize)> {
+        HEAPS.iter().find_map(|heap| {
+            let base = heap.base.load(Ordering::Relaxed);
+            let offset = (at as usize).wrapping_sub(base);
+            (base != 0 && offset < HEAP_BYTES[heap.index]).then_some((heap, offset))
+        })
+    }
+
+    /// Calls `body` with its allocator. Only its own side may.
+    fn with<T>(&self, body: impl FnOnce(&mut Dlmalloc<Space>) -> T) -> T {
+        self.allocator.with(|allocator| {
+            if !self.returned.load(Ordering::Relaxed).is_null() {
+                let mut at = self.returned.swap(null_mut(), Ordering::Acquire);
+                while !at.is_null() {
+                    // SAFETY: `free` has put it on the list, which this thread has taken whole.
+                    unsafe {
+                        let next = at.cast::<*mut u8>().read();
+                        allocator.c_free(std::mem::replace(&mut at, next));
+                    }
+                }
+            }
+            body(allocator)
+        })
+    }
+}
+
+/// Hands the space of the heap with this index out from its beginning, and takes nothing back.
+struct Space(usize);
 
 // SAFETY: every part of the mapping is handed out once.
 unsafe impl Allocator for Space {
     fn alloc(&self, size: usize) -> (*mut u8, usize, u32) {
-        let size = size.next_multiple_of(PAGE_BYTES);
-        if BASE.load(Ordering::Relaxed) == 0 {
-            let Some(base) = own_mappings::reserve(SPACE_BYTES) else { return (null_mut(), 0, 0) };
-            own_mappings::leave_out_of_core_files(base, SPACE_BYTES);
-            own_mappings::keep_small(base, SPACE_BYTES);
-            BASE.store(base as usize, Ordering::Release);
+        let (heap, len, size) = (&HEAPS[self.0], HEAP_BYTES[self.0], size.next_multiple_of(PAGE_BYTES));
+        if heap.base.load(Ordering::Relaxed) == 0 {
+            let Some(base) = own_mappings::reserve(len) else { return (null_mut(), 0, 0) };
+            // A debugger finds the program's libraries through the loader's records, which are in the second.
+            if self.0 == 0 {
+                own_mappings::leave_out_of_core_files(base, len);
+            }
+            own_mappings::keep_small(base, len);
+            heap.base.store(base as usize, Ordering::Release);
         }
-        let offset = USED.fetch_add(size, Ordering::Relaxed);
-        let at = (BASE.load(Ordering::Relaxed) + offset) as *mut u8;
-        if offset + size > SPACE_BYTES || !own_mappings::open(at, size) {
+        let offset = heap.used.load(Ordering::Relaxed);
+        let at = (heap.base.load(Ordering::Relaxed) + offset) as *mut u8;
+        if size > len - offset || !own_mappings::open(at, size) {
             return (null_mut(), 0, 0);
         }
+        heap.used.store(offset + size, Ordering::Release);
         (at, size, 0)
     }
 
@@ -75,49 +135,71 @@ unsafe impl Allocator for Space {
     }
 }
 
-/// Whether an allocation is from this heap.
+/// Whether an allocation is from one of these heaps.
 pub fn has(at: *const u8) -> bool {
-    let base = BASE.load(Ordering::Relaxed);
-    base != 0 && (at as usize).wrapping_sub(base) < SPACE_BYTES
+    Heap::of(at).is_some()
 }
 
 /// As the functions of C: the C library allocates too, for the threads that it starts.
 pub fn allocate(align: usize, size: usize) -> *mut u8 {
     // SAFETY: any size is valid, and callers give a power of two.
-    HEAP.with(|heap| unsafe { heap.c_memalign(align, size) })
+    Heap::of_this_thread().with(|heap| unsafe { heap.c_memalign(align, size) })
 }
 
 /// As [`allocate`], filled with zeros.
 pub fn allocate_zeros(size: usize) -> *mut u8 {
     // SAFETY: any size is valid.
-    HEAP.with(|heap| unsafe { heap.calloc(size, 1) })
+    Heap::of_this_thread().with(|heap| unsafe { heap.calloc(size, 1) })
 }
 
-/// Makes an allocation of this heap longer or shorter.
+/// Makes an allocation of these heaps longer or shorter.
 ///
 /// # Safety
-/// It is from this heap, and is not used afterwards.
+/// It is from one of them, and is not used afterwards.
 pub unsafe fn reallocate(at: *mut u8, size: usize) -> *mut u8 {
-    // SAFETY: the caller's promise.
-    HEAP.with(|heap| unsafe { heap.c_realloc(at, size) })
+    let (heap, offset) = Heap::of(at).expect("the caller's promise");
+    if std::ptr::eq(heap, Heap::of_this_thread()) && offset >= heap.parents.load(Ordering::Relaxed) {
+        // SAFETY: the caller's promise.
+        return heap.with(|heap| unsafe { heap.c_realloc(at, size) });
+    }
+    let moved = allocate(1, size);
+    if !moved.is_null() {
+        // SAFETY: its old size is unknown, but all that follows it in its heap can be read.
+        unsafe {
+            moved.copy_from(at, size.min(heap.used.load(Ordering::Acquire) - offset));
+            free(at);
+        }
+    }
+    moved
 }
 
-/// Frees an allocation of this heap.
+/// Frees an allocation of these heaps.
 ///
 /// # Safety
-/// It is from this heap, and is not used afterwards.
+/// It is from one of them, and is not used afterwards.
 pub unsafe fn free(at: *mut u8) {
-    if at as usize - BASE.load(Ordering::Relaxed) >= PARENTS.load(Ordering::Relaxed) {
+    let Some((heap, _)) = Heap::of(at).filter(|(heap, offset)| *offset >= heap.parents.load(Ordering::Relaxed)) else {
+        return;
+    };
+    if std::ptr::eq(heap, Heap::of_this_thread()) {
         // SAFETY: the caller's promise.
-        HEAP.with(|heap| unsafe { heap.c_free(at) });
+        return heap.with(|heap| unsafe { heap.c_free(at) });
     }
+    let _ = heap.returned.fetch_update(Ordering::Release, Ordering::Relaxed, |next| {
+        // SAFETY: the caller's promise. The smallest allocation has room for an address, and is aligned for one.
+        unsafe { at.cast::<*mut u8>().write(next) };
+        Some(at)
+    });
 }
 
-/// In a forked child: begins a new heap, because a thread that exists only in the parent may have used this one.
+/// In a forked child: begins new heaps, because a thread that exists only in the parent may have used these.
 pub fn begin_anew() {
-    PARENTS.store(USED.load(Ordering::Relaxed), Ordering::Relaxed);
-    // SAFETY: the child has one thread, this one.
-    unsafe { HEAP.renew(Dlmalloc::new_with_allocator(Space)) };
+    for heap in &HEAPS {
+        heap.parents.store(heap.used.load(Ordering::Relaxed), Ordering::Relaxed);
+        heap.returned.store(null_mut(), Ordering::Relaxed);
+        // SAFETY: the child has one thread, this one.
+        unsafe { heap.allocator.renew(Dlmalloc::new_with_allocator(Space(heap.index))) };
+    }
 }
 
 /// The allocator of all Rust code in this library.
@@ -149,7 +231,7 @@ unsafe impl GlobalAlloc for OwnHeap {
             return map_large(layout.size());
         }
         // SAFETY: as the layout says.
-        HEAP.with(|heap| unsafe { heap.calloc(layout.size(), layout.align()) })
+        Heap::of_this_thread().with(|heap| unsafe { heap.calloc(layout.size(), layout.align()) })
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {

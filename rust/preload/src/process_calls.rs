@@ -17,13 +17,13 @@ extern "C-unwind" fn begin_thread(begun: *mut c_void) -> *mut c_void {
     // SAFETY: `pthread_create` below made it for this thread.
     let begun = unsafe { Box::from_raw(begun.cast::<Begun>()) };
     let Begun { body, argument, is_ours } = *begun;
-    threads::set_ours(is_ours);
     if is_ours {
-        own_stacks::begin();
+        threads::begin_own();
     } else {
         program_heap::serve_this_thread();
         program_threads::remove_at_exit();
     }
+    drop(begun);
     body(argument)
 }
 
@@ -34,7 +34,7 @@ unsafe extern "C" fn pthread_create(
     body: Body,
     argument: *mut c_void,
 ) -> c_int {
-    let create = threads::real_create();
+    let create = threads::real().create;
     if !reserved_range::is_reserved() {
         // SAFETY: the caller's promise.
         return unsafe { create(id, attributes, body, argument) };
@@ -66,8 +66,7 @@ unsafe extern "C" fn pthread_create(
 /// Rust calls this for threads that nobody waits for, as all of this library's are.
 #[unsafe(no_mangle)]
 extern "C" fn pthread_detach(id: libc::pthread_t) -> c_int {
-    let detach: extern "C" fn(libc::pthread_t) -> c_int = next_function(c"pthread_detach");
-    let failed = detach(id);
+    let failed = (threads::real().detach)(id);
     if threads::is_ours() {
         own_stacks::detach(id);
     }
@@ -85,6 +84,11 @@ unsafe extern "C" {
 /// A fork holds the locks of all open streams and of the heap. The C library takes them in this order only for its own heap;
 /// in the other order, a thread that reads a line while another one flushes all streams would wait for ever.
 fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
+    if let Err(cause) = growth::admit_child() {
+        obstacles::warn(&format!("the program cannot fork: {cause}"));
+        set_errno(libc::EAGAIN);
+        return -1;
+    }
     // SAFETY: the lock can be taken again by the thread that has it.
     unsafe { _IO_list_lock() };
     let child = weft_pager::FORKS.run(fork);

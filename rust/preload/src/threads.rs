@@ -1,22 +1,54 @@
 //! Which threads are the program's, and which are this library's.
 
 use std::cell::Cell;
-use std::ffi::c_void;
+use std::ffi::{c_int, c_void};
+use std::sync::OnceLock;
+
+use weft_sys::access_check;
 
 use crate::{next_function, own_stacks};
 
 thread_local! {
     static IS_OURS: Cell<bool> = const { Cell::new(false) };
+    static IS_OWN: Cell<bool> = const { Cell::new(false) };
+}
+
+static FUNCTIONS: OnceLock<Functions> = OnceLock::new();
+
+/// The C library's functions for threads.
+#[derive(Clone, Copy)]
+pub struct Functions {
+    pub create: Create,
+    pub detach: extern "C" fn(libc::pthread_t) -> c_int,
+}
+
+/// Looks them up before the program's own code: that takes the loader's lock, which a library's constructor holds.
+pub fn begin() {
+    let _ = FUNCTIONS.set(real());
+}
+
+/// The functions that a program without this library would call.
+pub fn real() -> Functions {
+    let find = || Functions { create: next_function(c"pthread_create"), detach: next_function(c"pthread_detach") };
+    FUNCTIONS.get().copied().unwrap_or_else(find)
+}
+
+/// Called first by each thread that this library has started.
+pub fn begin_own() {
+    IS_OURS.set(true);
+    IS_OWN.set(true);
+    own_stacks::begin();
+    access_check::deny_this_thread();
+}
+
+/// Whether this library has started this thread.
+pub fn is_own() -> bool {
+    IS_OWN.get()
 }
 
 /// Whether this thread is the library's, or runs its code now: then nothing may come from the program's memory.
 pub fn is_ours() -> bool {
     IS_OURS.get()
-}
-
-/// Marks this thread as the library's, or as the program's.
-pub fn set_ours(is_ours: bool) {
-    IS_OURS.set(is_ours);
 }
 
 /// Calls `body` as code of this library, in any thread.
@@ -30,11 +62,6 @@ pub fn as_ours<T>(body: impl FnOnce() -> T) -> T {
 /// The body of a thread in C.
 pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
 type Create = unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Body, *mut c_void) -> i32;
-
-/// The C library's `pthread_create`.
-pub fn real_create() -> Create {
-    next_function(c"pthread_create")
-}
 
 /// Calls `create` with the attributes of a thread that has a stack of this library's.
 pub fn with_own_stack(create: impl FnOnce(*const libc::pthread_attr_t) -> i32) -> i32 {
@@ -68,7 +95,7 @@ pub fn create(body: Body, argument: *mut c_void) -> std::io::Result<libc::pthrea
         libc::sigfillset(&raw mut all);
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         let mut id = 0;
-        let create = real_create();
+        let create = real().create;
         let failed = with_own_stack(|attributes| create(&raw mut id, attributes, body, argument));
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
         if failed == 0 { Ok(id) } else { Err(std::io::Error::from_raw_os_error(failed)) }

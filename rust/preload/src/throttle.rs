@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::thread::futex;
 use rustix::time::Timespec;
-use weft_sys::clock;
+use weft_sys::{access_check, clock};
 
 use crate::program_threads;
 
@@ -58,10 +58,10 @@ pub fn keep_waiting() {
     VERSION.fetch_add(1, Ordering::SeqCst);
 }
 
-/// Calls `body`, which starts threads and may wait for the loader's lock.
+/// Calls `body`, which starts threads and may wait for the loader's lock. No page of this process was evicted yet.
 pub fn starting_threads<T>(body: impl FnOnce() -> T) -> T {
     STARTS_THREADS.store(true, Ordering::Relaxed);
-    let result = body();
+    let result = access_check::with_access(body);
     STARTS_THREADS.store(false, Ordering::Relaxed);
     result
 }

@@ -3,6 +3,7 @@
 //! Every function is a thin, checked wrapper around a system call, without policy. All `unsafe` code for transfers that
 //! calls the kernel or accesses shared memory is in this crate, and each block states the invariant it relies on.
 
+pub mod access_check;
 pub mod blocked_signals;
 pub mod clock;
 pub mod congestion_control;
@@ -30,6 +31,7 @@ pub mod scoped_workers;
 pub mod scratch_file;
 pub mod secret_files;
 pub mod signal;
+pub mod skipped_tests;
 pub mod socket;
 mod spilled_checksums;
 pub mod spin;

@@ -216,7 +216,7 @@ impl Span {
     /// Gives this process copies of its own of the pages that it shares with a forked child, or shared with one that has
     /// ended. Missing pages are touched.
     pub fn unshare(self) -> io::Result<()> {
-        self.advise(libc::MADV_POPULATE_WRITE)
+        crate::access_check::with_access(|| self.advise(libc::MADV_POPULATE_WRITE))
     }
 
     /// Reads the pages of the range in, and maps them. Linux before 5.14 does not support this.

@@ -216,10 +216,7 @@ mod tests {
     #[test]
     fn written_pages_are_reported_once() {
         let wanted = Features::WRITE_PROTECT.with(Features::WRITE_PROTECT_ASYNC);
-        let Ok(uffd) = Uffd::open(wanted) else {
-            eprintln!("skipped: no userfaultfd with asynchronous write protection here");
-            return;
-        };
+        let Some(uffd) = crate::skipped_tests::or_skip(Uffd::open(wanted)) else { return };
         let pagemap = Pagemap::open().expect("pagemap");
         let window = Mapping::anonymous(16 * PAGE_BYTES, true).expect("window");
         let source = Mapping::anonymous(16 * PAGE_BYTES, true).expect("source");

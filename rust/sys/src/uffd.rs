@@ -209,8 +209,10 @@ pub enum Why {
     Busy,
     /// An event waits to be read, and until then nothing can be installed (`EAGAIN`).
     Changing,
-    /// The range is no longer registered (`ENOENT`), or the process is ending (`ESRCH`).
-    Gone,
+    /// The range is not within one registered mapping (`ENOENT`): it is unmapped, or crosses the end of a mapping.
+    Unregistered,
+    /// The process has exited, or runs another program (`ESRCH`).
+    Exited,
     /// Anything else: a broken invariant of ours, or out of memory.
     Failed(io::Error),
 }
@@ -230,7 +232,8 @@ impl Halt {
             libc::EEXIST => Why::Present,
             libc::EBUSY => Why::Busy,
             libc::EAGAIN => Why::Changing,
-            libc::ENOENT | libc::ESRCH => Why::Gone,
+            libc::ENOENT => Why::Unregistered,
+            libc::ESRCH => Why::Exited,
             other => Why::Failed(io::Error::from_raw_os_error(other)),
         };
         Self { done, why }
@@ -425,7 +428,7 @@ impl Uffd {
     /// Write-protects a range, or removes the protection and wakes the threads that wait there.
     ///
     /// # Errors
-    /// [`Why::Changing`] and [`Why::Gone`], as elsewhere; how far it came is unknown.
+    /// As elsewhere, but how far it came is unknown.
     pub fn protect(&self, address: u64, len: usize, on: bool) -> Result<(), Halt> {
         let mut argument = ProtectArgument { range: range(address, len), mode: if on { WRITEPROTECT_ON } else { 0 } };
         // SAFETY: as in `register`.
@@ -521,13 +524,7 @@ mod tests {
     const WANTED: Features = Features::POISON.with(Features::EVENT_REMOVE);
 
     fn open() -> Option<Uffd> {
-        match Uffd::open(WANTED) {
-            Ok(uffd) => Some(uffd),
-            Err(error) => {
-                eprintln!("skipped: no userfaultfd here ({error})");
-                None
-            }
-        }
+        crate::skipped_tests::or_skip(Uffd::open(WANTED))
     }
 
     #[test]
@@ -563,7 +560,7 @@ mod tests {
         let elsewhere = Mapping::anonymous(PAGE_BYTES, true).expect("mapping");
         let source = Mapping::anonymous(PAGE_BYTES, true).expect("source");
         let halt = uffd.copy(elsewhere.base() as u64, source.span(), false).expect_err("not registered");
-        assert!(matches!(halt.why, Why::Gone), "{halt:?}");
+        assert!(matches!(halt.why, Why::Unregistered), "{halt:?}");
     }
 
     #[test]

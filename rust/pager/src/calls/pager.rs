@@ -14,7 +14,9 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
+use weft_sys::uffd::Features;
 
+use crate::announcer::Subject;
 use crate::calls::idle_channels::Lanes;
 use crate::calls::running_calls::Gate;
 use crate::compressed::tier::Tier;
@@ -101,7 +103,14 @@ impl Pager {
         let mapping = Mapping::missing(len, mode != RegionMode::Read).map_err(PagerError::system("map the window"))?;
         let shared = SharedParts::map(mapping.span(), if mode == RegionMode::Read { shared } else { &[] });
         // If this fails, the mapping is dropped.
-        let target = WindowState::new(name, mapping.span(), mode, Origin::Homes(source), &shared, options)?;
+        let target = WindowState::new(
+            Subject::Region(name.to_owned()),
+            mapping.span(),
+            mode,
+            Origin::Homes(source),
+            &shared,
+            options,
+        )?;
         Self::serve(target, Memory { span: mapping.into_span(), ours: true, grows: false }, sink, shared, options)
     }
 
@@ -113,7 +122,14 @@ impl Pager {
     pub fn inherit(name: &str, span: Span, source: Arc<dyn PageSource>, options: &Options) -> Result<Self, PagerError> {
         span.allow_reading().map_err(PagerError::system("open the reserved window"))?;
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Read, Origin::Homes(source), &shared, options)?;
+        let target = WindowState::new(
+            Subject::Region(name.to_owned()),
+            span,
+            RegionMode::Read,
+            Origin::Homes(source),
+            &shared,
+            options,
+        )?;
         Self::serve(target, Memory { span, ours: true, grows: false }, None, shared, options)
     }
 
@@ -138,7 +154,8 @@ impl Pager {
         }
         let origin = Origin::Directory(directory, source);
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Private, origin, &shared, options)?;
+        let target =
+            WindowState::new(Subject::Region(name.to_owned()), span, RegionMode::Private, origin, &shared, options)?;
         Self::serve(target, Memory { span, ours: false, grows: false }, None, shared, options)
     }
 
@@ -212,6 +229,9 @@ impl Pager {
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         threads.push(self.target.keeper().start(self.target.uffd())?);
         self.target.dialers().start(threads)?;
+        if self.target.uffd().features().has(Features::EVENT_FORK) {
+            threads.push(self.target.children().start()?);
+        }
         for index in 0..options.threads {
             let engine = WindowFaults::new_loop(&self.target, Some(index), options);
             let engine = engine.map_err(PagerError::system("create a fault loop"))?;
@@ -388,6 +408,7 @@ impl Pager {
         }
         self.target.keeper().end();
         self.target.dialers().stop();
+        self.target.children().stop();
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());

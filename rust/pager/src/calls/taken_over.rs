@@ -9,16 +9,18 @@ use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::inflight::low_bits;
-use weft_sys::memory::{Mapping, Span};
+use weft_sys::memory::Span;
 use weft_sys::uffd::Features;
 
+use crate::announcer::Subject;
 use crate::calls::pager::{Memory, Pager, check_len};
 use crate::children::forked_child::ChildWatch;
+use crate::children::orders::MeetingPages;
 use crate::children::unserved_forks::FORKS;
 use crate::error_messages::PagerError;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
-use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
+use crate::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
 use crate::private_pages::source::PrivateSource;
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::private_pages::storing::PrivateSink;
@@ -37,7 +39,6 @@ impl Pager {
     /// # Errors
     /// As [`Pager::region`].
     pub fn over(
-        name: &str,
         span: Span,
         watch: Option<Arc<dyn ChildWatch>>,
         options: &Options,
@@ -46,7 +47,7 @@ impl Pager {
         let pages = PrivatePages::with_patience(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES, PLACE_PATIENCE);
         let source = Origin::Homes(Arc::new(PrivateSource(Arc::clone(&pages))));
         let shared = SharedParts::default();
-        let target = WindowState::new(name, span, RegionMode::Private, source, &shared, options)?;
+        let target = WindowState::new(Subject::Program, span, RegionMode::Private, source, &shared, options)?;
         target.children().watch_until(0);
         target.children().note_taken_over();
         watch.into_iter().for_each(|watch| target.children().report_to(watch));
@@ -124,22 +125,27 @@ impl Pager {
         self.target.uffd().features().has(Features::EVENT_FORK)
     }
 
-    /// Lets forked children evict what they inherit. Returns the page through which the [`ChildEvictor`](crate::ChildEvictor) of
-    /// each finds this pager; `None` if children are not served. From this call on, every fork waits for the pager.
+    /// Returns the pages through which the [`ParentLink`](crate::ParentLink) of each forked child finds this pager; `None` if
+    /// children are not served. From this call on, every fork waits for the pager.
     ///
     /// # Errors
     /// The kernel's.
-    pub fn greeting_page(&self) -> io::Result<Option<Span>> {
+    pub fn meeting_pages(&self) -> io::Result<Option<Span>> {
         if !self.serves_children() {
             return Ok(None);
         }
-        // It stays mapped, like the memory itself, and is never missing in this process.
-        let page = Mapping::anonymous(PAGE, true)?.into_span();
-        page.unshare()?;
-        page.wipe_in_children()?;
-        self.target.children().greet_at(page.base() as u64);
-        self.target.uffd().register(page, false)?;
-        Ok(Some(page))
+        let pages = MeetingPages::map()?;
+        self.target.children().meet_at(pages);
+        self.target.uffd().register(pages.span(), false)?;
+        Ok(Some(pages.span()))
+    }
+
+    /// Checks that another child can be served. It takes no lock, so a thread of the program may call it.
+    ///
+    /// # Errors
+    /// Why not, for people.
+    pub fn admit_child(&self) -> Result<(), String> {
+        self.target.children().admit()
     }
 
     /// Returns when no forked child needs this process any more; for a process that is about to end.

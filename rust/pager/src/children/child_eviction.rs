@@ -34,6 +34,8 @@ const SCAN_FROM_PAGES: u64 = 64;
 /// The time between two checks, after one that found pages to charge and after one that found none.
 const CHECK_PAUSE_MIN: Duration = Duration::from_millis(10);
 const CHECK_PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Children are checked as often as so many, however many they are. Hundreds would otherwise use up the CPUs.
+const FEW_CHILDREN: usize = 8;
 /// How long a child's evicting thread may be absent or silent before the child counts as unable to evict.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long eviction rests after it has failed.
@@ -56,10 +58,12 @@ pub(super) struct ChildEviction {
 }
 
 impl ChildEviction {
-    pub fn new(write_patience: Duration) -> Self {
+    /// For one of so many `children`.
+    pub fn new(write_patience: Duration, children: usize) -> Self {
         // A child that runs another program at once is left alone.
-        let (check_pause, now) = (2 * CHECK_PAUSE_MIN, clock::now());
-        let next_check = now + check_pause;
+        let (check_pause, now) =
+            (if crowd(children) > 1 { CHECK_PAUSE_MAX } else { 2 * CHECK_PAUSE_MIN }, clock::now());
+        let next_check = now + check_pause * crowd(children);
         Self {
             write_patience,
             silent_since: None,
@@ -80,10 +84,10 @@ impl ChildEviction {
 
     /// Charges the pages that are no longer shared, and evicts until the child has at most `allowed` pages. Returns whether
     /// it stopped early for the next check, and is to be called again before any fault is served.
-    pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64) -> bool {
+    pub fn step(&mut self, faults: &mut ChildFaults, allowed: u64, children: usize) -> bool {
         let now = clock::now();
         if now >= self.next_check {
-            self.check(faults);
+            self.check(faults, children);
         }
         if now < self.next_eviction {
             return false;
@@ -127,7 +131,7 @@ impl ChildEviction {
     }
 
     /// Charges pages that are no longer shared. This takes at most half of the time.
-    fn check(&mut self, faults: &mut ChildFaults) {
+    fn check(&mut self, faults: &mut ChildFaults, children: usize) {
         let (began, stride) = (clock::now(), faults.pages.shared_blocks().div_ceil(SAMPLED_BLOCKS).max(1));
         let is_ready = faults.link.is_ready();
         self.silent_since = if is_ready { None } else { self.silent_since.or(Some(began)) };
@@ -142,7 +146,7 @@ impl ChildEviction {
             }
         }
         self.check_pause = if found > 0 { CHECK_PAUSE_MIN } else { (self.check_pause * 5 / 4).min(CHECK_PAUSE_MAX) };
-        self.next_check = clock::now() + self.check_pause.max(clock::since(began));
+        self.next_check = clock::now() + (self.check_pause * crowd(children)).max(clock::since(began));
     }
 
     fn is_silent(&self) -> bool {
@@ -191,6 +195,11 @@ impl ChildEviction {
         }
         stored
     }
+}
+
+/// How many times as long the pauses between checks are with so many children.
+fn crowd(children: usize) -> u32 {
+    (children / FEW_CHILDREN).max(1) as u32
 }
 
 /// Charges the pages that the child no longer shares with the parent, in every `stride`-th shared block. Returns how many

@@ -19,11 +19,12 @@ use weft_sys::readiness::Waker;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::FetchError;
+use crate::announcer::Announcer;
 use crate::children::child_budget::ChildBudget;
 use crate::children::child_link::ChildLink;
 use crate::children::child_pages::ChildPages;
+use crate::children::orders::{MeetingPages, RELEASE};
 use crate::engine::fault_loop::Served;
-use crate::lost_pages::announce;
 use crate::page_bits::first_of;
 use crate::page_hash::checksum_of;
 use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
@@ -31,8 +32,6 @@ use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
 /// Fewest pages that one fault brings while the child fits: one that saves a snapshot or collects garbage reads most of them.
 /// Once it evicts, they would only displace each other.
 const NEIGHBOURS: u32 = 16;
-/// Follows the word "region" in messages, in place of a name.
-pub(super) const REGION_NAME: &str = "of a forked child";
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
 /// A child that was just made.
@@ -41,7 +40,7 @@ pub(crate) struct Child {
     pub window: Window,
     /// The part of its memory that is watched.
     pub span: Span,
-    pub uffd: Uffd,
+    pub uffd: Arc<Uffd>,
     pub memory: Box<dyn ForkedPages>,
     /// The pages that it began with, by block.
     pub shared: BTreeMap<u32, u64>,
@@ -58,8 +57,8 @@ pub(super) struct ChildFaults {
     pub in_flight: InFlight,
     pub pages: ChildPages,
     pub link: ChildLink,
-    /// The address of the greeting page; see [`super::orders`].
-    greeting_page: u64,
+    meeting_pages: Option<MeetingPages>,
+    announcer: Arc<Announcer>,
     /// Whether it has ever had more pages than it may.
     pub is_full: bool,
     /// How many events of the kernel were read.
@@ -76,7 +75,8 @@ impl ChildFaults {
     pub fn new(
         mut child: Child,
         budget: Arc<ChildBudget>,
-        greeting_page: u64,
+        meeting_pages: Option<MeetingPages>,
+        announcer: Arc<Announcer>,
         waker: Arc<Waker>,
         serve: Box<dyn Fn(Child) + Send>,
     ) -> io::Result<Self> {
@@ -90,7 +90,8 @@ impl ChildFaults {
             in_flight,
             pages,
             link,
-            greeting_page,
+            meeting_pages,
+            announcer,
             is_full: false,
             events: 0,
             prefetcher,
@@ -102,7 +103,24 @@ impl ChildFaults {
 
     /// Whether the child has exited or runs another program. The kernel tells only by refusing to change its memory.
     pub fn is_gone(&self) -> bool {
-        matches!(self.child.uffd.protect(self.child.span.base() as u64, PAGE, false), Err(Halt { why: Why::Gone, .. }))
+        matches!(
+            self.child.uffd.protect(self.child.span.base() as u64, PAGE, false),
+            Err(Halt { why: Why::Exited, .. })
+        )
+    }
+
+    /// Tells a child that has all its pages so. What is still missing was never written, or was dropped: zeros are right from
+    /// now on.
+    pub fn release(&mut self) {
+        if let Some(pages) = self.meeting_pages {
+            let copy = |uffd: &Uffd| uffd.copy(pages.release_address(), Span::of_const(&RELEASE), false);
+            while matches!(copy(&self.child.uffd), Err(Halt { why: Why::Changing, .. })) {
+                self.follow_change();
+            }
+            let _ = self.child.uffd.unregister(pages.greeting_address(), PAGE);
+        }
+        // If this fails, the registration ends when the last descriptor is closed.
+        let _ = self.child.uffd.unregister(self.child.span.base() as u64, self.child.span.len());
     }
 
     /// Keeps new faults from the loop, or hands them to it again. Their deadlines begin then.
@@ -114,16 +132,16 @@ impl ChildFaults {
     }
 
     fn read_messages(&mut self) {
-        let child = &mut self.child;
+        let (child, greeting_page) = (&mut self.child, self.meeting_pages.map(MeetingPages::greeting_address));
         while let Ok(Some(message)) = child.uffd.next() {
             self.events += u64::from(!matches!(message, Message::Fault { .. }));
             match message {
-                Message::Fault { address, .. } if address & !(PAGE_BYTES - 1) == self.greeting_page => {
+                Message::Fault { address, .. } if Some(address) == greeting_page => {
                     // If the copy fails, the thread faults again, and is greeted anew.
                     let mut greeting = self.link.greet();
                     greeting.resize(PAGE, 0);
-                    if child.uffd.copy(self.greeting_page, Span::of_const(&greeting), false).is_err() {
-                        let _ = child.uffd.wake(self.greeting_page, PAGE);
+                    if child.uffd.copy(address, Span::of_const(&greeting), false).is_err() {
+                        let _ = child.uffd.wake(address, PAGE);
                     }
                 }
                 Message::Fault { address, write, thread } => match child.window.offset_at(address) {
@@ -151,7 +169,7 @@ impl ChildFaults {
                 Message::Fork { descriptor } => (self.serve)(Child {
                     window: child.window.clone(),
                     span: child.span,
-                    uffd: Uffd::of_child(descriptor, &child.uffd),
+                    uffd: Arc::new(Uffd::of_child(descriptor, &child.uffd)),
                     memory: child.memory.again(),
                     shared: self.pages.all(),
                     parents_pages: None,
@@ -193,7 +211,7 @@ impl ChildFaults {
             match halt.why {
                 Why::Changing => self.follow_change(),
                 // The kernel refuses a run that leaves its mapping, as one does at the end of what is watched.
-                Why::Gone if count > 1 => step = 1,
+                Why::Unregistered if count > 1 => step = 1,
                 Why::Failed(error) => return Err(error),
                 _ => {
                     let _ = self.child.uffd.wake(address + halt.done as u64, PAGE);
@@ -273,6 +291,7 @@ impl Served for ChildFaults {
         if is_readable {
             self.read_messages();
         }
+        self.link.accept(&self.child.uffd, self.child.span);
         if !self.holds_faults {
             let since = clock::now();
             faults.extend(self.faults.drain(..).map(|fault| Fault { since, ..fault }));
@@ -349,7 +368,7 @@ impl Memory for ChildFaults {
 
     fn give_up(&mut self, page: u64, error: Option<&FetchError>) {
         let error = error.cloned().unwrap_or_else(|| FetchError::overdue("unknown"));
-        announce(REGION_NAME, page * PAGE_BYTES, &error.node, error.code, &error.detail);
+        self.announcer.page_lost(page * PAGE_BYTES, &error.node, error.code, &error.detail);
         while let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
             match self.child.uffd.poison(address, PAGE) {
                 Err(Halt { why: Why::Changing, .. }) => self.follow_change(),

@@ -2,10 +2,15 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
+use weft_sys::memory::Span;
+use weft_sys::neighbour::Connection;
+use weft_sys::readiness::{Interest, wait_for};
+use weft_sys::uffd::Uffd;
 
 use crate::children::orders::{Action, Greeting, Order};
 use crate::page_bits::runs_of;
@@ -22,6 +27,10 @@ pub(super) enum ChildLink {
     #[default]
     None,
     Greeted(UnixListener, Greeting, Instant),
+    /// The thread cannot evict. It learns from the end of the connection that this process is gone.
+    Watching {
+        _child: UnixStream,
+    },
     Connected {
         child: UnixStream,
         /// Whether an answer is outstanding.
@@ -46,13 +55,12 @@ impl ChildLink {
 
     /// Whether the child has a thread that takes orders, or is about to.
     pub fn exists(&self) -> bool {
-        !matches!(self, Self::None)
+        !matches!(self, Self::None | Self::Watching { .. })
     }
 
     /// Whether that thread runs now. An order to evict waits for its answer as long as the child lives, because it takes pages
     /// away even if it is abandoned. So none is given to a child that is stopped.
     pub fn is_ready(&mut self) -> bool {
-        self.accept();
         self.exchange(Order { action: Action::Ping, address: 0, pages: 0 }, &mut []).is_some()
     }
 
@@ -93,18 +101,34 @@ impl ChildLink {
         answer.ok()
     }
 
-    fn accept(&mut self) {
+    /// Accepts a child that was greeted, and gives it its userfaultfd, in whose `span` its pages may be missing. Its `fork`
+    /// waits for that, so right after the greeting this waits a moment for it.
+    pub fn accept(&mut self, uffd: &Uffd, span: Span) {
         let Self::Greeted(listener, greeting, at) = self else { return };
+        let _ = wait_for(listener.as_fd(), Interest::READ, PING_PATIENCE.saturating_sub(clock::since(*at)));
         let Ok((mut child, _)) = listener.accept() else {
             if clock::since(*at) > CONNECT_PATIENCE {
                 *self = Self::None;
             }
             return;
         };
-        let mut secret = [0; 16];
-        let heard = child.set_read_timeout(Some(CONNECT_PATIENCE)).and_then(|()| child.read_exact(&mut secret));
-        if heard.and_then(|()| child.set_write_timeout(Some(PING_PATIENCE))).is_ok() && secret == greeting.secret {
-            *self = Self::Connected { child, is_late: false };
+        let mut introduce = || -> io::Result<bool> {
+            let mut heard = [0; 17];
+            child.set_read_timeout(Some(CONNECT_PATIENCE))?;
+            child.set_write_timeout(Some(PING_PATIENCE))?;
+            child.read_exact(&mut heard)?;
+            let [secret @ .., can_evict] = heard;
+            if secret != greeting.secret {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
+            let words = [span.base() as u64, span.len() as u64].map(u64::to_ne_bytes);
+            Connection::from(OwnedFd::from(child.try_clone()?)).send(words.as_flattened(), Some(uffd.as_fd()))?;
+            Ok(can_evict != 0)
+        };
+        match introduce() {
+            Ok(true) => *self = Self::Connected { child, is_late: false },
+            Ok(false) => *self = Self::Watching { _child: child },
+            Err(_) => {}
         }
     }
 }

@@ -6,48 +6,56 @@
 //!
 //! The awkward questions:
 //! * What if the parent ends first? Without its userfaultfd, missing pages would read as zeros. A parent that ends in order
-//!   gives its children all their pages first ([`Children::complete`]). For one that is killed, somebody else must hold
-//!   the descriptors: see [`ChildWatch`].
-//! * What if a child forks? The thread that serves it reads that message, and starts another one.
+//!   gives its children all their pages first ([`Children::complete`]). For one that is killed, others hold the
+//!   descriptors too: see [`super::lost_children`].
+//! * What if a child forks? The thread that serves it reads that message, and has another one started.
 //! * How does the thread learn that the child has ended, or runs another program? Only by asking: the kernel refuses to
 //!   change memory that is gone.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
-use weft_paging::faults::{Limits, Memory};
-use weft_paging::readahead::Run;
+use weft_paging::faults::Limits;
+use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
-use weft_sys::uffd::{Halt, Uffd, Why};
+use weft_sys::uffd::Uffd;
 use weft_sys::{clock, memory_left_for_others};
 
 use crate::FetchError;
+use crate::announcer::Announcer;
 use crate::blocking_reader::BlockingReader;
 use crate::children::child_budget::ChildBudget;
 use crate::children::child_eviction::ChildEviction;
-use crate::children::child_faults::{Child, ChildFaults, REGION_NAME};
+use crate::children::child_faults::{Child, ChildFaults};
+use crate::children::child_files::make_room_for;
+use crate::children::hand_over::copy_missing_pages;
+use crate::children::lost_children::LostChild;
+use crate::children::orders::MeetingPages;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
-use crate::lost_pages::warn;
+use crate::error_messages::PagerError;
 use crate::options::Options;
 use crate::page_source::{PageChannel, PageSource, Refusing};
 use crate::residency::free_room::Budget;
-use crate::threads::spawn;
+use crate::threads::{spawn, spawn_aside};
 
-/// How often it is checked whether a child still exists.
+/// How often it is checked whether a child still exists. Many idle children are checked 2,000 times a second together.
 const CHECKED: Duration = Duration::from_millis(20);
+const CHECKED_PER_CHILD: Duration = Duration::from_micros(500);
 /// How often the process that waits for its children looks at them.
 const LOOKED: Duration = Duration::from_millis(2);
 /// Each child may have at least so many pages: twice its readahead.
 const ALLOWED_PAGES_MIN: u64 = 2048;
-/// How long marking the missing pages of a child may take.
-const END_DEADLINE: Duration = Duration::from_secs(30);
+/// How long a fork waits for the descriptors of children that have exited.
+const ADMISSION_PATIENCE: Duration = Duration::from_millis(200);
 
 /// Holds the userfaultfds of children too, so that their missing pages never read as zeros, even if this process is killed.
 pub trait ChildWatch: Send + Sync {
@@ -57,6 +65,13 @@ pub trait ChildWatch: Send + Sync {
     fn ended(&self, number: u64);
     /// A warning was printed that a child exceeds the local memory limit.
     fn warned_of_excess(&self);
+}
+
+/// A child that was just forked, and whether there are enough descriptors for it.
+struct Arrival {
+    number: u64,
+    child: Child,
+    room: Result<(), String>,
 }
 
 /// The children that this process serves.
@@ -69,8 +84,15 @@ pub(crate) struct Children {
     /// How many bytes of the window are watched, from its beginning on. A child may miss pages there.
     watched_bytes: AtomicU64,
     watch: OnceLock<Arc<dyn ChildWatch>>,
-    /// The address of the greeting page, or 0.
-    greeting_page: AtomicU64,
+    meeting_pages: OnceLock<MeetingPages>,
+    /// Children without a thread, as many as there are descriptors. `None` ends the thread that takes them.
+    arrivals: Sender<Option<Arrival>>,
+    arrived: Mutex<Option<Receiver<Option<Arrival>>>>,
+    /// Odd while the kernel's messages are being read.
+    readings: AtomicU64,
+    announcer: Arc<Announcer>,
+    /// Whether it was said that one cannot be served.
+    is_failure_reported: AtomicBool,
     budget: Arc<ChildBudget>,
     /// Whether it was said that several exceed their part together.
     are_reported: AtomicBool,
@@ -82,8 +104,14 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    pub fn new(options: &Options, dialers: &Arc<Dialers>, budget: Option<Arc<Budget>>) -> Self {
-        let (served, completes, next, watched_bytes, watch, greeting_page, are_reported) = Default::default();
+    pub fn new(
+        options: &Options,
+        dialers: &Arc<Dialers>,
+        announcer: &Arc<Announcer>,
+        budget: Option<Arc<Budget>>,
+    ) -> Self {
+        let (served, completes, next, watched_bytes, watch, meeting_pages, are_reported) = Default::default();
+        let (arrivals, arrived) = mpsc::channel();
         let budget = Arc::new(ChildBudget::new(budget.unwrap_or_else(|| Arc::new(Budget::new(u64::MAX)))));
         let (limits, dialers) = (options.limits(), Arc::clone(dialers));
         Self {
@@ -93,7 +121,12 @@ impl Children {
             is_taken_over: AtomicBool::new(false),
             watched_bytes,
             watch,
-            greeting_page,
+            meeting_pages,
+            arrivals,
+            arrived: Mutex::new(Some(arrived)),
+            readings: AtomicU64::new(0),
+            announcer: Arc::clone(announcer),
+            is_failure_reported: AtomicBool::new(false),
             budget,
             are_reported,
             are_copies_reported: AtomicBool::new(false),
@@ -103,9 +136,9 @@ impl Children {
         }
     }
 
-    /// Greets children that touch the page at this address; see [`super::orders`].
-    pub fn greet_at(&self, address: u64) {
-        self.greeting_page.store(address, Ordering::Release);
+    /// Greets children that touch these pages; see [`super::orders`].
+    pub fn meet_at(&self, pages: MeetingPages) {
+        self.meeting_pages.get_or_init(|| pages);
     }
 
     /// How many pages each child may have that it does not share.
@@ -139,7 +172,7 @@ impl Children {
         if let Some(watch) = self.watch.get() {
             watch.warned_of_excess();
         }
-        warn(REGION_NAME, &format!("the local memory limit is exceeded: {cause}"));
+        self.announcer.warn(&format!("the local memory limit is exceeded by a forked child: {cause}"));
     }
 
     /// How many pages of the budget they take.
@@ -191,36 +224,88 @@ impl Children {
         }
     }
 
-    /// Serves a child in a thread of its own.
-    pub fn serve(self: &Arc<Self>, child: Child) {
-        let children = Arc::clone(self);
-        self.served.fetch_add(1, Ordering::SeqCst);
+    /// Checks that another child can be served. Children that have just exited are noticed a moment later.
+    pub fn admit(&self) -> Result<(), String> {
+        let began = clock::now();
+        loop {
+            let room = make_room_for(self.served.load(Ordering::SeqCst) + 1);
+            if room.is_ok() || clock::since(began) > ADMISSION_PATIENCE {
+                return room;
+            }
+            std::thread::sleep(CHECKED);
+        }
+    }
+
+    /// Marks the time in which the kernel's messages are read and handled, by one thread at a time. A `fork` returns as soon as
+    /// its message is read, which is before its child is counted.
+    pub fn begin_reading(&self) -> impl Drop {
+        struct Reading<'a>(&'a AtomicU64);
+        impl Drop for Reading<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+        self.readings.fetch_add(1, Ordering::SeqCst);
+        Reading(&self.readings)
+    }
+
+    /// Has a child served in a thread of its own. A fault loop must not start that itself: it would need locks of the C library,
+    /// which a thread of the program may hold while it waits for a page.
+    pub fn serve(&self, child: Child) {
+        let room = make_room_for(self.served.fetch_add(1, Ordering::SeqCst) + 1);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let _ = self.arrivals.send(Some(Arrival { number, child, room }));
+    }
+
+    /// Starts the thread that starts those of the children.
+    pub fn start(self: &Arc<Self>) -> Result<JoinHandle<()>, PagerError> {
+        let (children, arrived) = (Arc::clone(self), self.arrived.lock_unpoisoned().take().expect("started once"));
+        spawn("weft-children", move || arrived.iter().map_while(|arrival| arrival).for_each(|one| children.begin(one)))
+    }
+
+    /// Ends that thread.
+    pub fn stop(&self) {
+        let _ = self.arrivals.send(None);
+    }
+
+    fn begin(self: &Arc<Self>, Arrival { number, child, room }: Arrival) {
+        if let Some(watch) = self.watch.get() {
+            watch.began(number, child.uffd.as_fd(), child.span);
+        }
+        let (children, uffd, span) = (Arc::clone(self), Arc::clone(&child.uffd), child.span);
         let body = move || {
-            if let Some(watch) = children.watch.get() {
-                watch.began(number, child.uffd.as_fd(), child.span);
-            }
-            // If serving fails, the missing pages must not become zeros when the child's descriptor is closed.
-            let (spare, span) = (child.uffd.as_fd().try_clone_to_owned(), child.span);
-            if let Err(error) = children.serve_until_done(child) {
-                warn(REGION_NAME, &format!("its missing pages cannot be served ({error}), and raise SIGBUS"));
-                end_child(spare.expect("a descriptor for a forked child"), span.base() as u64, span.len() as u64);
-            }
-            if let Some(watch) = children.watch.get() {
-                watch.ended(number);
-            }
-            children.served.fetch_sub(1, Ordering::SeqCst);
-            children.forget_unshared();
+            let uffd = Arc::clone(&child.uffd);
+            let served = children.serve_until_done(child).map_err(|error| error.to_string());
+            children.end(number, &uffd, span, served);
         };
-        // Without a thread the child would wait for ever.
-        spawn("weft-child", body).expect("a thread for a forked child");
+        let start =
+            |()| spawn_aside("weft-child", body).map_err(|error| format!("{error}; raise `ulimit -u` or pids.max"));
+        if let Err(cause) = room.and_then(start) {
+            self.end(number, &uffd, span, Err(cause));
+        }
+    }
+
+    /// Ends the service of a child. If it has failed, the missing pages must not become zeros.
+    fn end(&self, number: u64, uffd: &Uffd, span: Span, served: Result<(), String>) {
+        if let Err(cause) = served {
+            if !self.is_failure_reported.swap(true, Ordering::Relaxed) {
+                self.announcer.warn(&format!("a forked child cannot be served, and gets SIGBUS: {cause}"));
+            }
+            LostChild::new(uffd, span.base() as u64, span.len() as u64).end();
+        }
+        if let Some(watch) = self.watch.get() {
+            watch.ended(number);
+        }
+        self.served.fetch_sub(1, Ordering::SeqCst);
+        self.forget_unshared();
     }
 
     /// Returns when no child needs this process any more: each has ended, or has all its pages. Those of a child that does
     /// not fit into this machine's memory are served until then.
     pub fn complete(&self) {
         self.completes.fetch_add(1, Ordering::SeqCst);
-        while self.served.load(Ordering::SeqCst) > 0 {
+        let reading = Some(self.readings.load(Ordering::SeqCst)).filter(|count| count % 2 == 1);
+        while reading == Some(self.readings.load(Ordering::SeqCst)) || self.served.load(Ordering::SeqCst) > 0 {
             std::thread::sleep(LOOKED);
         }
         // An `exec` may fail, and later children are then served on demand again.
@@ -230,26 +315,28 @@ impl Children {
     /// Returns when the child needs this process no more.
     fn serve_until_done(self: &Arc<Self>, child: Child) -> io::Result<()> {
         let (waker, children, channel) = (Arc::new(Waker::new()?), Arc::clone(self), child.memory.channel());
-        let (budget, greeting_page) = (Arc::clone(&self.budget), self.greeting_page.load(Ordering::Acquire));
         let memory = ChildFaults::new(
             child,
-            budget,
-            greeting_page,
+            Arc::clone(&self.budget),
+            self.meeting_pages.get().copied(),
+            Arc::clone(&self.announcer),
             Arc::clone(&waker),
             Box::new(move |child| children.serve(child)),
         )?;
         let dialers = Some(Arc::clone(&self.dialers));
         let options = LoopOptions { limits: self.limits, spin: self.spin, follows: false, waker, dialers };
         let mut engine = FaultLoop::new(memory, channel, options)?;
-        let (mut checked, mut eviction) = (clock::now(), ChildEviction::new(self.limits.deadline));
+        let children = || self.served.load(Ordering::Relaxed);
+        let (mut checked, mut eviction) = (clock::now(), ChildEviction::new(self.limits.deadline, children()));
         let mut is_behind = false;
         loop {
-            engine.turn(Some(if is_behind { Duration::ZERO } else { CHECKED }))?;
+            let pause = CHECKED.max(CHECKED_PER_CHILD * children() as u32);
+            engine.turn(Some(if is_behind { Duration::ZERO } else { pause }))?;
             // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
             let is_sharing = engine.memory().pages.shared_blocks() > 0;
             let (allowed, has_faults) = (self.allowed_pages(is_sharing), engine.has_faults());
             let is_due = eviction.is_due(engine.memory(), allowed);
-            is_behind = is_due && !has_faults && eviction.step(engine.memory(), allowed);
+            is_behind = is_due && !has_faults && eviction.step(engine.memory(), allowed, children());
             if let Some(cause) = eviction.unreported_excess(engine.memory(), allowed) {
                 self.warn_of_excess(cause);
             }
@@ -281,46 +368,10 @@ impl Children {
                 "its parent is exiting and must hand over all inherited memory; make the parent wait for its children",
             );
         }
-        let mut reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
-        // After a run has failed, its pages are read one by one: it may span several lenders.
-        let (mut next, mut singles_until) = (0, 0);
-        while let Some(first) = faults.child.memory.next_page(next).filter(|_| !faults.is_gone()) {
-            let run = Run { first, count: faults.run_at(first).min(if first < singles_until { 1 } else { u32::MAX }) };
-            next = first + u64::from(run.count.max(1));
-            if run.count == 0 {
-                faults.restore_run(Run { first, count: 1 })?;
-            } else if let Err(error) = reader.read(first, faults.scratch(run), clock::now() + self.limits.deadline) {
-                match run.count {
-                    1 => faults.give_up(first, Some(&error)),
-                    _ => (next, singles_until) = (first, next),
-                }
-            } else {
-                faults.install_run(run, faults.scratch(run))?;
-            }
-        }
-        // What is still missing was never written, or was dropped: zeros are right from now on.
-        let _ = faults.child.uffd.unregister(faults.child.span.base() as u64, faults.child.span.len());
+        let reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
+        copy_missing_pages(faults, reader, self.limits.deadline)?;
+        faults.release();
         Ok(true)
-    }
-}
-
-/// Makes every page that is missing in a child raise SIGBUS, because the process that served it is gone. `descriptor` is
-/// what [`ChildWatch::began`] was given.
-pub fn end_child(descriptor: OwnedFd, address: u64, len: u64) {
-    let uffd = Uffd::held(descriptor);
-    let until = clock::now() + END_DEADLINE;
-    let mut done = 0;
-    while done < len && clock::now() < until {
-        match uffd.poison(address + done, (len - done) as usize) {
-            Ok(()) => return,
-            Err(Halt { done: more, why: Why::Present }) => done += more as u64 + PAGE_BYTES,
-            Err(Halt { done: more, why: Why::Changing }) => {
-                done += more as u64;
-                // Nobody else reads what the child changes.
-                while let Ok(Some(_)) = uffd.next() {}
-            }
-            Err(_) => return,
-        }
     }
 }
 

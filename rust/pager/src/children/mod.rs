@@ -3,9 +3,13 @@
 mod child_budget;
 mod child_eviction;
 pub(crate) mod child_faults;
+mod child_files;
 mod child_link;
 mod child_pages;
-pub(crate) mod evicting_thread;
+mod evicting_thread;
 pub(crate) mod forked_child;
-mod orders;
+mod hand_over;
+pub(crate) mod lost_children;
+pub(crate) mod orders;
+pub(crate) mod parent_link;
 pub(crate) mod unserved_forks;

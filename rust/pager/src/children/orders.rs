@@ -2,13 +2,80 @@
 //!
 //! Only a process itself can move pages out of its memory, so the child lends a thread. That thread reads the *greeting page*,
 //! which is missing in every child. The fault reaches the parent's thread for exactly this child, which answers with the name
-//! of a socket and a secret.
+//! of a socket and a secret. The child sends the secret and whether it can evict, and receives its own userfaultfd with the
+//! address and length of what it inherited.
+//!
+//! A greeting of zeros means that nobody serves the child. The *release page* then tells whether that is in order: a pager fills
+//! it once the child has all its pages, and the child's children inherit it.
 
 use std::io::{self, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 
-/// The content of the greeting page. It is all zeros if no parent serves the child.
+use weft_sys::memory::{Mapping, Span};
+
+use crate::page_source::PAGE;
+
+/// The content of a release page.
+pub(super) static RELEASE: [u8; PAGE] = [1; PAGE];
+
+/// The greeting page, and the release page after it.
+#[derive(Clone, Copy)]
+pub(crate) struct MeetingPages(Span);
+
+impl MeetingPages {
+    /// Maps them for ever. In this process, the greeting page is never missing, and the release page cannot be touched.
+    pub fn map() -> io::Result<Self> {
+        let pages = Self(Mapping::anonymous(2 * PAGE, true)?.into_span());
+        pages.page(1).forbid()?;
+        pages.page(1).discard()?;
+        pages.page(0).unshare()?;
+        pages.page(0).wipe_in_children()?;
+        Ok(pages)
+    }
+
+    pub fn of(span: Span) -> Self {
+        Self(span)
+    }
+
+    pub fn span(self) -> Span {
+        self.0
+    }
+
+    pub fn greeting_address(self) -> u64 {
+        self.page(0).base() as u64
+    }
+
+    pub fn release_address(self) -> u64 {
+        self.page(1).base() as u64
+    }
+
+    /// Waits for the greeting; `None` if nobody serves this process.
+    pub(super) fn greeting(self) -> Option<Greeting> {
+        let mut bytes = [0; Greeting::BYTES];
+        self.0.part(0, Greeting::BYTES).expect("a page").copy_to(&mut bytes);
+        Some(Greeting::from_bytes(bytes)).filter(|greeting| *greeting != Greeting::default())
+    }
+
+    pub fn forget_greeting(self) -> io::Result<()> {
+        self.page(0).unlock_and_discard()
+    }
+
+    /// Whether a process that nobody serves has all its pages.
+    pub fn is_released(self) -> bool {
+        let mut first = [0];
+        if self.page(1).allow_reading().is_ok() {
+            self.0.part(PAGE, 1).expect("two pages").copy_to(&mut first);
+        }
+        first[0] == RELEASE[0]
+    }
+
+    fn page(self, index: usize) -> Span {
+        self.0.part(index * PAGE, PAGE).expect("two pages")
+    }
+}
+
+/// The content of the greeting page.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub name: [u8; 8],

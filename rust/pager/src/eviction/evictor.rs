@@ -40,7 +40,6 @@ use crate::eviction::overflow::Overflow;
 use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
-use crate::lost_pages::warn;
 use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
 use crate::page_operations::span_at;
@@ -158,10 +157,10 @@ impl Evictor {
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
                 has_failed = true;
-                warn(
-                    target.lost().region(),
-                    &format!("pages cannot be evicted ({error}); more will stay in local memory"),
-                );
+                target
+                    .lost()
+                    .announcer()
+                    .warn(&format!("pages cannot be evicted ({error}); more will stay in local memory"));
             }
             let left = evicted.unwrap_or(0);
             let has_progressed = wanted == 0 || has_released || has_repacked || self.pages_tried(local) > tried;

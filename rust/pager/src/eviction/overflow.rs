@@ -6,7 +6,6 @@ use std::time::Instant;
 use weft_paging::PAGE_BYTES;
 use weft_sys::{clock, memory_left_for_others};
 
-use crate::lost_pages::warn;
 use crate::page_source::RUN_PAGES_MAX;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
@@ -55,7 +54,7 @@ impl Overflow {
             };
             cause.to_owned()
         });
-        warn(target.lost().region(), &format!("the local memory limit is exceeded: {cause}"));
+        target.lost().announcer().warn(&format!("the local memory limit is exceeded: {cause}"));
         u64::MAX
     }
 
@@ -73,7 +72,7 @@ impl Overflow {
         if !std::mem::replace(&mut self.has_warned, true) {
             let what =
                 "no page can be evicted, and this machine is nearly out of memory; the program may be OOM-killed";
-            warn(target.lost().region(), what);
+            target.lost().announcer().warn(what);
         }
         u64::MAX
     }

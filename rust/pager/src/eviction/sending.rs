@@ -126,6 +126,6 @@ impl Evictor {
         if !errors.is_empty() {
             self.target.counters().evictions_refused.add(1);
         }
-        self.refusals.note(self.target.lost().region(), errors.first());
+        self.refusals.note(self.target.lost().announcer(), errors.first());
     }
 }

@@ -16,10 +16,11 @@ use std::sync::{Arc, Mutex};
 
 use weft_paging::inflight::low_bits;
 use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::access_check;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::{Features, Uffd, Why};
+use weft_sys::uffd::{Features, Halt, Uffd, Why};
 
 use crate::page_bits::{bits_between, bits_of, runs_of};
 use crate::page_hash::checksum;
@@ -177,18 +178,20 @@ impl Staging {
     /// with a child stay; [`Staging::here`] tells which came.
     pub fn take(&self, address: u64, place: usize, index: u32, count: u32) {
         let into = self.pages(place, index, count);
-        let mut done = 0;
-        while done < into.len() {
-            let at = into.part(done, into.len() - done).expect("not done");
-            match self.uffd.shift_some(at.base() as u64, address + done as u64, at.len()) {
-                Ok(()) => return,
-                // Another process, or this one with `mlock`, holds the rest of the range.
-                Err(halt) if matches!(halt.why, Why::Failed(_)) => return,
-                // This page cannot move; the next may. (A kernel that reports fewer pages than it moved says that the
-                // next one is present here.)
-                Err(halt) => done += halt.done + PAGE,
+        let (mut done, mut step) = (0, into.len());
+        access_check::like_paged_memory(into, || {
+            while done < into.len() {
+                step = step.min(into.len() - done);
+                match self.uffd.shift_some(into.base() as u64 + done as u64, address + done as u64, step) {
+                    Ok(()) => done += step,
+                    // One call covers one mapping of the kernel, and only one that is writable and not locked.
+                    Err(Halt { done: 0, why: Why::Failed(_) | Why::Unregistered }) if step > PAGE => step = PAGE,
+                    // This page cannot move; the next may. (A kernel that reports fewer pages than it moved says that the
+                    // next one is present here.)
+                    Err(halt) => done += halt.done + PAGE,
+                }
             }
-        }
+        });
     }
 
     /// The pages that are here, as bits.
@@ -217,10 +220,11 @@ fn moves_zeros(uffd: &Uffd, memory: Span) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use weft_sys::skipped_tests::or_skip;
 
     #[test]
     fn landings_leave_places_for_pages_on_their_way() {
-        let Ok(staging) = Staging::new().map(Arc::new) else { return };
+        let Some(staging) = or_skip(Staging::new()).map(Arc::new) else { return };
         let take_all = || (0..2 * STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
         for _ in 0..2 {
             let rest = take_all().into_iter().filter(|&place| !staging.keep(place));
@@ -233,7 +237,7 @@ mod tests {
 
     #[test]
     fn freeing_spares_the_places_in_between() {
-        let Ok(staging) = Staging::new() else { return };
+        let Some(staging) = or_skip(Staging::new()) else { return };
         let places = [(); 5].map(|()| staging.place().expect("a place"));
         for place in places {
             let memory = staging.pages(place, 0, BLOCK_PAGES as u32);
@@ -246,7 +250,7 @@ mod tests {
 
     #[test]
     fn page_of_zeros_moves_or_is_known_to_stay() {
-        let Ok(staging) = Staging::new() else { return };
+        let Some(staging) = or_skip(Staging::new()) else { return };
         assert_eq!(staging.here(&Pagemap::open().expect("page map"), 0).expect("scan"), 0, "the probe left a page");
         let (from, into) = (staging.page(0, 5), staging.page(1, 5));
         staging.uffd.zero(from.base() as u64, PAGE).expect("a missing page");

@@ -181,11 +181,13 @@ impl WindowState {
                     step = len;
                 }
                 // One call fills one kernel mapping, and `madvise` on part of the window splits it into several.
-                Err(Halt { done: 0, why: Why::Gone }) if step > PAGE => step = (step / 2).next_multiple_of(PAGE),
-                Err(Halt { done: part, why: Why::Present | Why::Gone }) => {
+                Err(Halt { done: 0, why: Why::Unregistered }) if step > PAGE => {
+                    step = (step / 2).next_multiple_of(PAGE)
+                }
+                Err(Halt { done: part, why: Why::Present | Why::Unregistered | Why::Exited }) => {
                     arrived(done, part);
                     done += part;
-                    // Present: another thread was faster, or the page was requested twice. Gone: the range is no longer
+                    // Present: another thread was faster, or the page was requested twice. Otherwise the range is no longer
                     // ours, and threads that wait there find out when they touch it again.
                     let _ = self.installer().wake(address + done as u64, PAGE);
                     self.counters().pages_present.add(1);

@@ -15,7 +15,6 @@ use weft_sys::uffd::{Halt, Message, Uffd, Why};
 use crate::children::child_faults::Child;
 use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
-use crate::lost_pages::announce;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::window::window_state::WindowState;
@@ -41,6 +40,7 @@ impl WindowState {
                 self.handle_event(&mut window, event);
             }
         };
+        let _reading = self.children().begin_reading();
         while self.uffd().read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {}
         Ok(has_event)
     }
@@ -93,7 +93,7 @@ impl WindowState {
 
     /// The process has forked. While the window is locked, no page leaves or is dropped, so this is what the child has.
     fn forked(&self, window: &Window, descriptor: i32) {
-        let uffd = Uffd::of_child(descriptor, self.uffd());
+        let uffd = Arc::new(Uffd::of_child(descriptor, self.uffd()));
         let stored = || self.origin().source().and_then(|source| source.snapshot());
         let tier = self.local().and_then(|local| local.compressed.as_ref());
         let Some(mut memory) = tier.map_or_else(stored, |tier| InheritedPages::now(tier, stored)) else { return };
@@ -142,7 +142,7 @@ impl WindowState {
     fn refuse(&self, address: u64) {
         self.counters().faults_outside.add(1);
         let reason = outside_region(address);
-        announce(self.lost().region(), self.pages() * PAGE_BYTES, "none", "out_of_range", &reason);
+        self.lost().announcer().page_lost(self.pages() * PAGE_BYTES, "none", "out_of_range", &reason);
         if self.installer().poison(address, PAGE).is_err() {
             let _ = self.installer().wake(address, PAGE);
         }

@@ -221,7 +221,15 @@ mod tests {
         const PAGES: u64 = 100;
         let memory = Mapping::anonymous(PAGES as usize * PAGE, true).expect("mapping");
         let directory = Arc::new(PageDirectory::new(PAGES));
-        let Ok(pager) = Pager::claim("guest", memory.span(), directory, None, &Options::default()) else { return };
+        let Some(pager) = weft_sys::skipped_tests::or_skip(Pager::claim(
+            "guest",
+            memory.span(),
+            directory,
+            None,
+            &Options::default(),
+        )) else {
+            return;
+        };
         let pages = |first: usize, count: usize| memory.span().part(first * PAGE, count * PAGE).expect("inside");
         let await_held = |pages: u64| {
             let start = Instant::now();

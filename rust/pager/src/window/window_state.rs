@@ -28,12 +28,13 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
 use crate::FetchError;
+use crate::announcer::{Announcer, Subject};
 use crate::children::forked_child::Children;
 use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
 use crate::dialers::Dialers;
 use crate::error_messages::PagerError;
-use crate::lost_pages::{LostPages, announce};
+use crate::lost_pages::LostPages;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{LocalBudget, Options, RegionMode};
 use crate::page_hash::checksum;
@@ -126,7 +127,7 @@ struct Failures {
 impl WindowState {
     /// The state of a window over `span`, not yet registered with the userfaultfd.
     pub fn new(
-        name: &str,
+        subject: Subject,
         span: Span,
         mode: RegionMode,
         origin: Origin,
@@ -154,7 +155,9 @@ impl WindowState {
             made => made.and_then(Result::ok),
         };
         let dialers = Arc::<Dialers>::default();
-        let children = Children::new(options, &dialers, local.as_ref().map(|local| Arc::clone(&local.budget)));
+        let announcer = Arc::new(Announcer::new(subject));
+        let children =
+            Children::new(options, &dialers, &announcer, local.as_ref().map(|local| Arc::clone(&local.budget)));
         children.watch_until(span.len() as u64);
         Ok(Self {
             pages,
@@ -184,7 +187,7 @@ impl WindowState {
             local,
             share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
             writes: Writes { are_tracked, ..Writes::default() },
-            failures: Failures { lost: LostPages::new(name.to_owned()), refusing: RefusingLenders::default() },
+            failures: Failures { lost: LostPages::new(announcer), refusing: RefusingLenders::default() },
             children: Arc::new(children),
             tally: Tally::default(),
             stopping: AtomicBool::new(false),
@@ -459,7 +462,7 @@ impl WindowState {
             return;
         }
         if self.lost().insert(page, &Arc::new(error.clone())) {
-            announce(self.lost().region(), page * PAGE_BYTES, &error.node, error.code, &error.detail);
+            self.lost().announcer().page_lost(page * PAGE_BYTES, &error.node, error.code, &error.detail);
             self.counters().pages_lost.add(1);
         }
         let mut tries = 0;
@@ -478,7 +481,7 @@ impl WindowState {
                     self.lost().remove(page, page + 1);
                     if let Why::Failed(error) = why {
                         let reason = format!("cannot be marked ({error})");
-                        announce(self.lost().region(), page * PAGE_BYTES, "here", "internal", &reason);
+                        self.lost().announcer().page_lost(page * PAGE_BYTES, "here", "internal", &reason);
                     }
                     let _ = self.installer().wake(address, PAGE);
                     return;

@@ -1,0 +1,129 @@
+//! The messages that a pager prints to standard error.
+//!
+//! Each is one `write`, so that the lines of several threads do not mix, and has no buffer, because the process may be killed
+//! right after it.
+
+use std::sync::Mutex;
+
+use weft_sys::lock::MutexExt;
+
+/// The lost pages of a region that are reported for each lender and cause.
+const REPORTED_PAGES_MAX: u32 = 8;
+
+/// What a pager serves.
+#[derive(Debug)]
+pub enum Subject {
+    /// The region with this name.
+    Region(String),
+    /// The memory of an unmodified program and its forked children. Its user knows of no region or offset.
+    Program,
+}
+
+/// Prints the messages about one window.
+#[derive(Debug)]
+pub struct Announcer {
+    subject: Subject,
+    /// How many losses each lender has had for each cause.
+    losses: Mutex<Vec<(String, &'static str, u32)>>,
+}
+
+impl Announcer {
+    pub fn new(subject: Subject) -> Self {
+        Self { subject, losses: Mutex::default() }
+    }
+
+    /// The region's name.
+    pub fn region(&self) -> &str {
+        match &self.subject {
+            Subject::Region(name) => name,
+            Subject::Program => "of the program",
+        }
+    }
+
+    /// Prints a warning.
+    pub fn warn(&self, what: &str) {
+        match &self.subject {
+            Subject::Region(name) => print(&format!("region {name}: {what}")),
+            Subject::Program => print(what),
+        }
+    }
+
+    /// Reports a lost page, unless enough were reported for this lender and cause.
+    pub fn page_lost(&self, offset: u64, node: &str, code: &'static str, reason: &str) {
+        self.describe_loss(offset, node, code, reason).iter().for_each(|line| print(line));
+    }
+
+    fn describe_loss(&self, offset: u64, node: &str, code: &'static str, reason: &str) -> Option<String> {
+        let count = self.count(node, code);
+        let reason = reason.trim_end_matches('.');
+        let end = if reason.ends_with('?') { "" } else { "." };
+        let Subject::Region(region) = &self.subject else {
+            let what = match code {
+                "extent_lost" => format!("lender {node} has restarted or released the memory that held it."),
+                _ => format!("lender {node}: {reason}{end}"),
+            };
+            return (count == 1).then(|| {
+                format!(
+                    "page lost: part of the program's memory is unavailable: {what} Touching it raises SIGBUS. Check `weft \
+                     status`, then run the program again."
+                )
+            });
+        };
+        let remedy = match code {
+            "extent_lost" => "Its content is gone: delete the region, create it again and refill it.",
+            "stale_generation" => {
+                "Another attachment has taken over the region: attach it again when that one is closed."
+            }
+            "not_inherited" => "Attach the region in this process, or start workers by `spawn` instead of `fork`.",
+            "grant_expired" => "The attachment was not renewed: attach the region again.",
+            _ => "Check `weft status`, then attach the region again.",
+        };
+        let more = if count == REPORTED_PAGES_MAX { " Further pages lost in this way are not reported." } else { "" };
+        (count <= REPORTED_PAGES_MAX).then(|| {
+            format!(
+                "page lost: region {region} offset {offset:#x} node {node}: {reason}{end} Touching it raises SIGBUS. {remedy}{more}"
+            )
+        })
+    }
+
+    /// Counts a loss, and returns how many of its kind there are.
+    fn count(&self, node: &str, code: &'static str) -> u32 {
+        let mut losses = self.losses.lock_unpoisoned();
+        if let Some((.., count)) = losses.iter_mut().find(|each| each.0 == node && each.1 == code) {
+            *count = count.saturating_add(1);
+            return *count;
+        }
+        losses.push((node.to_owned(), code, 1));
+        1
+    }
+}
+
+fn print(line: &str) {
+    // If standard error is closed, there is nowhere to report it.
+    let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {line}\n").as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lines(subject: Subject) -> Vec<String> {
+        let announcer = Announcer::new(subject);
+        let node = |page: u64| ["a", "b"][page as usize % 2];
+        (0..1000).filter_map(|page| announcer.describe_loss(page << 12, node(page), "extent_lost", "gone")).collect()
+    }
+
+    #[test]
+    fn program_gets_one_line_for_each_lender_and_no_advice_about_regions() {
+        let lines = lines(Subject::Program);
+        assert_eq!(lines.len(), 2);
+        assert!(lines[1].contains("lender b") && !lines[1].contains("region"), "{lines:?}");
+    }
+
+    #[test]
+    fn region_says_when_it_stops_reporting() {
+        let lines = lines(Subject::Region("r".to_owned()));
+        assert_eq!(lines.len(), 2 * REPORTED_PAGES_MAX as usize);
+        assert_eq!(lines.iter().filter(|line| line.ends_with("are not reported.")).count(), 2);
+    }
+}

@@ -1,0 +1,92 @@
+//! Makes the missing pages of a forked child raise SIGBUS, because the process that served them is gone.
+//!
+//! They read as zeros once the last descriptor of the child's userfaultfd is closed. So each holder marks them before it closes
+//! its own: the parent if it cannot serve the child, `weft run`, and a thread of the child itself.
+
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use weft_paging::PAGE_BYTES;
+use weft_sys::uffd::{Halt, Message, Uffd, Why};
+
+/// The pause while a thread of the child that has changed its address space has not resumed yet.
+const CHANGE_PAUSE: Duration = Duration::from_micros(200);
+
+/// Marks the missing pages of `len` bytes from `address` on, also in the children that this child forks meanwhile.
+/// `descriptor` is what [`ChildWatch::began`](crate::ChildWatch::began) was given. Returns whether the child still existed.
+pub fn end_child(descriptor: OwnedFd, address: u64, len: u64) -> bool {
+    LostChild::new(&Uffd::held(descriptor), address, len).end()
+}
+
+/// A child that nobody serves any more.
+pub(super) struct LostChild<'a> {
+    uffd: &'a Uffd,
+    /// Where its pages may be missing, as address and length.
+    ranges: Vec<(u64, u64)>,
+    forked: Vec<Uffd>,
+}
+
+impl<'a> LostChild<'a> {
+    pub fn new(uffd: &'a Uffd, address: u64, len: u64) -> Self {
+        Self { uffd, ranges: vec![(address, len)], forked: Vec::new() }
+    }
+
+    /// Whether the page at `address` is present. It is afterwards.
+    pub fn has_page(&mut self, address: u64) -> bool {
+        loop {
+            match self.uffd.zero(address, PAGE_BYTES as usize) {
+                Err(Halt { why: Why::Changing, .. }) => self.follow_change(),
+                result => return matches!(result, Err(Halt { why: Why::Present, .. })),
+            }
+        }
+    }
+
+    /// As [`end_child`].
+    pub fn end(mut self) -> bool {
+        let (mut index, mut exists) = (0, true);
+        while exists && let Some(&(address, len)) = self.ranges.get(index) {
+            exists = self.poison(address, len);
+            index += 1;
+        }
+        for uffd in &self.forked {
+            LostChild { uffd, ranges: self.ranges.clone(), forked: Vec::new() }.end();
+        }
+        exists
+    }
+
+    /// Returns `false` if the child is gone. There is no deadline, because every call but those that wait for the child itself
+    /// makes progress, and a page that is left out would read as zeros.
+    fn poison(&mut self, address: u64, len: u64) -> bool {
+        let (mut done, mut step) = (0, len);
+        while done < len {
+            step = step.min(len - done);
+            let Err(halt) = self.uffd.poison(address + done, step as usize) else {
+                (done, step) = (done + step, step * 2);
+                continue;
+            };
+            done += halt.done as u64;
+            match halt.why {
+                Why::Exited => return false,
+                Why::Changing => self.follow_change(),
+                // One call covers one mapping of the kernel, and `mprotect` and `madvise` split mappings.
+                Why::Unregistered | Why::Failed(_) if step > PAGE_BYTES => {
+                    step = (step / 2).next_multiple_of(PAGE_BYTES)
+                }
+                _ => done += PAGE_BYTES,
+            }
+        }
+        true
+    }
+
+    /// Reads the events that nobody else will. Threads that wait for a page are woken when it is marked.
+    fn follow_change(&mut self) {
+        while let Ok(Some(message)) = self.uffd.next() {
+            match message {
+                Message::Fork { descriptor } => self.forked.push(Uffd::of_child(descriptor, self.uffd)),
+                Message::Remap { to, len, .. } => self.ranges.push((to, len)),
+                Message::Fault { .. } | Message::Remove { .. } | Message::Unmap { .. } => {}
+            }
+        }
+        std::thread::sleep(CHANGE_PAUSE);
+    }
+}

@@ -1,0 +1,87 @@
+//! `pread` and `pwrite`, for programs that reach their own memory through `/proc/self/mem`, as Julia's compiler does.
+//!
+//! There the kernel does not wait for a missing page, but fails with `EIO`. No other file is so long that an address in the room
+//! could be one of its offsets, so such calls first bring the pages in.
+
+use std::ffi::{CStr, c_int, c_long, c_void};
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicPtr, Ordering};
+
+use libc::{off_t, size_t, ssize_t};
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::{next_function, own_mappings, reserved_range, threads};
+
+/// The most that is brought in for one system call.
+const PIECE_BYTES_MAX: usize = 256 << 10;
+/// A page may be evicted again before the call.
+const TRIES: u32 = 8;
+
+/// Both are cancellation points, so they may unwind.
+type Call = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
+
+struct Function {
+    name: &'static CStr,
+    number: c_long,
+    next: AtomicPtr<c_void>,
+}
+
+static READ: Function = Function { name: c"pread64", number: libc::SYS_pread64, next: AtomicPtr::new(null_mut()) };
+static WRITE: Function = Function { name: c"pwrite64", number: libc::SYS_pwrite64, next: AtomicPtr::new(null_mut()) };
+
+/// Looks the functions up before the program's own code: it may call them in a signal handler.
+pub fn begin() {
+    let _ = [&READ, &WRITE].map(Function::next);
+}
+
+impl Function {
+    fn next(&self) -> Call {
+        if self.next.load(Ordering::Relaxed).is_null() {
+            self.next.store(next_function(self.name), Ordering::Relaxed);
+        }
+        // SAFETY: it is the address of the function with this name.
+        unsafe { std::mem::transmute::<*mut c_void, Call>(self.next.load(Ordering::Relaxed)) }
+    }
+
+    /// # Safety
+    /// As in C.
+    unsafe fn call(&self, file: c_int, buffer: *mut c_void, len: size_t, offset: off_t) -> ssize_t {
+        if threads::is_own() {
+            // SAFETY: the caller's promise.
+            return unsafe { libc::syscall(self.number, file, buffer, len, offset) } as ssize_t;
+        }
+        // SAFETY: the caller's promise, for a part of its buffer.
+        let call = |done: usize, len| unsafe {
+            self.next()(file, buffer.wrapping_byte_add(done), len, offset + done as off_t)
+        };
+        if !reserved_range::has(offset as *const u8) {
+            return call(0, len);
+        }
+        let (mut done, mut tries) = (0, 0);
+        while done < len {
+            let (at, piece) = (offset as usize + done, PIECE_BYTES_MAX.min(len - done));
+            let lead = at % PAGE_BYTES;
+            // SAFETY: this advice changes no content. If it fails, so does the call.
+            unsafe { own_mappings::madvise((at - lead) as *mut c_void, lead + piece, libc::MADV_POPULATE_READ) };
+            match call(done, piece) {
+                more @ 1.. => (done, tries) = (done + more as usize, 0),
+                -1 if tries < TRIES && std::io::Error::last_os_error().raw_os_error() == Some(libc::EIO) => tries += 1,
+                failed if done == 0 => return failed,
+                _ => break,
+            }
+        }
+        done as ssize_t
+    }
+}
+
+macro_rules! calls {
+    ($($name:ident $function:ident),*) => {$(
+        #[unsafe(no_mangle)]
+        unsafe extern "C-unwind" fn $name(file: c_int, buffer: *mut c_void, len: size_t, offset: off_t) -> ssize_t {
+            // SAFETY: the caller's promise.
+            unsafe { $function.call(file, buffer, len, offset) }
+        }
+    )*};
+}
+
+calls!(pread READ, pread64 READ, pwrite WRITE, pwrite64 WRITE);
