@@ -4,10 +4,12 @@ import os
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
+from weft.cli.run.unservable_programs import find_obstacle
 
 pytestmark = pytest.mark.process
 
@@ -32,3 +34,8 @@ def test_unprivileged_process_gets_right_results_or_the_remedy(pool: Pool) -> No
     assert before == "", "nothing is printed until a call is affected"
     assert "Bad address" in failure
     assert failure.count("vm.unprivileged_userfaultfd=1") == 1
+
+
+@pytest.mark.skipif(not os.environ.get("CI"), reason="only CI must be able to page")
+def test_ci_skips_no_test_for_lack_of_userfaultfd():
+    assert find_obstacle(Path("/bin/sh")) is None

@@ -78,13 +78,7 @@ impl Vmm {
     }
 
     fn over(memfd: OwnedFd, how: MapFlags) -> Option<Self> {
-        let uffd = match Uffd::open(Features::EVENT_REMOVE) {
-            Ok(uffd) => uffd,
-            Err(error) => {
-                eprintln!("skipped: no userfaultfd here ({error})");
-                return None;
-            }
-        };
+        let uffd = weft_sys::skipped_tests::or_skip(Uffd::open(Features::EVENT_REMOVE))?;
         let protection = ProtFlags::READ | ProtFlags::WRITE;
         // SAFETY: a fresh mapping at an address of the kernel's choice aliases nothing. It stays until the process ends.
         let memory = unsafe {

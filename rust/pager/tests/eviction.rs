@@ -290,7 +290,7 @@ fn pages_that_leave_again_at_once_keep_their_updates() {
 
 #[test]
 fn copying_before_dropping_loses_updates() {
-    let Ok(uffd) = Uffd::open(Features::NONE) else { return };
+    let Some(uffd) = weft_sys::skipped_tests::or_skip(Uffd::open(Features::NONE)) else { return };
     let window = Mapping::anonymous(PAGE, true).expect("window");
     let copy = Mapping::anonymous(PAGE, true).expect("copy");
     uffd.register(window.span(), false).expect("register");

@@ -20,13 +20,7 @@ struct World {
 
 /// A registered window of eight pages, and eight registered pages to which pages can be moved out.
 fn world() -> Option<World> {
-    let uffd = match Uffd::open(FEATURES) {
-        Ok(uffd) => Arc::new(uffd),
-        Err(error) => {
-            eprintln!("skipped: no userfaultfd that moves pages here ({error})");
-            return None;
-        }
-    };
+    let uffd = Arc::new(weft_sys::skipped_tests::or_skip(Uffd::open(FEATURES))?);
     let [window, pool] = [(); 2].map(|()| Mapping::anonymous(8 * PAGE, true).expect("mapping"));
     for memory in [&window, &pool] {
         memory.span().keep_small().expect("advice");

@@ -230,8 +230,7 @@ pub fn available(made: Result<Pager, PagerError>) -> Option<Pager> {
     match made {
         Ok(pager) => Some(pager),
         Err(error @ (PagerError::NoPrivilege { .. } | PagerError::NotSupported { .. })) => {
-            eprintln!("skipped: {error}");
-            None
+            weft_sys::skipped_tests::or_skip(Err(error))
         }
         Err(error) => panic!("{error}"),
     }

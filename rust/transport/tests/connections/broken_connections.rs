@@ -62,7 +62,17 @@ fn write_and_compare(reuses_pages: bool) {
     let sink = Some(Box::new(source(server.address()).sink()) as Box<_>);
     let breaking = source(breaking_connections(server.address()));
     let bytes = PAGES * PAGE as u64;
-    let Ok(pager) = Pager::region("r1", bytes, RegionMode::Exclusive, breaking, sink, &[], &options) else { return };
+    let Some(pager) = weft_sys::skipped_tests::or_skip(Pager::region(
+        "r1",
+        bytes,
+        RegionMode::Exclusive,
+        breaking,
+        sink,
+        &[],
+        &options,
+    )) else {
+        return;
+    };
     for round in 0..6u64 {
         for page in 0..PAGES as usize {
             let word = pager.span().part(page * PAGE, 8).unwrap();
