@@ -1,0 +1,173 @@
+/* families WHAT [COUNT]: forks and other calls in a process whose memory is mostly evicted. Prints "right" if it sees what it
+ * would see natively, and "bus" for SIGBUS. */
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <locale.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#define CHECK(what) ((what) ? (void)0 : (dprintf(1, "failed: %s\n", #what), _exit(1)))
+#define PAGE 4096L
+#define MIB (1L << 20)
+#define BYTES (40 * MIB)
+
+static unsigned *first, *data;
+static int is_compressible;
+
+static unsigned *filled(long bytes) {
+    unsigned *at = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), seed = 1;
+    for (long word = 0; word < bytes / 4; word++) at[word] = is_compressible ? 7 : (seed = seed * 1664525 + 1013904223) | 1;
+    return at;
+}
+
+static long zero_pages(volatile unsigned *at, long bytes) {
+    long count = 0;
+    for (long offset = 0; offset < bytes; offset += PAGE) count += at[offset / 4] == 0;
+    return count;
+}
+
+static void await_eviction(void *at) {
+    for (unsigned char is_resident = 1; is_resident & 1; usleep(5000)) CHECK(mincore(at, PAGE, &is_resident) == 0);
+}
+
+static void await_children(void) {
+    for (int status; wait(&status) > 0;) CHECK(status == 0);
+}
+
+static void on_bus_error(int number) { _exit(write(1, "bus\n", 4) != 4 ? number : 0); }
+
+/* The child reads once its parent is gone, and `weft run` has had time to close its descriptor. */
+static void orphan(pid_t victim, int is_at_once) {
+    int ends[2], started[2];
+    char none;
+    CHECK(pipe(ends) == 0 && pipe(started) == 0);
+    CHECK(madvise(data + PAGE, BYTES / 2, MADV_HUGEPAGE) == 0 && madvise(first, MIB, MADV_DONTFORK) == 0);
+    if (fork()) {
+        close(started[1]);
+        if (!is_at_once) CHECK(read(started[0], &none, 1) == 0);
+        kill(victim, SIGKILL);
+        pause();
+    }
+    close(started[1]), close(ends[1]);
+    CHECK(read(ends[0], &none, 1) == 0);
+    usleep(300000);
+    CHECK(zero_pages(data + PAGE, BYTES - 4 * PAGE) == 0);
+}
+
+static void advised(int advice) {
+    CHECK(madvise(first, MIB, advice) == 0);
+    if (fork()) return await_children();
+    /* Long enough for the parent to check whether this child exists. */
+    usleep(200000);
+    if (advice == MADV_WIPEONFORK) CHECK(zero_pages(first, MIB) == MIB / PAGE);
+    _exit(zero_pages(data, BYTES) != 0);
+}
+
+static void many(int count) {
+    int gate[2];
+    char none;
+    CHECK(pipe(gate) == 0);
+    for (int number = 0; number < count; number++) {
+        pid_t child = fork();
+        if (child < 0 && errno == EAGAIN && dprintf(1, "refused\n")) break;
+        CHECK(child >= 0);
+        if (child) continue;
+        close(gate[1]);
+        _exit(zero_pages(data + number * PAGE, PAGE) != 0 || read(gate[0], &none, 1) != 0);
+    }
+    close(gate[1]);
+    await_children();
+}
+
+/* Called by the constructor of a library, which holds the loader's lock. */
+void while_loading(void) { advised(MADV_NORMAL); }
+
+static void touch_next(int number) {
+    static long offset;
+    offset = (offset + 67 * PAGE) % BYTES;
+    if (!*(volatile unsigned *)&data[offset / 4]) _exit(number);
+}
+
+/* Handlers fault while the thread is inside the library's munmap. */
+static void signals(void) {
+    sigaction(SIGALRM, &(struct sigaction){.sa_handler = touch_next, .sa_flags = SA_RESTART}, NULL);
+    for (int round = 0; round < 3000; round++) {
+        setitimer(ITIMER_REAL, &(struct itimerval){.it_value = {0, 1 + round % 40}}, NULL);
+        for (int call = 0; call < 40; call++) madvise(first, PAGE, MADV_DODUMP);
+    }
+}
+
+/* As Julia does with the code that it has compiled. */
+static void memory_file(void) {
+    unsigned word = 0, *code = first + 2 * PAGE;
+    int file = open("/proc/self/mem", O_RDWR);
+    CHECK(pread(file, &word, 4, (off_t)first) == 4 && word == first[0]);
+    CHECK(mprotect(code, PAGE, PROT_READ | PROT_EXEC) == 0 && madvise(code, PAGE, MADV_DONTNEED) == 0);
+    CHECK(pwrite(file, &word, 4, (off_t)code) == 4 && *code == word);
+}
+
+static void *stay(void *unused) { return pause() ? unused : NULL; }
+
+/* The C library links each new thread's record to that of this one, which is on its stack in paged memory. */
+static void paged_stack(void) {
+    pthread_t thread;
+    pthread_attr_t attributes;
+    CHECK(pthread_attr_init(&attributes) == 0 && pthread_attr_setstack(&attributes, first, MIB) == 0);
+    CHECK(pthread_create(&thread, &attributes, stay, NULL) == 0);
+    advised(MADV_NORMAL);
+}
+
+/* As a tracer does, this keeps its records on the heap. */
+static long *calls;
+int ioctl(int file, unsigned long request, void *argument) {
+    if (calls) ++*calls;
+    return syscall(SYS_ioctl, file, request, argument);
+}
+
+/* The library does not bypass a wrapper of this function. */
+static int traces_errors;
+int *__errno_location(void) {
+    static int *(*next)(void);
+    if (!next) next = dlsym(RTLD_NEXT, "__errno_location");
+    if (traces_errors) ++*calls;
+    return next();
+}
+
+int main(int count, char **words) {
+#define ON(name) if (strcmp(words[1], name) == 0)
+    calls = calloc(1, sizeof *calls);
+    CHECK(count > 1 && setenv("ANY", "value", 1) == 0 && setlocale(LC_ALL, "C.UTF-8"));
+    signal(SIGBUS, on_bus_error);
+    ON("traced-errors") traces_errors = 1;
+    ON("many") is_compressible = 1;
+    first = filled(MIB), data = filled(BYTES);
+    await_eviction(first);
+    ON("killed") orphan(getpid(), 0);
+    ON("killed-at-once") orphan(getpid(), 1);
+    ON("supervisor-killed") orphan(getppid(), 0);
+    ON("wipe") advised(MADV_WIPEONFORK);
+    ON("dontfork") advised(MADV_DONTFORK);
+    ON("many") many(atoi(words[2]));
+    ON("constructor") CHECK(dlopen(words[2], RTLD_NOW));
+    ON("signals") signals();
+    ON("memory-file") memory_file();
+    ON("traced-errors") advised(MADV_NORMAL);
+    ON("paged-stack") paged_stack();
+    ON("leave") {
+        char line;
+        CHECK(dprintf(1, "filled\n") && read(0, &line, 1) == 1);
+        if (fork()) exit(0);
+        CHECK(read(0, &line, 1) == 1 && zero_pages(data, BYTES) == 0);
+    }
+    dprintf(1, "right\n");
+}

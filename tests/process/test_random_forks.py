@@ -1,0 +1,84 @@
+"""A seeded program that changes its mappings, forks and is killed must read the same bytes under `weft run` as without it."""
+
+import os
+import subprocess
+from collections import defaultdict
+from pathlib import Path
+
+import pytest
+
+from tests.process.conftest import PROGRAMS, Pool
+from tests.process.test_preload import CHECKED
+from tests.process.test_preload import pytestmark as of_preload
+
+pytestmark = [*of_preload, pytest.mark.skipif(os.geteuid() != 0, reason="only root can fork with evicted pages")]
+
+LONG_SEEDS = int(os.environ.get("FORK_SEEDS", "2000"))
+BATCH_SEEDS = 100
+# The pipe ends when the last process of a seed has.
+LOOP = 'for seed in $(seq $1 $2); do "$0" $seed | cat; done >"$3" 2>"$3.errors"'
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    built = tmp_path_factory.mktemp("forks") / "random_forks"
+    subprocess.run(["cc", "-O2", "-Wall", "-Werror", "-pthread", PROGRAMS / "random_forks.c", "-o", built], check=True)
+    return built
+
+
+def lines_by_process(output: Path) -> dict[str, list[str]]:
+    found = defaultdict(list)
+    for line in output.read_text().splitlines():
+        process, _, text = line.partition(" ")
+        found[process].append(text)
+    return found
+
+
+def differences(native: dict[str, list[str]], paged: dict[str, list[str]]) -> list[str]:
+    """A process may stop early only below a killed one, and only with SIGBUS. The children that it would have had are absent."""
+    found = [f"{process} exists only when paged" for process in paged if process not in native]
+    for process, expected in native.items():
+        got, parts = paged.get(process, []), process.split(".")
+        is_orphan = any(native[".".join(parts[:length])][-1] == "killed" for length in range(1, len(parts)))
+        is_lost = got[-1:] == ["bus"] and got[:-1] == expected[: len(got) - 1]
+        was_forked = len(parts) == 1 or paged.get(process.rpartition(".")[0], []).count("forks") > int(parts[-1])
+        # A parent that got SIGBUS inside `fork` has announced a child that does not exist.
+        is_absent = not got and (not was_forked or paged[process.rpartition(".")[0]][-2:] == ["forks", "bus"])
+        if got != expected and not (is_orphan and (is_lost or is_absent)):
+            at = next(index for index, pair in enumerate(zip([*got, ""], [*expected, "."])) if pair[0] != pair[1])  # noqa: B905
+            found.append(f"{process}, line {at}: {got[at : at + 1]} instead of {expected[at : at + 1]}")
+    return found
+
+
+def compare(pool: Pool, program: Path, folder: Path, seeds: range) -> None:
+    pool.lend("large", 1024)
+    loop = ("sh", "-c", LOOP, str(program), str(seeds[0]), str(seeds[-1]))
+    subprocess.run([*loop, folder / "native"], check=True)
+    options = ("--library", "--local", "16MiB", "--remote", "900MiB")
+    job = pool.run_module("weft.cli", "run", *options, "--", *CHECKED, *loop, str(folder / "paged"))
+    assert job.wait(10 * len(seeds)) == 0, job.lines
+    native, paged = lines_by_process(folder / "native"), lines_by_process(folder / "paged")
+    assert {lines[-1] for lines in native.values()} == {"exits", "killed"}
+    assert differences(native, paged) == []
+    assert "stays local" not in "".join(job.lines)
+    assert any(lines[-1] == "bus" for lines in paged.values()), "no memory was lost, so none was evicted"
+
+
+@pytest.mark.timeout(300)
+def test_processes_read_what_they_read_natively(pool, program, tmp_path):
+    compare(pool, program, tmp_path, range(25))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("first", range(0, LONG_SEEDS, BATCH_SEEDS))
+def test_many_seeds(pool, program, tmp_path, first):
+    compare(pool, program, tmp_path, range(first, first + BATCH_SEEDS))
+
+
+@pytest.mark.parametrize(
+    ("parent", "child", "count"),
+    [("killed", ["a", "bus"], 0), ("exits", ["a", "bus"], 1), ("killed", ["z", "bus"], 1), ("killed", ["a"], 1)],
+)
+def test_only_orphans_may_stop_early(parent, child, count):
+    assert len(differences({"1": [parent], "1.0": ["a", "b", "exits"]}, {"1": [parent], "1.0": child})) == count
