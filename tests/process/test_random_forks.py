@@ -1,4 +1,4 @@
-"""A seeded program that changes its mappings, forks and is killed must read the same bytes under `weft run` as without it."""
+"""A seeded program that changes its mappings, forks and is killed reads the same bytes under `weft run` as natively."""
 
 import os
 import subprocess
@@ -35,7 +35,7 @@ def lines_by_process(output: Path) -> dict[str, list[str]]:
 
 
 def differences(native: dict[str, list[str]], paged: dict[str, list[str]]) -> list[str]:
-    """A process may stop early only below a killed one, and only with SIGBUS. The children that it would have had are absent."""
+    """A process may stop early only below a killed one, and only with SIGBUS. Its later children are then absent."""
     found = [f"{process} exists only when paged" for process in paged if process not in native]
     for process, expected in native.items():
         got, parts = paged.get(process, []), process.split(".")

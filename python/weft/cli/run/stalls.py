@@ -48,18 +48,11 @@ def describe_stalls(name: str, part: float, time: str, peak_bytes: int, free_byt
     peak, kept = ("peak so far is", "that much") if may_grow else ("peak was", "all of it")
     sentence = (
         f"{name} was stalled on memory for {min(part, 1.0):.0%} of {time}. The job's {peak} "
-        f"{format_size(peak_bytes)}, and `--local {_fitting_mib(peak_bytes)}MiB` would keep {kept} local"
+        f"{format_size(peak_bytes)}, and `--local {fitting_mib(peak_bytes)}MiB` would keep {kept} local"
     )
     return sentence if peak_bytes <= free_bytes else f"{sentence}, but this machine has {format_size(free_bytes)} free"
 
 
-def describe_fit(peak_bytes: int, *, is_upper_bound: bool) -> str:
-    """The advice for `--local` after a job of which nothing was evicted."""
-    return (
-        f"the job fit in --local. Its peak was {'at most ' if is_upper_bound else ''}{format_size(peak_bytes)}, and "
-        f"`--local {_fitting_mib(peak_bytes)}MiB` would keep all of it local"
-    )
-
-
-def _fitting_mib(peak_bytes: int) -> int:
+def fitting_mib(peak_bytes: int) -> int:
+    """The `--local` at which a job with this peak is not paged."""
     return -(-(peak_bytes + max(peak_bytes // _HEADROOM_PART, _HEADROOM_BYTES_MIN)) // _MIB)

@@ -8,7 +8,6 @@ children, should it be killed before them.
 import contextlib
 import itertools
 import os
-import resource
 import secrets
 import socket
 import struct
@@ -22,13 +21,14 @@ from typing import Any, Final, Self
 import click
 import msgspec
 
-from weft.cli.run.job_excess import find_excess, measure_job
+from weft.cli.run.job_excess import find_excess
+from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.program import descendants
 from weft.cli.run.shares import share_out
 from weft.cli.run.sizes import Sizes
-from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_fit, describe_stalls
+from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
 from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
 from weft.client.open_files_limit import raise_open_files_limit
@@ -49,7 +49,6 @@ _END_S: Final = 10.0
 # How long a process may take to say what it is. It does so at once.
 _HELLO_S: Final = 5.0
 _LOOK_S: Final = 2.0
-_SAMPLE_S: Final = 0.1
 # Measuring the job takes at most this part of a CPU.
 _LOOK_PART: Final = 50
 
@@ -70,7 +69,7 @@ class Supervisor:
         """The most that all processes have used together."""
         self.has_evicted = False
         """Whether a process that has exited had memory compressed or remote."""
-        self._sampled_bytes = 0
+        self._peak = JobPeak()
         self.has_warned_of_child = threading.Event()
         """Set once the library has printed why a forked child exceeds the limit. The child may outlive its parent."""
         self._cluster = cluster
@@ -93,7 +92,9 @@ class Supervisor:
         threading.Thread(target=self._warn_of_unserved, name="weft run unserved", daemon=True).start()
         threading.Thread(target=self._warn_of_excess, name="weft run excess", daemon=True).start()
         if self.is_verbose:
-            threading.Thread(target=self._sample_peak, name="weft run peak", daemon=True).start()
+            threading.Thread(
+                target=self._peak.sample, args=(self._has_ended,), name="weft run peak", daemon=True
+            ).start()
 
     def __enter__(self) -> Self:
         return self
@@ -113,7 +114,7 @@ class Supervisor:
         for thread in threads:
             thread.join(_END_S)
         if self.is_verbose and error is None and not self.has_evicted:
-            self._report_fit()
+            click.echo(f"weft: {self._peak.describe(self.peak_bytes, self._sizes.local_bytes)}", err=True)
 
     def make_place(self, process: "_Process", size_bytes: int, number: int) -> RemotePlace:
         """Make a place for a process, or a smaller one if there is not enough. Raises CapacityExceeded."""
@@ -157,25 +158,6 @@ class Supervisor:
             processes = [process for process in self._processes if process.is_connected]
         stalled = max((process.stalls.recent for process in processes), default=0.0)
         return job_use(self._region, self._command, self._sizes.local_bytes, [one.use for one in processes], stalled)
-
-    def _sample_peak(self) -> None:
-        """Measure the whole job, of which small processes never report."""
-        pause_s = _SAMPLE_S
-        while not self._has_ended.wait(pause_s):
-            began_s = time.thread_time()
-            self._sampled_bytes = max(self._sampled_bytes, measure_job(descendants(os.getpid())))
-            pause_s = max(_SAMPLE_S, _LOOK_PART * (time.thread_time() - began_s))
-
-    def _report_fit(self) -> None:
-        """Print the peak of a job of which nothing was evicted, unless it exceeded the limit unpaged."""
-        measured_bytes = max(self.peak_bytes, self._sampled_bytes)
-        if measured_bytes > self._sizes.local_bytes:
-            click.echo(f"weft: nothing was paged, and the job's peak was {format_size(measured_bytes)}", err=True)
-            return
-        # Samples miss a short peak. The kernel's figure includes mapped files, and this process before it ran the program.
-        largest_bytes = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10
-        peak_bytes = max(measured_bytes, min(largest_bytes, self._sizes.local_bytes))
-        click.echo(f"weft: {describe_fit(peak_bytes, is_upper_bound=peak_bytes > measured_bytes)}", err=True)
 
     def _warn_of_unserved(self) -> None:
         """Say once that a process has memory here that the library does not serve."""

@@ -1,0 +1,45 @@
+"""Measures the peak memory of a job that is not paged, for `weft run -v`. Small processes never report theirs."""
+
+import os
+import resource
+import threading
+import time
+from typing import Final
+
+from weft.cli.run.job_excess import measure_job
+from weft.cli.run.program import descendants
+from weft.cli.run.stalls import fitting_mib
+from weft.model.sizes import format_size
+
+_PAUSE_S: Final = 0.1
+# Sampling takes at most this part of a CPU.
+_SAMPLE_PART: Final = 50
+
+
+class JobPeak:
+    """The most memory that the processes below this one have had together."""
+
+    def __init__(self) -> None:
+        self._sampled_bytes = 0
+
+    def sample(self, has_ended: threading.Event) -> None:
+        """Measure them repeatedly, until the job `has_ended`."""
+        pause_s = _PAUSE_S
+        while not has_ended.wait(pause_s):
+            began_s = time.thread_time()
+            self._sampled_bytes = max(self._sampled_bytes, measure_job(descendants(os.getpid())))
+            pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
+
+    def describe(self, reported_bytes: int, local_bytes: int) -> str:
+        """The advice for `--local` after a job of which nothing was evicted, given the peak that it has reported."""
+        measured_bytes = max(reported_bytes, self._sampled_bytes)
+        if measured_bytes > local_bytes:
+            return f"nothing was paged, and the job's peak was {format_size(measured_bytes)}"
+        # Samples miss a short peak. The kernel's figure includes mapped files, and this process before its `exec`.
+        largest_bytes = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss << 10
+        peak_bytes = max(measured_bytes, min(largest_bytes, local_bytes))
+        bound = "at most " if peak_bytes > measured_bytes else ""
+        return (
+            f"the job fit in --local. Its peak was {bound}{format_size(peak_bytes)}, and "
+            f"`--local {fitting_mib(peak_bytes)}MiB` would keep all of it local"
+        )
