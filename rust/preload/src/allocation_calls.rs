@@ -114,8 +114,9 @@ unsafe extern "C" fn free(at: *mut c_void) {
         match Heap::of(at) {
             Heap::Own => own_heap::free(at.cast()),
             Heap::Program => {
-                page_properties::before_free(at);
-                jemalloc::free(at);
+                if page_properties::before_free(at) {
+                    jemalloc::free(at);
+                }
             }
             Heap::Other(other) => (other.free)(at),
             Heap::CLibrary => __libc_free(at),

@@ -17,7 +17,7 @@ use weft_pager::{ParentLink, Unlinked};
 use weft_sys::memory::{PAGE_BYTES, Span};
 use weft_sys::{clock, files};
 
-use crate::{growth, next_function, own_mappings, own_stacks, reserved_range, threads};
+use crate::{growth, next_function, own_mappings, own_stacks, page_properties, reserved_range, threads};
 
 /// What a child has from further ancestors with pagers of their own stays in local memory.
 const ANCESTORS_MAX: usize = 8;
@@ -98,8 +98,10 @@ extern "C-unwind" fn serve(ancestor: *mut c_void) -> *mut c_void {
     let meeting_pages = unsafe { Span::from_raw(ancestor.greeting.load(Ordering::Acquire), 2 * PAGE_BYTES) };
     let link =
         files::begin_without().map_err(|_| Unlinked::Unreachable).and_then(|()| ParentLink::connect(meeting_pages));
-    if matches!(link, Err(Unlinked::Lost)) {
-        lose_inherited_memory();
+    match &link {
+        Ok(link) => page_properties::for_each_gap(|at, len| link.report_unmapping(at as u64, len as u64)),
+        Err(Unlinked::Lost) => lose_inherited_memory(),
+        Err(_) => {}
     }
     // Before `fork` returns, so that this process's children do not look for a pager that is gone.
     let forget = || ancestor.greeting.store(null_mut(), Ordering::Release);

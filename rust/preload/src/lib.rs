@@ -109,11 +109,12 @@ unsafe extern "C" fn begin_anew() {
     reserved_range::begin_anew();
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
-    page_properties::fill_gaps();
+    page_properties::reserve_gaps();
     weft_pager::FORKS.begin_anew();
     program_threads::begin_anew();
     growth::begin_anew();
     child_threads::begin();
+    page_properties::open_gaps();
     page_properties::wipe_evicted_pages();
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use libc::{MAP_ANONYMOUS, MAP_FIXED, MAP_NORESERVE, MAP_PRIVATE, PROT_EXEC, PROT_NONE, PROT_READ, PROT_WRITE};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{own_mappings, reserved_range, set_errno};
+use crate::{own_mappings, replaced, reserved_range, set_errno};
 
 /// From this size on, the C library's `free` unmaps an allocation.
 const UNMAPPED_BYTES_MIN: usize = 128 << 10;
@@ -189,30 +189,44 @@ pub fn forget(at: *mut c_void, len: usize) {
     sets.for_each(|set| _ = set.set(pages_of(at, len), false));
 }
 
-/// Resets a large allocation, if the program has ever given such advice.
+/// Resets a large allocation, if the program has ever given such advice. Returns whether its memory can be used again: in a forked
+/// child it may have gaps.
 ///
 /// # Safety
 /// It is from the program's heap.
 #[inline]
-pub unsafe fn before_free(at: *mut c_void) {
-    if ADVICE.iter().any(|(set, ..)| !set.words().is_empty()) && reserved_range::has(at.cast()) {
-        // SAFETY: the caller's promise.
-        let len = unsafe { tikv_jemalloc_sys::malloc_usable_size(at) };
-        // No two large allocations share a page.
-        let lead = at as usize % PAGE_BYTES;
-        if len >= UNMAPPED_BYTES_MIN {
-            reset(at.wrapping_byte_sub(lead), len + lead, READ_WRITE);
-        }
+pub unsafe fn before_free(at: *mut c_void) -> bool {
+    if ADVICE.iter().all(|(set, ..)| set.words().is_empty()) || !reserved_range::has(at.cast()) {
+        return true;
     }
+    // SAFETY: the caller's promise.
+    let len = unsafe { tikv_jemalloc_sys::malloc_usable_size(at) };
+    // No two large allocations share a page.
+    let lead = at as usize % PAGE_BYTES;
+    len < UNMAPPED_BYTES_MIN
+        || reserved_range::parts(at.cast(), len).iter().all(|part| part.is_ours)
+            && reset(at.wrapping_byte_sub(lead), len + lead, READ_WRITE)
 }
 
-/// In a forked child: reserves the addresses that the kernel has kept from it, so that nothing else is mapped into the room.
-pub fn fill_gaps() {
-    NOT_INHERITED.for_each_run(|at, len| {
+/// In a forked child: calls `visit` with the address and length of each gap that `MADV_DONTFORK` has left in the room.
+pub fn for_each_gap(visit: impl FnMut(*mut c_void, usize)) {
+    NOT_INHERITED.for_each_run(visit);
+}
+
+/// In a forked child: keeps the gaps free while this library starts its threads. The program may unmap them next.
+pub fn reserve_gaps() {
+    let flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE | MAP_FIXED;
+    // SAFETY: the program has asked that this child does not get what was there.
+    for_each_gap(|at, len| _ = unsafe { own_mappings::mmap(at, len, PROT_NONE, flags, -1, 0) });
+}
+
+/// Ends that. The kernel may map anything there from now on, so the room never uses these addresses again.
+pub fn open_gaps() {
+    for_each_gap(|at, len| {
+        let from = reserved_range::offset_of(at.cast());
         forget(at, len);
-        let flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE | MAP_FIXED;
-        // SAFETY: the program has asked that this child does not get what was there.
-        unsafe { own_mappings::mmap(at, len, PROT_NONE, flags, -1, 0) };
+        // SAFETY: it is the reservation. If too many parts are replaced already, that stays.
+        replaced::replace(from, from + len as u64, || unsafe { own_mappings::munmap(at, len) });
     });
 }
 

@@ -69,6 +69,7 @@ static void advised(int advice) {
     if (fork()) return await_children();
     /* Long enough for the parent to check whether this child exists. */
     usleep(200000);
+    if (advice == MADV_DONTFORK) CHECK(munmap(first, MIB) == 0 && zero_pages(filled(MIB), MIB) == 0);
     if (advice == MADV_WIPEONFORK) CHECK(zero_pages(first, MIB) == MIB / PAGE);
     _exit(zero_pages(data, BYTES) != 0);
 }

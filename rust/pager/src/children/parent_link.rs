@@ -62,6 +62,16 @@ impl ParentLink {
         Err(if pages.is_released() { Unlinked::Released } else { Unlinked::Lost })
     }
 
+    /// Has the kernel tell the pager when a placeholder is unmapped, which stands for memory that this child did not inherit.
+    /// Otherwise the pager would install the parent's pages in whatever another userfaultfd registers there later.
+    pub fn report_unmapping(&self, address: u64, len: u64) {
+        let (uffd, first, inherited) = &self.held;
+        let (from, to) = (address.max(*first), (address + len).min(first + inherited));
+        if from < to {
+            let _ = uffd.register_at(from, to - from, false);
+        }
+    }
+
     /// Obeys the pager until the thread `is_to_end`. Returns whether the pager still serves this process.
     pub fn serve(mut self, is_to_end: impl Fn() -> bool) -> bool {
         while !is_to_end() {
