@@ -5,8 +5,8 @@ fn main() {
     for name in ["mmap", "munmap", "madvise"] {
         println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap={name}");
     }
-    // These would touch paged memory; see `c_library.rs`.
-    for name in ["getenv", "__xpg_strerror_r"] {
+    // These would touch paged memory, or allocate too early; see `c_library.rs`.
+    for name in ["getenv", "__xpg_strerror_r", "readlink"] {
         println!("cargo::rustc-cdylib-link-arg=-Wl,--wrap={name}");
     }
     // This takes the loader's lock, which a thread that waits for a page may hold. It is a weak symbol, and without it Rust keeps

@@ -24,6 +24,7 @@ use crate::{function, next_function, own_heap};
 const LOADER_BYTES_MAX: usize = 256 << 10;
 /// One more than the highest error number of Linux.
 const ERRORS: usize = 134;
+const UNKNOWN_ERROR: &CStr = c"Unknown error";
 
 /// The variables that the pager and Rust read, as names and values.
 static VARIABLES: OnceLock<Vec<(Vec<u8>, CString)>> = OnceLock::new();
@@ -42,15 +43,16 @@ unsafe extern "C" {
 
 /// Called before the program's own code.
 pub fn begin() {
+    bypass_wrappers();
     let variables = std::env::vars_os().map(|(name, value)| (name.into_vec(), value.into_vec()));
     let read = variables.filter(|(name, _)| name.starts_with(b"WEFT_") || name.starts_with(b"RUST_"));
     let _ = VARIABLES.set(read.filter_map(|(name, value)| Some((name, CString::new(value).ok()?))).collect());
-    let _ = ERROR_TEXTS.set(std::array::from_fn(|number| {
-        // SAFETY: any number is valid. The text of a known one is constant; that of another is not kept.
-        let text = unsafe { CStr::from_ptr(libc::strerror(number as c_int)) };
-        if text.to_bytes().starts_with(b"Unknown") { c"Unknown error" } else { text }
+    let _ = ERROR_TEXTS.set(std::array::from_fn(|number| match number {
+        // Linux does not use these, and the C library would allocate their text.
+        41 | 58 => UNKNOWN_ERROR,
+        // SAFETY: the text of a known error is constant.
+        _ => unsafe { CStr::from_ptr(libc::strerror(number as c_int)) },
     }));
-    bypass_wrappers();
 }
 
 /// This library's own `getenv` (`build.rs`).
@@ -66,13 +68,21 @@ unsafe extern "C" fn __wrap_getenv(name: *const c_char) -> *mut c_char {
 /// This library's own `strerror_r` (`build.rs`).
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap___xpg_strerror_r(number: c_int, into: *mut c_char, len: size_t) -> c_int {
-    let text = ERROR_TEXTS.get().and_then(|texts| texts.get(number as usize)).map_or(c"Unknown error", |text| text);
+    let text = ERROR_TEXTS.get().and_then(|texts| texts.get(number as usize)).map_or(UNKNOWN_ERROR, |text| text);
     if text.count_bytes() >= len {
         return libc::ERANGE;
     }
     // SAFETY: the caller gives room for `len` bytes.
     unsafe { into.copy_from_nonoverlapping(text.as_ptr(), text.count_bytes() + 1) };
     0
+}
+
+/// This library's own `readlink` (`build.rs`). jemalloc calls it while it starts, which may be before [`begin`], and a wrapper that
+/// allocates would wait for that start for ever.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __wrap_readlink(path: *const c_char, into: *mut c_char, len: size_t) -> libc::ssize_t {
+    // SAFETY: the caller's promise.
+    unsafe { libc::syscall(libc::SYS_readlinkat, libc::AT_FDCWD, path, into, len) as libc::ssize_t }
 }
 
 /// Binds this library's calls of the C library to that, where the program or another library has a function of the same name.

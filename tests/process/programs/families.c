@@ -135,6 +135,13 @@ int ioctl(int file, unsigned long request, void *argument) {
     return syscall(SYS_ioctl, file, request, argument);
 }
 
+/* As fakechroot's does, this allocates. */
+ssize_t readlink(const char *path, char *into, size_t length) {
+    char *volatile copy = strdup(path);
+    free(copy);
+    return syscall(SYS_readlinkat, AT_FDCWD, path, into, length);
+}
+
 /* The library does not bypass a wrapper of this function. */
 static int traces_errors;
 int *__errno_location(void) {
