@@ -33,6 +33,7 @@ from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.region_of_other_process import RemotePlace
+from weft.coordinator_client.type_info import prepared
 from weft.dataplane import end_child, measure_memory
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import CapacityExceeded, WeftError
@@ -214,7 +215,7 @@ class Supervisor:
         """Whether the first record has the token, which only the program's environment has."""
         connection.settimeout(_HELLO_S)
         try:
-            hello = msgspec.json.decode(connection.recv(_RECORD_BYTES_MAX), type=_Hello)
+            hello = msgspec.json.decode(connection.recv(_RECORD_BYTES_MAX), type=prepared(_Hello))
         except (OSError, msgspec.DecodeError):
             return False
         connection.settimeout(None)

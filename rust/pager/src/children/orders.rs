@@ -26,9 +26,8 @@ pub(crate) struct MeetingPages(Span);
 impl MeetingPages {
     /// Maps them for ever. In this process, the greeting page is never missing, and the release page cannot be touched.
     pub fn map() -> io::Result<Self> {
-        let pages = Self(Mapping::anonymous(2 * PAGE, true)?.into_span());
+        let pages = Self(Mapping::missing(2 * PAGE, true)?.into_span());
         pages.page(1).forbid()?;
-        pages.page(1).discard()?;
         pages.page(0).unshare()?;
         pages.page(0).wipe_in_children()?;
         Ok(pages)
