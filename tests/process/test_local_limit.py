@@ -162,7 +162,7 @@ def test_child_may_rely_on_having_one_thread(pool, spender, habit):
 @needs_root
 def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
     lines = run(pool, "--local", "16MiB", "--remote", "104MiB", "--", spender, "child-writes", "96")
-    assert any("the local memory limit is exceeded by a forked child" in line and "--remote" in line for line in lines)
+    assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
 
 
 @needs_root
@@ -170,7 +170,7 @@ def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spe
     # `weft run` looks for unpaged memory every 2 s. It must not report the same child again.
     job = f"LINGER_S=3 {spender} parent-exits 96 | cat"
     warning, peak_mib = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
-    assert "the local memory limit is exceeded by a forked child: its parent is exiting" in warning
+    assert "the local memory limit is exceeded: its parent is exiting" in warning
     assert int(peak_mib) >= 96
 
 

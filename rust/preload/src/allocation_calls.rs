@@ -83,10 +83,10 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program => {
-                page_properties::before_free(at);
-                jemalloc::realloc(at, size)
-            }
+            Heap::Program if page_properties::before_free(at) => jemalloc::realloc(at, size),
+            // It has gaps, which can neither be copied nor used again.
+            Heap::Program if size <= jemalloc::malloc_usable_size(at) => at,
+            Heap::Program => null_mut(),
             Heap::Other(other) => (other.realloc)(at, size),
             Heap::CLibrary => __libc_realloc(at, size),
         }

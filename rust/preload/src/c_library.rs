@@ -93,7 +93,7 @@ fn bypass_wrappers() {
         if object.base == c_library {
             inside = object.base..object.end;
         } else if object.base == own {
-            let functions = object.imports().filter(|import| !import.is_defined);
+            let functions = object.imports().filter(|import| import.is_function && !import.is_defined);
             // The names with an underscore are those of the loader and the unwinder.
             let named = functions.filter(|import| !import.name.to_bytes().starts_with(b"_"));
             imports.extend(named.map(|import| (import.name.as_ptr(), import.slot)));
@@ -119,6 +119,11 @@ fn bypass_wrappers() {
 
 /// Has the loader allocate from [`own_heap`]. Its `free` and `realloc` already tell the heaps apart by address.
 pub fn redirect_loader() {
+    // Before glibc 2.34, libdl and libpthread would free the loader's memory with an allocator that comes before this library.
+    let is_split = base_of(next_function(c"pthread_create")) != base_of(next_function(c"gnu_get_libc_version"));
+    if is_split && other_allocator::of_c_library().is_some() {
+        return;
+    }
     let (malloc, calloc) = other_allocator::of_c_library()
         .unwrap_or_else(|| (function(libc::RTLD_DEFAULT, c"malloc"), function(libc::RTLD_DEFAULT, c"calloc")));
     LOADERS.get_or_init(|| Loaders { malloc, calloc });
@@ -135,7 +140,7 @@ pub fn redirect_loader() {
 }
 
 fn for_loader(size: usize, own: impl FnOnce() -> *mut u8, other: impl FnOnce(&Loaders) -> *mut c_void) -> *mut c_void {
-    let found = if size <= LOADER_BYTES_MAX { own() } else { null_mut() };
+    let found = if size <= LOADER_BYTES_MAX && own_heap::has_spare_room() { own() } else { null_mut() };
     if found.is_null() { other(LOADERS.get().expect("set before the loader is redirected")) } else { found.cast() }
 }
 

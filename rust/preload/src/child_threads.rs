@@ -76,7 +76,7 @@ pub fn begin() {
         ancestor.thread.store(0, Ordering::Relaxed);
         ancestor.has_begun.store(0, Ordering::Relaxed);
         if !ancestor.greeting.load(Ordering::Acquire).is_null()
-            && let Ok(thread) = threads::as_ours(|| threads::create(serve, (&raw const *ancestor).cast_mut().cast()))
+            && let Ok(thread) = threads::create(serve, (&raw const *ancestor).cast_mut().cast())
         {
             ancestor.thread.store(thread, Ordering::Release);
             let (began, limit) = (clock::now(), rustix::time::Timespec::try_from(WAIT_MAX).expect("a second"));

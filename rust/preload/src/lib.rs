@@ -19,6 +19,7 @@ mod c_library;
 mod child_threads;
 mod deep_binding;
 mod exec_calls;
+mod fork_handlers;
 mod growth;
 mod library_search;
 mod loaded_objects;
@@ -98,24 +99,8 @@ extern "C" fn begin() {
         address_space_limits::begin();
         program_threads::begin();
         growth::begin(supervisor.to_owned(), token.to_owned(), local);
-        // SAFETY: the last handler does only what a child with one thread may do.
-        unsafe { libc::pthread_atfork(None, Some(process_calls::after_fork), Some(begin_anew)) };
+        fork_handlers::begin();
     }
-}
-
-/// Called in each forked child.
-unsafe extern "C" fn begin_anew() {
-    own_heap::begin_anew();
-    reserved_range::begin_anew();
-    ranges_outside_room::begin_anew();
-    replaced::begin_anew();
-    page_properties::reserve_gaps();
-    weft_pager::FORKS.begin_anew();
-    program_threads::begin_anew();
-    growth::begin_anew();
-    child_threads::begin();
-    page_properties::open_gaps();
-    page_properties::wipe_evicted_pages();
 }
 
 /// Called when the program has returned or called `exit`.

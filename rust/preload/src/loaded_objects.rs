@@ -16,6 +16,7 @@ const DT_RELASZ: i64 = 8;
 const DT_PLTRELSZ: i64 = 2;
 const DT_STRSZ: i64 = 10;
 const DT_JMPREL: i64 = 23;
+const STT_FUNC: u8 = 2;
 #[cfg(target_arch = "x86_64")]
 const KINDS: [u64; 2] = [6, 7]; // R_X86_64_GLOB_DAT, R_X86_64_JUMP_SLOT
 #[cfg(target_arch = "aarch64")]
@@ -49,6 +50,7 @@ pub struct Import<'a> {
     pub slot: *mut usize,
     /// Whether the object defines the symbol too.
     pub is_defined: bool,
+    pub is_function: bool,
 }
 
 /// Calls `visit` with each loaded object.
@@ -121,7 +123,12 @@ impl Object {
                 let symbol = &*(symbols as *const Elf64_Sym).add((entry.r_info >> 32) as usize);
                 (symbol, CStr::from_ptr((names as *const c_char).add(symbol.st_name as usize)))
             };
-            Import { name, slot: (self.base + entry.r_offset as usize) as *mut usize, is_defined: symbol.st_shndx != 0 }
+            Import {
+                name,
+                slot: (self.base + entry.r_offset as usize) as *mut usize,
+                is_defined: symbol.st_shndx != 0,
+                is_function: symbol.st_info & 0xf == STT_FUNC,
+            }
         })
     }
 
@@ -133,10 +140,10 @@ impl Object {
         names > self.base && table().windows(wanted.len()).any(|one| one == wanted)
     }
 
-    /// Whether it is the dynamic loader.
+    /// Whether it is the dynamic loader. None is if the loader was run as the program.
     pub fn is_loader(&self) -> bool {
         // SAFETY: this has no conditions.
-        self.base == unsafe { libc::getauxval(libc::AT_BASE) } as usize
+        self.base != 0 && self.base == unsafe { libc::getauxval(libc::AT_BASE) } as usize
     }
 
     /// Has it call `ours` instead of the function `name`, which is at `theirs`. Returns whether it does.

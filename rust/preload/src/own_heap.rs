@@ -140,6 +140,12 @@ pub fn has(at: *const u8) -> bool {
     Heap::of(at).is_some()
 }
 
+/// Whether this thread's heap has room for allocations that could be made elsewhere. Rust's cannot.
+pub fn has_spare_room() -> bool {
+    let heap = Heap::of_this_thread();
+    heap.used.load(Ordering::Relaxed) < HEAP_BYTES[heap.index] / 2
+}
+
 /// As the functions of C: the C library allocates too, for the threads that it starts.
 pub fn allocate(align: usize, size: usize) -> *mut u8 {
     // SAFETY: any size is valid, and callers give a power of two.

@@ -1,7 +1,7 @@
 //! Properties that the kernel keeps with a mapping: permissions, locks, and advice about forks and core files.
 //!
-//! The room is never unmapped or moved, and the kernel reports none of them to the pager. So they are recorded here: to reset them
-//! before memory is reused, to carry them along in `mremap`, and to apply them to evicted pages in a forked child.
+//! The room is never unmapped or moved, and the kernel reports none of them to the pager. So they are reset before memory is
+//! reused. All but locks are also recorded, to carry them along in `mremap`, and to apply them to evicted pages in a forked child.
 //!
 //! Each has one bit for each page, and no lock: programs call `mprotect` in signal handlers, and fork at any time.
 
@@ -220,13 +220,16 @@ pub fn reserve_gaps() {
     for_each_gap(|at, len| _ = unsafe { own_mappings::mmap(at, len, PROT_NONE, flags, -1, 0) });
 }
 
-/// Ends that. The kernel may map anything there from now on, so the room never uses these addresses again.
+/// Ends that. The kernel may map anything there from now on, so the room never uses these addresses again. Of hundreds of
+/// gaps, the later ones stay reserved.
 pub fn open_gaps() {
     for_each_gap(|at, len| {
         let from = reserved_range::offset_of(at.cast());
         forget(at, len);
-        // SAFETY: it is the reservation. If too many parts are replaced already, that stays.
-        replaced::replace(from, from + len as u64, || unsafe { own_mappings::munmap(at, len) });
+        if replaced::has_spare_room() {
+            // SAFETY: it is the reservation.
+            replaced::replace(from, from + len as u64, || unsafe { own_mappings::munmap(at, len) });
+        }
     });
 }
 

@@ -34,6 +34,11 @@ pub fn replace<T>(from: u64, to: u64, map: impl FnOnce() -> T) -> Option<T> {
     })
 }
 
+/// Whether there is room for parts that need not be replaced.
+pub fn has_spare_room() -> bool {
+    COUNT.load(Ordering::Relaxed) < PARTS_MAX / 2
+}
+
 /// Calls `body` while no part is replaced.
 pub fn hold<T>(body: impl FnOnce() -> T) -> T {
     CHANGING.with(|()| body())

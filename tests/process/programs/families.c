@@ -22,7 +22,7 @@
 #define BYTES (40 * MIB)
 
 static unsigned *first, *data;
-static int is_compressible;
+static int is_compressible, is_written_early;
 
 static unsigned *filled(long bytes) {
     unsigned *at = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0), seed = 1;
@@ -70,9 +70,17 @@ static void advised(int advice) {
     /* Long enough for the parent to check whether this child exists. */
     usleep(200000);
     if (advice == MADV_DONTFORK) CHECK(munmap(first, MIB) == 0 && zero_pages(filled(MIB), MIB) == 0);
-    if (advice == MADV_WIPEONFORK) CHECK(zero_pages(first, MIB) == MIB / PAGE);
+    if (advice == MADV_WIPEONFORK) CHECK(zero_pages(first, MIB) == MIB / PAGE - is_written_early);
     _exit(zero_pages(data, BYTES) != 0);
 }
+
+static void write_early(void) {
+    if (is_written_early) first[0] = 1;
+}
+
+/* This runs before the constructor of any library. */
+static void register_early(void) { pthread_atfork(NULL, NULL, write_early); }
+__attribute__((used, section(".preinit_array"))) static void (*early)(void) = register_early;
 
 static void many(int count) {
     int gate[2];
@@ -153,6 +161,8 @@ int *__errno_location(void) {
 
 int main(int count, char **words) {
 #define ON(name) if (strcmp(words[1], name) == 0)
+    /* This gives the executable its own copy of the variable, which the C library then uses too. */
+    CHECK(environ != NULL);
     calls = calloc(1, sizeof *calls);
     CHECK(count > 1 && setenv("ANY", "value", 1) == 0 && setlocale(LC_ALL, "C.UTF-8"));
     signal(SIGBUS, on_bus_error);
@@ -164,6 +174,7 @@ int main(int count, char **words) {
     ON("killed-at-once") orphan(getpid(), 1);
     ON("supervisor-killed") orphan(getppid(), 0);
     ON("wipe") advised(MADV_WIPEONFORK);
+    ON("early-handler") is_written_early = 1, advised(MADV_WIPEONFORK);
     ON("dontfork") advised(MADV_DONTFORK);
     ON("many") many(atoi(words[2]));
     ON("constructor") CHECK(dlopen(words[2], RTLD_NOW));

@@ -172,7 +172,7 @@ impl Children {
         if let Some(watch) = self.watch.get() {
             watch.warned_of_excess();
         }
-        self.announcer.warn(&format!("the local memory limit is exceeded by a forked child: {cause}"));
+        self.announcer.warn(&format!("in a forked child: the local memory limit is exceeded: {cause}"));
     }
 
     /// How many pages of the budget they take.

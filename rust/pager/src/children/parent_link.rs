@@ -1,7 +1,7 @@
 //! A forked child's end of the connection to the pager that serves it; see [`super::orders`].
 //!
-//! The child gets a descriptor of its own userfaultfd through it. So its missing pages never read as zeros, whichever other
-//! processes are killed.
+//! The child gets a descriptor of its own userfaultfd through it. While it holds that, its missing pages never read as
+//! zeros, whichever other processes are killed.
 
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
