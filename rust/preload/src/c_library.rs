@@ -18,7 +18,7 @@ use libc::size_t;
 
 use crate::loaded_objects::{self, base_of};
 use crate::other_allocator::{self, Calloc, Malloc};
-use crate::{function, next_function, own_heap};
+use crate::{function, next_function, own_heap, threads};
 
 /// The loader's records are smaller. Larger allocations are a library's thread-local data, which may be paged.
 const LOADER_BYTES_MAX: usize = 256 << 10;
@@ -43,7 +43,8 @@ unsafe extern "C" {
 
 /// Called before the program's own code.
 pub fn begin() {
-    bypass_wrappers();
+    // The program's allocator must not start before there is a room.
+    threads::as_ours(bypass_wrappers);
     let variables = std::env::vars_os().map(|(name, value)| (name.into_vec(), value.into_vec()));
     let read = variables.filter(|(name, _)| name.starts_with(b"WEFT_") || name.starts_with(b"RUST_"));
     let _ = VARIABLES.set(read.filter_map(|(name, value)| Some((name, CString::new(value).ok()?))).collect());
@@ -88,10 +89,12 @@ unsafe extern "C" fn __wrap_readlink(path: *const c_char, into: *mut c_char, len
 /// Binds this library's calls of the C library to that, where the program or another library has a function of the same name.
 fn bypass_wrappers() {
     let (own, c_library) = (base_of(begin as *const c_void), base_of(next_function(c"gnu_get_libc_version")));
-    let (mut inside, mut imports) = (0..0, Vec::new());
+    // SAFETY: this has no conditions.
+    let kernels = unsafe { libc::getauxval(libc::AT_SYSINFO_EHDR) } as usize;
+    let (mut inside, mut imports) = (Vec::new(), Vec::new());
     loaded_objects::for_each(|object| {
-        if object.base == c_library {
-            inside = object.base..object.end;
+        if [c_library, kernels].contains(&object.base) {
+            inside.push(object.base..object.end);
         } else if object.base == own {
             let functions = object.imports().filter(|import| import.is_function && !import.is_defined);
             // The names with an underscore are those of the loader and the unwinder.
@@ -101,7 +104,10 @@ fn bypass_wrappers() {
     });
     // SAFETY: the slots and names are this library's, and a slot gets the function of its name.
     unsafe {
-        imports.retain(|(_, slot)| slot.read() != 0 && !inside.contains(&slot.read()));
+        imports.retain(|(_, slot)| slot.read() != 0 && !inside.iter().any(|range| range.contains(&slot.read())));
+        if imports.is_empty() {
+            return;
+        }
         let open: unsafe extern "C" fn(*const c_char, c_int) -> *mut c_void = next_function(c"dlopen");
         let handle = open(c"libc.so.6".as_ptr(), libc::RTLD_NOW | libc::RTLD_NOLOAD);
         // `dlsym` takes a lock that must not be taken while the objects are listed.
