@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_sys::access_check;
-use weft_sys::memory::Span;
 
 use crate::lock::Lock;
 use crate::obstacles::warn;
@@ -36,8 +35,8 @@ static HOLES: Lock<Holes> = Lock::new(Holes::new(0, 0));
 pub fn reserve(len: usize) -> bool {
     let Some(base) = own_mappings::reserve(len) else { return false };
     if std::env::var_os("WEFT_RUN_CHECK_ACCESS").is_some_and(|value| value == "on") {
-        // SAFETY: the room is never unmapped.
-        if let Err(error) = access_check::begin(unsafe { Span::from_raw(base, len) }) {
+        // SAFETY: it was reserved just now.
+        if let Err(error) = unsafe { access_check::begin(base, len) } {
             warn(&format!("WEFT_RUN_CHECK_ACCESS is ignored: this machine has no memory protection keys ({error})"));
         }
     }

@@ -8,8 +8,6 @@ use std::ffi::{c_int, c_uint, c_void};
 use std::io;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::memory::Span;
-
 unsafe extern "C" {
     fn pkey_alloc(flags: c_uint, rights: c_uint) -> c_int;
     fn pkey_mprotect(at: *mut c_void, len: usize, protection: c_int, key: c_int) -> c_int;
@@ -26,11 +24,14 @@ static KEY: AtomicI32 = AtomicI32::new(0);
 ///
 /// # Errors
 /// The CPU or the kernel has no protection keys.
-pub fn begin(paged: Span) -> io::Result<()> {
-    // SAFETY: the span is mapped, and keeps its permissions.
+///
+/// # Safety
+/// The addresses are the caller's reservation.
+pub unsafe fn begin(at: *mut u8, len: usize) -> io::Result<()> {
+    // SAFETY: the caller's promise.
     let key = unsafe {
         let key = pkey_alloc(0, 0);
-        if key < 0 || pkey_mprotect(paged.base().cast(), paged.len(), libc::PROT_NONE, key) != 0 {
+        if key < 0 || pkey_mprotect(at.cast(), len, libc::PROT_NONE, key) != 0 {
             return Err(io::Error::last_os_error());
         }
         key
@@ -61,10 +62,10 @@ pub fn with_access<T>(body: impl FnOnce() -> T) -> T {
 }
 
 /// Calls `body` while writable memory has the key too: the kernel moves pages only between mappings with equal keys.
-pub fn like_paged_memory(span: Span, body: impl FnOnce()) {
+pub(crate) fn like_paged_memory(at: *mut u8, len: usize, body: impl FnOnce()) {
     let key @ 1.. = KEY.load(Ordering::Relaxed) else { return body() };
     // SAFETY: the span is mapped, and keeps its permissions.
-    let set = |key| unsafe { pkey_mprotect(span.base().cast(), span.len(), libc::PROT_READ | libc::PROT_WRITE, key) };
+    let set = |key| unsafe { pkey_mprotect(at.cast(), len, libc::PROT_READ | libc::PROT_WRITE, key) };
     set(key);
     body();
     set(0);

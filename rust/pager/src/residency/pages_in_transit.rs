@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex};
 
 use weft_paging::inflight::low_bits;
 use weft_paging::residency::BLOCK_PAGES;
-use weft_sys::access_check;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
@@ -179,7 +178,7 @@ impl Staging {
     pub fn take(&self, address: u64, place: usize, index: u32, count: u32) {
         let into = self.pages(place, index, count);
         let (mut done, mut step) = (0, into.len());
-        access_check::like_paged_memory(into, || {
+        into.like_paged_memory(|| {
             while done < into.len() {
                 step = step.min(into.len() - done);
                 match self.uffd.shift_some(into.base() as u64 + done as u64, address + done as u64, step) {
