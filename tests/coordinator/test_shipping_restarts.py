@@ -147,8 +147,8 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     await lab.serve_cluster()
     await lab.register(1)
     writer, wrapped = lab.coordinator.writer, lab.wrapped
-    counts, shipped = lab.availability.layers[P].counts, lab.positions(P)
-    posted = counts.post_count
+    layer, shipped = lab.availability.layers[P], lab.positions(P)
+    before = layer.counts.post_count
     log = Log(lab.log, lab.clock.now_ms)
     other = Writer(lab.journal, lab.clock, Chance("other"), frozenset, log, Metrics())
     await other.open("other")
@@ -169,7 +169,8 @@ async def test_deposed_writer_ships_only_after_new_term(lab: Lab, count: int) ->
     await lab.register(2)
     tail = await lab.journal.tail()
     assert lab.positions(P) == list(range(1, tail + 1))
-    assert counts.post_count - posted == tail - len(shipped) - len(shipped_by_other), "others' batches are not repeated"
+    posted = layer.counts.post_count - before
+    assert posted == tail - len(shipped) - len(shipped_by_other), "others' batches are not repeated"
 
 
 @pytest.mark.lab(on_disk=True)
