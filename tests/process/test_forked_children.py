@@ -55,10 +55,10 @@ def test_thread_may_fault_inside_the_library(pool, program, what):
     assert output_of(pool, program, what) == ["right"]
 
 
-@pytest.mark.parametrize("what", ["killed", "killed-at-once"])
-def test_child_of_a_killed_parent_gets_sigbus_in_a_split_mapping(pool, program, what):
-    lines = output_of(pool, "sh", "-c", f"({program} {what} &) | cat")
-    assert [line for line in lines if not line.startswith("weft: families was killed")] == ["bus"]
+@pytest.mark.parametrize(("what", "runs"), [("killed", 1), ("killed-at-once", 12)])
+def test_child_of_a_killed_parent_gets_sigbus_in_a_split_mapping(pool, program, what, runs):
+    lines = output_of(pool, "sh", "-c", f"for run in $(seq {runs}); do ({program} {what} &) | cat; done")
+    assert [line for line in lines if not line.startswith("weft: families was killed")] == ["bus"] * runs
 
 
 def test_child_gets_sigbus_when_weft_run_is_killed_with_its_parent(pool, program, tmp_path):

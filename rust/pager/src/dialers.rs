@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use weft_sys::lock::MutexExt;
 
 use crate::error_messages::PagerError;
-use crate::threads::{spawn, spawn_aside};
+use crate::threads::spawn;
 
 /// Most dialers besides the permanent one.
 const EXTRA_MAX: usize = 16;
@@ -83,7 +83,7 @@ impl Dialers {
             (state.idle, state.extra) = (state.idle + 1, state.extra + 1);
             drop(state);
             let dialer = Arc::clone(&self);
-            failed_with = spawn_aside("weft-dial", move || dialer.dial(false)).err().map(|_| {
+            failed_with = spawn("weft-dial", move || dialer.dial(false)).err().map(|_| {
                 let mut state = self.state.lock_unpoisoned();
                 (state.idle, state.extra) = (state.idle - 1, state.extra - 1);
                 state.jobs.len()

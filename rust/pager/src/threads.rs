@@ -35,12 +35,3 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHan
         .spawn(quiet)
         .map_err(PagerError::system("start a pager thread"))
 }
-
-/// As [`spawn`], once pages may have been evicted. The C library reads the program's locale for each new thread, so the caller
-/// must be a thread for which no fault of this process waits.
-///
-/// # Errors
-/// The kernel's.
-pub(crate) fn spawn_aside(name: &str, body: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, PagerError> {
-    weft_sys::access_check::with_access(|| spawn(name, body))
-}

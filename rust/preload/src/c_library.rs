@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | the loader's records of libraries and threads | a thread starts, or uses thread-local data after a `dlopen` | the loader allocates from [`own_heap`] |
 //! | the environment, after `setenv` | a setting is read | a copy from the start |
-//! | the locale and its translations | an error is described | the texts from the start |
+//! | the locale | a thread starts | it is never paged ([`crate::locale_calls`]) |
+//! | the locale's translations | an error is described | the texts from the start |
 //! | the data of a tracer that wraps `read` and the like | any call | this library calls the C library directly |
 //!
 //! `WEFT_RUN_CHECK_ACCESS` finds further ones; see [`weft_sys::access_check`].

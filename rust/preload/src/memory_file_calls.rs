@@ -3,14 +3,13 @@
 //! There the kernel does not wait for a missing page, but fails with `EIO`. No other file is so long that an address in the room
 //! could be one of its offsets, so such calls first bring the pages in.
 
-use std::ffi::{CStr, c_int, c_long, c_void};
-use std::ptr::null_mut;
-use std::sync::atomic::{AtomicPtr, Ordering};
+use std::ffi::{c_int, c_long, c_void};
 
 use libc::{off_t, size_t, ssize_t};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{next_function, own_mappings, reserved_range, threads};
+use crate::next_function::NextFunction;
+use crate::{own_mappings, reserved_range, threads};
 
 /// The most that is brought in for one system call.
 const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -21,28 +20,19 @@ const TRIES: u32 = 8;
 type Call = unsafe extern "C-unwind" fn(c_int, *mut c_void, size_t, off_t) -> ssize_t;
 
 struct Function {
-    name: &'static CStr,
     number: c_long,
-    next: AtomicPtr<c_void>,
+    next: NextFunction<Call>,
 }
 
-static READ: Function = Function { name: c"pread64", number: libc::SYS_pread64, next: AtomicPtr::new(null_mut()) };
-static WRITE: Function = Function { name: c"pwrite64", number: libc::SYS_pwrite64, next: AtomicPtr::new(null_mut()) };
+static READ: Function = Function { number: libc::SYS_pread64, next: NextFunction::new(c"pread64") };
+static WRITE: Function = Function { number: libc::SYS_pwrite64, next: NextFunction::new(c"pwrite64") };
 
 /// Looks the functions up before the program's own code: it may call them in a signal handler.
 pub fn begin() {
-    let _ = [&READ, &WRITE].map(Function::next);
+    let _ = [&READ, &WRITE].map(|function| function.next.get());
 }
 
 impl Function {
-    fn next(&self) -> Call {
-        if self.next.load(Ordering::Relaxed).is_null() {
-            self.next.store(next_function(self.name), Ordering::Relaxed);
-        }
-        // SAFETY: it is the address of the function with this name.
-        unsafe { std::mem::transmute::<*mut c_void, Call>(self.next.load(Ordering::Relaxed)) }
-    }
-
     /// # Safety
     /// As in C.
     unsafe fn call(&self, file: c_int, buffer: *mut c_void, len: size_t, offset: off_t) -> ssize_t {
@@ -52,7 +42,7 @@ impl Function {
         }
         // SAFETY: the caller's promise, for a part of its buffer.
         let call = |done: usize, len| unsafe {
-            self.next()(file, buffer.wrapping_byte_add(done), len, offset + done as off_t)
+            self.next.get()(file, buffer.wrapping_byte_add(done), len, offset + done as off_t)
         };
         if !reserved_range::has(offset as *const u8) {
             return call(0, len);

@@ -45,7 +45,7 @@ use crate::error_messages::PagerError;
 use crate::options::Options;
 use crate::page_source::{PageChannel, PageSource, Refusing};
 use crate::residency::free_room::Budget;
-use crate::threads::{spawn, spawn_aside};
+use crate::threads::spawn;
 
 /// How often it is checked whether a child still exists. Many idle children are checked 2,000 times a second together.
 const CHECKED: Duration = Duration::from_millis(20);
@@ -278,8 +278,7 @@ impl Children {
             let served = children.serve_until_done(child).map_err(|error| error.to_string());
             children.end(number, &uffd, span, served);
         };
-        let start =
-            |()| spawn_aside("weft-child", body).map_err(|error| format!("{error}; raise `ulimit -u` or pids.max"));
+        let start = |()| spawn("weft-child", body).map_err(|error| format!("{error}; raise `ulimit -u` or pids.max"));
         if let Err(cause) = room.and_then(start) {
             self.end(number, &uffd, span, Err(cause));
         }
