@@ -1,4 +1,4 @@
-"""A guest in QEMU with Debian's newest kernel, for what this machine's kernel lacks: zram, or RDMA in software.
+"""A guest in QEMU with one of Debian's kernels: the newest for zram or RDMA in software, or an older series.
 
 The guest reads this machine's programs and this checkout through 9p, and writes only to its own memory. It reaches no
 network of this machine. Without /dev/kvm its CPUs are emulated, and its times mean little.
@@ -11,14 +11,19 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
+import threading
+import time
 from collections.abc import Sequence
 from pathlib import Path
+
+from benches.debian_kernels import unpacked_kernel
 
 ENDED = "guest: the command ended with "
 """The guest prints this and the status at the end."""
 
-_KERNELS = Path(".build/kernels").absolute()
+COUNTING_CLOCK = ("-icount", "shift=0", "-cpu", "max,-erms,-fsrm")
+"""QEMU's flags for a clock that counts instructions. Without ERMS, a copy counts by words and not by bytes."""
+
 _MODULES = ("virtio_pci", "9pnet_virtio", "9p")
 _TOOLS = {"qemu-system-x86_64": "qemu-system-x86", "busybox": "busybox-static", "depmod": "kmod", "apt-get": "apt"}
 _TOOL_S = 600
@@ -47,16 +52,25 @@ def uses_kvm() -> bool:
 
 
 def start_guest(
-    script: str, folder: Path, *, modules: Sequence[str], cpus: int, memory_mib: int, qemu_flags: Sequence[str] = ()
+    script: str,
+    folder: Path,
+    *,
+    modules: Sequence[str],
+    cpus: int,
+    memory_mib: int,
+    qemu_flags: Sequence[str] = (),
+    series: str | None = None,
+    emulated: bool = False,
 ) -> "subprocess.Popen[str]":
     """Boot a guest that runs a shell script in this directory, and then switches itself off. The caller ends it in
     time.
 
     `folder` is an empty one, for the guest's first file system. The guest's console is the process's output.
+    `series` selects an older kernel, such as "5.10". `emulated` avoids KVM where it exists.
     """
     if missing := [package for tool, package in _TOOLS.items() if shutil.which(tool) is None]:
         raise SystemExit(f"weft: a guest needs Debian's packages {' '.join(missing)}")
-    tree, release = _newest_kernel()
+    kernel = unpacked_kernel(series)
     wanted = {Path("/usr"), Path("/etc"), Path(sys.base_prefix), Path(sys.prefix), Path.cwd()}
     wanted |= {Path(built) for built in [os.environ.get("CARGO_TARGET_DIR")] if built}
     shared = sorted(one for one in wanted if not wanted & set(one.parents))
@@ -64,13 +78,13 @@ def start_guest(
     job += f"/bin/sh -ec {shlex.quote(script)}"
     job += f"; echo {ENDED}$?; /busybox poweroff -f"
     init = _INIT.format(folders=shlex.join(map(str, shared)), job=shlex.quote(job))
-    root = _pack_root(folder, init, _load_order(tree, release, [*_MODULES, *modules]))
+    root = _pack_root(folder, init, kernel.load_order([*_MODULES, *modules]))
     # With a thread for each CPU, QEMU 7.2 can run code that the kernel has just patched away, and the guest panics.
-    accelerator = "kvm" if uses_kvm() else "tcg,thread=single"
+    accelerator = "kvm" if uses_kvm() and not emulated else "tcg,thread=single"
     command = [
         "qemu-system-x86_64", "-accel", accelerator, "-cpu", "max", "-smp", str(cpus),
         "-m", str(memory_mib), "-nographic", "-no-reboot", "-nodefaults", "-serial", "stdio", *qemu_flags,
-        "-kernel", str(tree / "boot" / f"vmlinuz-{release}"), "-initrd", str(root),
+        "-kernel", str(kernel.image), "-initrd", str(root),
         "-append", "console=ttyS0 quiet panic=-1 mitigations=off net.ifnames=0",
     ]  # fmt: skip
     for number, one in enumerate(shared):
@@ -83,33 +97,28 @@ def start_guest(
     )
 
 
-def _newest_kernel() -> tuple[Path, str]:
-    """The unpacked package, which is not installed, and its release. The kernel for clouds has no RDMA in software."""
-    if kept := sorted(_KERNELS.glob("*/boot/vmlinuz-*")):
-        return kept[-1].parents[1], kept[-1].parents[1].name
-    listed = _output("apt-cache", "search", "--names-only", r"^linux-image-[0-9.]+(\+deb[0-9]+|-[0-9]+)-amd64$")
-    if not (releases := re.findall(r"^linux-image-(\S+)", listed, re.MULTILINE)):
-        raise SystemExit("weft: apt knows no kernel for a guest; run apt-get update")
-    release = max(releases, key=lambda name: [int(number) for number in re.findall(r"\d+", name)])
-    print(f"weft: unpacking the kernel {release} for guests", flush=True)
-    _KERNELS.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=_KERNELS) as name:
-        tree = Path(name, "tree")
-        subprocess.run(["apt-get", "-qq", "download", f"linux-image-{release}"], cwd=name, check=True, timeout=_TOOL_S)
-        _output("dpkg-deb", "-x", next(Path(name).glob("*.deb")), tree)
-        _output("depmod", "-b", _base(tree), release)
-        tree.rename(_KERNELS / release)
-    return _KERNELS / release, release
+def follow_guest(guest: "subprocess.Popen[str]", deadline_s: float) -> int:
+    """Print the guest's console until it switches off, and return its script's status. Kill it at the deadline."""
+    status, ends_s = None, time.monotonic() + deadline_s
+    deadline = threading.Timer(deadline_s, guest.kill)
+    deadline.start()
+    try:
+        for line in guest.stdout or ():
+            print(without_escapes(line), flush=True)
+            if found := re.search(rf"{ENDED}(\d+)", line):
+                status = int(found[1])
+    finally:
+        deadline.cancel()
+        guest.kill()
+    if status is None:
+        reason = f"was killed after {deadline_s:.0f} s" if time.monotonic() >= ends_s else "stopped"
+        print(f"weft: the guest {reason}, before its command had finished", flush=True)
+    return 1 if status is None else status
 
 
-def _base(tree: Path) -> Path:
-    return tree if (tree / "lib/modules").exists() else tree / "usr"
-
-
-def _load_order(tree: Path, release: str, modules: Sequence[str]) -> list[Path]:
-    """The files of these modules, each after those that it depends on."""
-    shown = _output("modprobe", "-d", _base(tree), "-S", release, "--show-depends", "--all", *modules)
-    return [*map(Path, dict.fromkeys(re.findall(r"^insmod (\S+)", shown, re.MULTILINE)))]
+def without_escapes(line: str) -> str:
+    """A line of the console without the control sequences with which the firmware clears the screen."""
+    return re.sub(r"\x1b(c|\[[?\d]*[a-zA-Z])", "", line).rstrip()
 
 
 def _pack_root(folder: Path, init: str, modules: Sequence[Path]) -> Path:
@@ -128,7 +137,3 @@ def _pack_root(folder: Path, init: str, modules: Sequence[Path]) -> Path:
         "find . | busybox cpio -o -H newc >../root 2>/dev/null", shell=True, cwd=files, check=True, timeout=_TOOL_S
     )
     return folder / "root"
-
-
-def _output(*command: str | Path) -> str:
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=_TOOL_S).stdout

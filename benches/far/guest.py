@@ -9,16 +9,13 @@ import os
 import shlex
 import sys
 import tempfile
-import threading
 from pathlib import Path
 
-from benches.emulated_machine import ENDED, start_guest, uses_kvm
+from benches.emulated_machine import COUNTING_CLOCK, follow_guest, start_guest, uses_kvm
 
 MEMORY_MIB = 2048
 GUEST_S_MAX = 3600
 _MODULES = ("zram", "loop", "fuse", "lzo")
-# Without ERMS, a copy counts by words and not by bytes.
-_COUNTING = ("-icount", "shift=0", "-cpu", "max,-erms,-fsrm")
 
 
 def main() -> int:
@@ -31,23 +28,13 @@ def main() -> int:
         [sys.executable, "-c", "import weft.agent.__main__, weft.cli.run.command, weft.coordinator.__main__"],
         ["env", *settings, "WEFT_BENCH_OUT=/tmp", *parser.parse_args().command],
     ]
-    cpus, flags = (2, ()) if uses_kvm() else (1, _COUNTING)
-    script, status = "\n".join(map(shlex.join, steps)), 1
+    cpus, flags = (2, ()) if uses_kvm() else (1, COUNTING_CLOCK)
+    script = "\n".join(map(shlex.join, steps))
     with (
         tempfile.TemporaryDirectory() as name,
         start_guest(script, Path(name), modules=_MODULES, cpus=cpus, memory_mib=MEMORY_MIB, qemu_flags=flags) as guest,
     ):
-        deadline = threading.Timer(GUEST_S_MAX, guest.kill)
-        deadline.start()
-        try:
-            for line in guest.stdout or ():
-                print(line.rstrip(), flush=True)
-                if line.startswith(ENDED):
-                    status = int(line.removeprefix(ENDED))
-        finally:
-            deadline.cancel()
-            guest.kill()
-    return status
+        return follow_guest(guest, GUEST_S_MAX)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ First one guest runs the programs, which are Rust tests whose two ends share a d
 removed.
 """
 
-import re
 import shlex
 import subprocess
 import sys
@@ -17,7 +16,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from benches.emulated_machine import ENDED, start_guest
+from benches.emulated_machine import ENDED, start_guest, without_escapes
 
 MODULES = ("virtio_net", "macvlan", "rdma_rxe", "ib_uverbs", "crc32_generic")
 DEADLINE_S = 1_200
@@ -32,7 +31,7 @@ def run_guests(commands: Sequence[str]) -> bool:
 
     def show(number: int, guest: "subprocess.Popen[str]") -> None:
         for line in guest.stdout or ():
-            if text := re.sub(r"\x1b(c|\[[?\d]*[a-zA-Z])", "", line).rstrip():  # The firmware clears the screen.
+            if text := without_escapes(line):
                 print(f"  {number}| {text}", flush=True)
             if ENDED in line:
                 endings.append(line.split()[-1])
