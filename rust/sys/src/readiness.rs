@@ -100,9 +100,11 @@ impl Poller {
     }
 
     /// Waits until something is ready or `timeout` has passed (`None` waits for ever). An interruption counts as
-    /// nothing ready.
+    /// nothing ready, and so does a wait of 24 days.
     pub fn wait(&self, ready: &mut Ready, timeout: Option<Duration>) -> io::Result<()> {
         ready.events.clear();
+        // A longer wait would need `epoll_pwait2`, which Linux before 5.11 lacks.
+        let timeout = timeout.map(|timeout| timeout.min(Duration::from_millis(i32::MAX as u64)));
         let until = timeout.map(|timeout| Timespec {
             tv_sec: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: timeout.subsec_nanos().into(),
@@ -165,5 +167,20 @@ impl Waker {
 impl AsFd for Waker {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.eventfd.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// It can fail only on a kernel without `epoll_pwait2`, as in `make test-kernels`.
+    #[test]
+    fn very_long_timeout_is_accepted() {
+        let (poller, waker, mut ready) = (Poller::new().unwrap(), Waker::new().unwrap(), Ready::with_capacity(1));
+        poller.add(&waker, 7, Interest::READ).unwrap();
+        waker.wake();
+        poller.wait(&mut ready, Some(Duration::MAX)).unwrap();
+        assert_eq!(ready.tokens().collect::<Vec<_>>(), [7]);
     }
 }
