@@ -12,7 +12,10 @@ from pathlib import Path
 from typing import Final
 
 # <linux/loop.h>
+_LOOP_SET_FD: Final = 0x4C00
 _LOOP_CLR_FD: Final = 0x4C01
+_LOOP_SET_DIRECT_IO: Final = 0x4C08
+_LOOP_SET_BLOCK_SIZE: Final = 0x4C09
 _LOOP_CONFIGURE: Final = 0x4C0A
 _LOOP_CTL_GET_FREE: Final = 0x4C82
 _DIRECT_IO: Final = 16
@@ -87,7 +90,7 @@ def _attach(file: Path) -> Path:
                 os.mknod(device, 0o600 | 0o060000, os.makedev(7, number))
             opened = os.open(device, os.O_RDWR)
             try:
-                fcntl.ioctl(opened, _LOOP_CONFIGURE, _LOOP_CONFIG.pack(backing, _PAGE_BYTES, _DIRECT_IO))
+                _configure(opened, backing)
             except OSError as error:
                 if error.errno != errno.EBUSY:
                     raise
@@ -99,6 +102,26 @@ def _attach(file: Path) -> Path:
     finally:
         os.close(control)
         os.close(backing)
+
+
+def _configure(device: int, backing: int) -> None:
+    try:
+        fcntl.ioctl(device, _LOOP_CONFIGURE, _LOOP_CONFIG.pack(backing, _PAGE_BYTES, _DIRECT_IO))
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTTY):
+            raise
+        _configure_in_steps(device, backing)
+
+
+def _configure_in_steps(device: int, backing: int) -> None:
+    """Linux before 5.8 has no LOOP_CONFIGURE."""
+    fcntl.ioctl(device, _LOOP_SET_FD, backing)
+    try:
+        fcntl.ioctl(device, _LOOP_SET_BLOCK_SIZE, _PAGE_BYTES)
+        fcntl.ioctl(device, _LOOP_SET_DIRECT_IO, 1)
+    except OSError:
+        fcntl.ioctl(device, _LOOP_CLR_FD)
+        raise
 
 
 def _detach(device: Path) -> None:

@@ -30,7 +30,7 @@ _SERVER_ENDS_S: Final = 90.0
 _LOOKED_S: Final = 1.0
 _NO_FLUSHER: Final = (
     "weft: swapping can deadlock if this whole machine runs out of memory, because the kernel refused "
-    "PR_SET_IO_FLUSHER; grant CAP_SYS_RESOURCE to prevent that"
+    "PR_SET_IO_FLUSHER; grant CAP_SYS_RESOURCE, on Linux 5.6 or newer, to prevent that"
 )
 
 
