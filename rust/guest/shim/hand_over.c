@@ -22,6 +22,11 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+/* The headers of Linux before 6.1 lack it. */
+#ifndef USERFAULTFD_IOC_NEW
+#define USERFAULTFD_IOC_NEW _IO(0xAA, 0x00)
+#endif
+
 static size_t guest_bytes;
 static int manager = -1;
 static int common_file = -1;
