@@ -12,6 +12,7 @@ from weft._native import (
     RegionFile,
     end_child,
     fail_at_exit,
+    find_guest_kernel_obstacle,
     qemu_library,
 )
 from weft.dataplane.lender import HeldExtent, Lender, Message
@@ -62,6 +63,7 @@ __all__ = [
     "WayReport",
     "end_child",
     "fail_at_exit",
+    "find_guest_kernel_obstacle",
     "issue_certificate",
     "leave_tls",
     "limits",

@@ -87,9 +87,13 @@ impl GuestMemory {
         if is_common && file.is_none() {
             return Err(invalid("clones need a shared file".to_owned()));
         }
+        // A VMM that only restores has asked for missing pages alone. Pages that leave must also be protected.
+        let evicts = file.is_some() && !is_common;
         for part in &parts {
-            // A VMM that only restores has asked for missing pages alone. Pages that leave must also be protected.
-            uffd.register_at(part.address, part.bytes, file.is_some() && !is_common).map_err(|error| {
+            uffd.register_at(part.address, part.bytes, evicts).map_err(|error| {
+                if let Some(obstacle) = evicts.then(crate::kernel_obstacle).flatten() {
+                    return io::Error::new(io::ErrorKind::Unsupported, obstacle);
+                }
                 invalid(format!(
                     "the userfaultfd does not serve the {} bytes at {:#x}: {error}",
                     part.bytes, part.address

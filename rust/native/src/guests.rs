@@ -93,6 +93,12 @@ pub fn qemu_library(py: Python<'_>) -> Bound<'_, PyBytes> {
     PyBytes::new(py, weft_guest::QEMU_LIBRARY)
 }
 
+/// Why this kernel cannot evict a guest's pages, with the remedy; None if it can, or if this user cannot find out.
+#[pyfunction]
+pub fn find_guest_kernel_obstacle() -> Option<String> {
+    weft_guest::kernel_obstacle().map(str::to_owned)
+}
+
 #[expect(unsafe_code, reason = "Python passes descriptors as numbers")]
 fn duplicate(descriptor: i32) -> std::io::Result<OwnedFd> {
     if descriptor < 0 {

@@ -56,7 +56,7 @@ mod _native {
         endpoint::Endpoint,
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},
-        guests::{Guest, qemu_library},
+        guests::{Guest, find_guest_kernel_obstacle, qemu_library},
         mounting::{Mount, RegionFile},
         numpy_allocator::ArrayAllocator,
         orphaned_child::end_child,

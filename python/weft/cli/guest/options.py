@@ -19,7 +19,7 @@ from weft.client.guest.memory import GUEST_LOCAL_BYTES_MIN
 from weft.client.guest.qemu import PROGRAM as QEMU
 from weft.client.guest.regions import holder_of
 from weft.client.regions.lenders_elsewhere import describe_lack
-from weft.dataplane import measure_memory
+from weft.dataplane import find_guest_kernel_obstacle, measure_memory
 from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size
 
@@ -68,6 +68,10 @@ def ended_by_signals(end: Callable[[], None], *numbers: signal.Signals) -> Itera
 
 def find_guest_obstacle() -> str | None:
     """The first thing that `weft guest` lacks, with its remedy; None if there is none."""
+    if (obstacle := find_guest_kernel_obstacle()) is not None:
+        return obstacle
+    if os.geteuid() != 0 and not os.access(_USERFAULTFD, os.F_OK):
+        return f"{_USERFAULTFD} is missing; use Linux 6.1 or newer, and in a container pass the device through"
     if os.geteuid() != 0 and not os.access(_USERFAULTFD, os.R_OK | os.W_OK):
         return f"this user has no access to {_USERFAULTFD}; as root, run `setfacl -m u:$USER:rw {_USERFAULTFD}`"
     if shutil.which(QEMU) is None:
