@@ -1,7 +1,8 @@
 """Runs the programs of the README or of the recipes after `weft up`, with warnings as errors.
 
-    python tests/documented_programs.py readme|recipes
+    python tests/documented_programs.py [--keep-bytecode] readme|recipes
 
+Every module is compiled anew, so that the compiler's warnings show, unless `--keep-bytecode` is given.
 It imports only the standard library, so that it also runs where nothing but Weft's wheel is installed.
 """
 
@@ -42,12 +43,14 @@ def finish(what: str, process: subprocess.Popen[str]) -> str:
 
 
 @contextmanager
-def cluster(folder: Path) -> Iterator[None]:
+def cluster(folder: Path, *, keeps_bytecode: bool = False) -> Iterator[None]:
     for name in [name for name in os.environ if name.startswith(("WEFT_", "COORDINATOR_", "PYTHON"))]:
         del os.environ[name]
     # On one machine, programs would otherwise map the lender's memory and take no faults.
     os.environ.update(WEFT_DATA_DIR=str(folder / "data"), WEFT_DISCOVERY="off", WEFT_TRANSPORT="tcp")
-    os.environ.update(PYTHONWARNINGS="error", PYTHONUNBUFFERED="1", PYTHONPYCACHEPREFIX=str(folder / "compiled"))
+    os.environ.update(PYTHONWARNINGS="error", PYTHONUNBUFFERED="1")
+    if not keeps_bytecode:
+        os.environ["PYTHONPYCACHEPREFIX"] = str(folder / "compiled")
     os.chdir(folder)
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
@@ -97,7 +100,8 @@ def run_recipes() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as temporary, cluster(Path(temporary)):
-        for part in sys.argv[1:]:
+    keeps = sys.argv[1:2] == ["--keep-bytecode"]
+    with tempfile.TemporaryDirectory() as temporary, cluster(Path(temporary), keeps_bytecode=keeps):
+        for part in sys.argv[1 + keeps :]:
             for done in {"readme": run_readme, "recipes": run_recipes}[part]():
                 print(f"{done}: ok", flush=True)

@@ -21,6 +21,7 @@ import tempfile
 import time
 import tomllib
 from collections import Counter
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -150,8 +151,14 @@ def judge(task: Task, root: Path, url: str) -> tuple[str, str]:
     return "equal" if mark.exists() else "equal, not paged", ""
 
 
-def main(names: list[str]) -> int:
-    """Print a row for each program, and the counts."""
+def prepare(root: Path, derived: Sequence[str] = TABLE["derived"]) -> None:
+    """Write the programs' inputs, and build the library that makes them page."""
+    write_inputs(root, TABLE["sources"], derived)
+    subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", root / "pressure.so", HERE / "pressure.c"], check=True)
+
+
+def sweep(names: Sequence[str], fill: Callable[[Path], object] = prepare) -> Counter[str]:
+    """Print a row for each program, and return the count of each verdict. `fill` puts the inputs into a folder."""
     tasks = [Task(command) for commands in TABLE["commands"].values() for command in commands]
     tasks += [Task(**server) for server in TABLE["servers"].values()]
     verdicts = dict[str, str]()
@@ -161,8 +168,7 @@ def main(names: list[str]) -> int:
         # Servers drop their privileges.
         root.chmod(0o755)
         (root / "marks").chmod(0o777)
-        write_inputs(root, TABLE["sources"], TABLE["derived"])
-        subprocess.run(["cc", "-shared", "-fPIC", "-O2", "-o", root / "pressure.so", HERE / "pressure.c"], check=True)
+        fill(root)
         url = start_coordinator(crew)
         for name in ("a", "b"):
             start_node(crew, name, url, LENT_BYTES)
@@ -175,6 +181,11 @@ def main(names: list[str]) -> int:
             )
     counts = Counter(verdicts.values())
     print(f"{len(verdicts)} programs: " + ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common()))
+    return counts
+
+
+def main(names: list[str]) -> int:
+    counts = sweep(names)
     return int(any(verdict not in GOOD for verdict in counts) or counts["equal"] < (1 if names else PAGED_COUNT_MIN))
 
 
