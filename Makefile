@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -317,6 +317,12 @@ $(BUILD)/modules:
 test-zswap: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules  ## weft run --swap with and without zswap, in a guest with cgroup v2
 	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
+
+$(BUILD)/sweep:
+	@$(call NEED,cd /usr/bin && ls bzip2 git jq mawk openssl patch perl python3 sqlite3 xz zstd,bzip2 git jq mawk openssl patch perl python3 sqlite3 xz-utils zstd,older kernels)
+
+test-kernels: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/sweep  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks sweep" select
+	@$(PYTHON) -m tests.kernels.suite $(addprefix --kernel ,$(KERNELS)) $(OPTIONS) $(PARTS)
 
 $(BUILD)/systemd:
 	@$(call NEED,test -x /lib/systemd/systemd && command -v openssl,systemd openssl,services)

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-SUITES = {"5.10": "bullseye", "6.1": "bookworm"}
-"""The release of Debian that has each older series."""
+SUITES = {"5.10": "bullseye", "6.1": "bookworm", "6.12": "bookworm"}
+"""The release of Debian that has each series."""
 
 _KERNELS = Path(".build/kernels").absolute()
 _KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"

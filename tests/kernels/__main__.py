@@ -1,7 +1,7 @@
 """Runs a command in a guest with one of Debian's older kernels: `python -m tests.kernels --kernel 5.10 -- COMMAND`.
 
 The command starts in this checkout, which is read-only there. `/tmp` is an ext4 disk, and variables whose names begin
-with `WEFT_` or `RUST_` are passed on.
+with `WEFT_` are passed on.
 """
 
 import argparse

@@ -26,9 +26,11 @@ mount -t devpts -o ptmxmode=666 devpts /dev/pts
 mount -t ext4 -o nobarrier,noinit_itable /dev/vda /tmp
 chmod 1777 /tmp /var/tmp
 chown {USER}:{USER} /home/user
+# The tests of this crate make their scratch files in its folder.
+cp -a rust/sys /tmp/.sys; chmod 1777 /tmp/.sys; mount --bind /tmp/.sys rust/sys
 ln -s fd/0 /dev/stdin; ln -s fd/1 /dev/stdout; ln -s fd/2 /dev/stderr
 /busybox hostname localhost
-ulimit -H -n 524288
+ulimit -H -n 524288; ulimit -H -l unlimited
 """
 
 
@@ -68,7 +70,7 @@ class Guest:
                 return follow_guest(guest, self.deadline_s)
 
     def _script(self, command: Sequence[str]) -> str:
-        settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith(("WEFT_", "RUST_"))]
+        settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("WEFT_")]
         path = f"{Path(sys.executable).parent}:/usr/local/bin:/usr/bin:/usr/sbin"
         user = [] if self.as_root else ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
         # The pipe belongs to the user, who may open it again as /dev/stdout. Programs see no terminal in it.
