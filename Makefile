@@ -319,7 +319,7 @@ test-zswap: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules  ## weft run -
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
 $(BUILD)/sweep:
-	@$(call NEED,cd /usr/bin && ls bzip2 git jq mawk openssl patch perl python3 sqlite3 xz zstd,bzip2 git jq mawk openssl patch perl python3 sqlite3 xz-utils zstd,older kernels)
+	@$(call NEED,cd /usr/bin && ls bzip2 git mawk openssl patch perl python3 sqlite3 zstd,bzip2 git mawk openssl patch perl python3 sqlite3 zstd,older kernels)
 
 test-kernels: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/sweep  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks sweep" select
 	@$(PYTHON) -m tests.kernels.suite $(addprefix --kernel ,$(KERNELS)) $(OPTIONS) $(PARTS)

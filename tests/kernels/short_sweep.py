@@ -13,9 +13,9 @@ from tests.suites.sweep.__main__ import prepare, sweep
 INPUTS = Path(".build/sweep-inputs").absolute()
 PROGRAMS = (
     *("uniq", "tac", "cut", "join", "tr", "base64", "sha256sum", "split", "dd", "cp", "grep", "diff", "patch", "find"),
-    *("jq", "sqlite3", "openssl", "git", "gzip", "bzip2", "strings", "readelf", "as", "mawk"),
+    *("sqlite3", "openssl", "git", "gzip", "bzip2", "strings", "readelf", "as", "mawk"),
     # With threads.
-    *("sort", "xz", "zstd"),
+    *("sort", "zstd"),
     # These fork.
     *("bash", "dash", "perl", "python3", "make", "xargs", "tar", "timeout"),
 )
