@@ -75,7 +75,8 @@ class Guest:
         user = [] if self.as_root else ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
         # The pipe belongs to the user, who may open it again as /dev/stdout. Programs see no terminal in it.
         piped = ["bash", "-o", "pipefail", "-c", '"$@" </dev/null 2>&1 | cat', "-", *command]
-        started = [*user, "env", "HOME=/home/user", "LANG=C.UTF-8", f"PATH={path}", *settings, *piped]
+        settings += ["HOME=/home/user", "LANG=C.UTF-8", f"PATH={path}", "HYPOTHESIS_STORAGE_DIRECTORY=/tmp/hypothesis"]
+        started = [*user, "env", *settings, *piped]
         return f"{_SETUP}echo {int(self.with_sysctl)} >/proc/sys/vm/unprivileged_userfaultfd\n{shlex.join(started)}"
 
 

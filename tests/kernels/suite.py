@@ -38,6 +38,7 @@ def _pager() -> list[str]:
 
 def _pytest(*files: str) -> list[str]:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "tests.kernels.no_skips"]
+    command += ["-p", "no:hypothesispytest"]  # These tests do not use it, and its import is slow.
     command += [f"tests/process/{file}" for file in files]
     # This stores the bytecode with pytest's assertions, which the guest cannot write.
     subprocess.run([*command, "--collect-only"], stdout=subprocess.DEVNULL, check=False, timeout=_COLLECT_S)
