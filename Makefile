@@ -318,8 +318,10 @@ test-zswap: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules  ## weft run -
 	@$(PYTHON) -m compileall -q python/weft benches $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
 	@$(PYTHON) -m benches.far.guest -- $(PYTHON) -m tests.hardware.swap_behind_zswap
 
+SWEPT := bzip2 git mawk openssl patch perl python3 sqlite3 zstd
+
 $(BUILD)/sweep:
-	@$(call NEED,cd /usr/bin && ls bzip2 git mawk openssl patch perl python3 sqlite3 zstd,bzip2 git mawk openssl patch perl python3 sqlite3 zstd,older kernels)
+	@$(call NEED,ls $(addprefix /usr/bin/,$(SWEPT)),$(SWEPT),older kernels)
 
 test-kernels: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/sweep  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks sweep" select
 	@$(PYTHON) -m tests.kernels.suite $(addprefix --kernel ,$(KERNELS)) $(OPTIONS) $(PARTS)
