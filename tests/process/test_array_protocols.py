@@ -120,6 +120,15 @@ def test_write_to_a_temporary_copy_warns(pool: Pool, statement: str) -> None:
     assert [one.filename for one in caught] == ["program.py"] * (50 if "often" in statement else 1)
 
 
+@pytest.mark.parametrize(
+    "statement", ["np.asarray(x)[0] = 9", "np.asarray(x)[:] += 1", "np.asarray(x).fill(9)", "np.ma.put(x, [0], 9)"]
+)
+def test_write_to_a_converted_copy_warns(pool: Pool, statement: str) -> None:
+    with pytest.warns(RuntimeWarning, match="changes a temporary copy, not array 'x'") as caught:
+        exec(f"for _ in range(50): {statement}", {"np": np, "x": pool.cluster.array("x", (4, 4))})
+    assert len(caught) == 50
+
+
 def test_other_statements_do_not_warn(pool: Pool) -> None:
     x, local = pool.cluster.array("x", (4, 4), int), np.zeros((4, 4))
     with warnings.catch_warnings(action="error"):
@@ -127,6 +136,7 @@ def test_other_statements_do_not_warn(pool: Pool) -> None:
         x[0] = x[1][2]
         x[x[0][0], 3] = 5
         local[x[0]][0] = local[0][x[0, 0]] = x[1].sum()
+        local[:] = np.arange(9)[x] + np.sort(x) + np.asarray(x)[0]
         row = x[1]
         row[0] = 9
         row.sort()

@@ -141,6 +141,8 @@ class Array(ArrayProtocols):
             raise ValueError(
                 f"array {self.name!r} is remote, so it has to be copied; use x[:], or seal it and call map()"
             )
+        if (caller := sys._getframe().f_back) is not None:  # noqa: SLF001
+            warn_if_written(caller, self.name)
         return np.asarray(self.read(), dtype)
 
     def __dask_tokenize__(self) -> Hashable:

@@ -20,7 +20,7 @@ _known: dict[int, tuple[CodeType, frozenset[int]]] = {}
 
 
 def warn_if_written(caller: FrameType, name: str) -> None:
-    """Warn if the subscript that `caller` is evaluating is only there to be changed."""
+    """Warn if the subscript or conversion that `caller` is evaluating is only there to be changed."""
     code = caller.f_code
     if (known := _known.get(id(code))) is None:
         if len(_known) >= _KNOWN_MAX:
@@ -39,7 +39,9 @@ def _written_offsets(code: CodeType) -> frozenset[int]:
     """The offsets of the instructions whose result is the base of an assignment's target, or of an in-place method."""
     target_ends: dict[tuple[int | None, int | None], tuple[int, int]] = {}
     receivers: set[int] = set()
-    for before, one in pairwise(dis.get_instructions(code)):
+    # Once Python 3.11 has optimized a call, PRECALL makes it instead of the CALL that follows. They count as one.
+    instructions = [one for before, one in pairwise(dis.get_instructions(code)) if before.opname != "PRECALL"]
+    for before, one in pairwise(instructions):
         if (at := one.positions) is None or at.end_lineno is None or at.end_col_offset is None:
             continue
         if one.opname in _STORES:
