@@ -133,6 +133,17 @@ def test_indices_of_numpys_own_suite(pool: Pool) -> None:
     assert len(checked) > 2_000
 
 
+def test_array_like_without_axes_is_an_integer_index(pool: Pool) -> None:
+    class One:
+        def __array__(self, dtype: object = None, copy: object = None) -> np.ndarray:
+            return np.array(1)
+
+    remote, local = pool.cluster.array("x", (2, 2), int), np.arange(4).reshape(2, 2)
+    remote[...] = local
+    for index in (One(), (0, One()), ([0], One())):
+        assert_same(remote[index], local[index])
+
+
 def test_values_are_cast_and_broadcast_as_by_numpy(pool: Pool) -> None:
     values = [
         *(1, -1, 300, 2**70, 1.5, float("nan"), 2j, True, None, "7", "seven", b"7", np.int64(300), np.float64(1e30)),

@@ -91,7 +91,7 @@ def _item(item: Any) -> Any:
     if array.dtype.kind not in "biu":
         is_array = isinstance(item, np.ndarray)
         raise IndexError("arrays used as indices must be of integer (or boolean) type" if is_array else _INVALID)
-    return array
+    return int(array) if array.ndim == 0 and array.dtype.kind != "b" else array
 
 
 def _with_axes(items: list[Any], ndim: int) -> Iterator[tuple[int, Any, int]]:
