@@ -111,6 +111,7 @@ def test_put_reports_a_path_that_drops_large_packets(tmp_path: Path) -> None:
         (bob.home / "file").write_bytes(os.urandom(1 << 20))
         put = bob.try_run("env", f"WEFT_SECRET={secret}", f"WEFT_COORDINATOR={ada.address}:8080", "weft", "put", "file")
         assert "large packets do not. An interface's MTU" in put.stderr
+        assert "there; fix that" in put.stderr
 
 
 def test_two_starts_at_once_both_succeed(tmp_path: Path) -> None:

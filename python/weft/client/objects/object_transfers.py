@@ -153,7 +153,7 @@ class Objects:
             raise
         if 2 * len(stored) <= min(registered.rf, len(stored) + len(reasons)) or not stored:
             # The hash stays registered: another program may be putting the same object at this moment.
-            why = "; ".join(f"{node_id}: {reason}" for node_id, reason in reasons.items())
+            why = "; ".join(f"{node_id}: {reason}".removesuffix(".") for node_id, reason in reasons.items())
             raise ObjectNotStored(
                 f"object {object_hash} is on {len(stored)} of {registered.rf} nodes: "
                 f"{why or 'no node keeps objects here'}; fix that and put it again, or remove "
