@@ -137,6 +137,21 @@ def test_key_with_a_password_is_refused_with_the_remedy(authority: Authority, he
         prepare_tls(authority=authority.certificate.encode(), certificate=certificate.encode(), key=key.encode())
 
 
+@pytest.mark.parametrize(
+    ("indent", "line_end", "encoding"),
+    [("    ", "\n", "utf-8"), ("", "  \r\n", "utf-8-sig"), ("", "\r\n", "utf-16")],
+    ids=["from YAML", "from Notepad", "from PowerShell"],
+)
+def test_pem_is_accepted_as_editors_save_it(authority: Authority, indent: str, line_end: str, encoding: str) -> None:
+    def saved(pem: str) -> bytes:
+        return "".join(indent + line + line_end for line in pem.splitlines()).encode(encoding)
+
+    certificate, key = issue_certificate(authority.key, ["a"], now_s=int(time.time()), lasts_s=3600)
+    prepare_tls(authority=saved(authority.certificate), certificate=saved(certificate), key=saved(key))
+    with endpoint("owner") as owner, endpoint() as other, other.connect(owner.metadata) as peer:
+        assert peer.name == "a:owner"
+
+
 def test_derived_certificate_passes_strict_verification() -> None:
     """Python 3.13 verifies like this by default, which requires an authority key identifier."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
