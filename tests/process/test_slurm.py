@@ -101,6 +101,10 @@ SHAPES = [
     ("-N2 -n3 --gpus-per-task=1 --mem-per-gpu=1000M", "", 2, 3000),
     ("-N1 --gpus=2 --ntasks-per-gpu=2 --mem-per-cpu=500M", "", 1, 2000),
     ("-N1 --sockets-per-node=1 --gpus-per-socket=1 --gpu-bind=closest --mem=1000M", "", 1, 1000),
+    # A job that is submitted from another job inherits variables that contradict its own request.
+    ("-N1 --mem=1000M", "SLURM_MEM_PER_CPU=100 SLURM_MEM_PER_GPU=100", 1, 1000),
+    ("-N1 -c2 --mem=1000M", "SLURM_CPUS_PER_TASK=8 SRUN_CPUS_PER_TASK=8 SLURM_TRES_PER_TASK=cpu=1", 1, 1000),
+    ("-N1 --mem=1000M", "SLURM_GRES=gpu:a100:1 SLURM_GPUS=1 SLURM_GPUS_PER_NODE=a100:1", 1, 1000),
     ("-N1 --mem-per-cpu=1000M : -N2 -n4 --mem-per-cpu=1000M", "", 3, 5000),
 ]
 
