@@ -1,6 +1,7 @@
 """A seeded program that changes its mappings, forks and is killed reads the same bytes under `weft run` as natively."""
 
 import os
+import re
 import subprocess
 from collections import defaultdict
 from pathlib import Path
@@ -34,16 +35,26 @@ def lines_by_process(output: Path) -> dict[str, list[str]]:
     return found
 
 
+def as_natively(of_orphan: list[str]) -> list[str]:
+    """An orphan's lines without the traces of lost memory.
+
+    Each of its two threads can get SIGBUS, and one can print while the other dies. If its parent was killed during the
+    fork, a file is mapped over the lost memory, and the kernel refuses MADV_WIPEONFORK (18) for files.
+    """
+    return [re.sub(r"^(madvise 18 of \d+ gives) -1$", r"\1 0", line) for line in of_orphan if line != "bus"]
+
+
 def differences(native: dict[str, list[str]], paged: dict[str, list[str]]) -> list[str]:
     """A process may stop early only below a killed one, and only with SIGBUS. Its later children are then absent."""
     found = [f"{process} exists only when paged" for process in paged if process not in native]
     for process, expected in native.items():
         got, parts = paged.get(process, []), process.split(".")
         is_orphan = any(native[".".join(parts[:length])][-1] == "killed" for length in range(1, len(parts)))
-        is_lost = got[-1:] == ["bus"] and got[:-1] == expected[: len(got) - 1]
-        was_forked = len(parts) == 1 or paged.get(process.rpartition(".")[0], []).count("forks") > int(parts[-1])
+        printed, of_parent = as_natively(got), paged.get(process.rpartition(".")[0], [])
+        is_lost = printed == (expected[: len(printed)] if "bus" in got else expected)
+        was_forked = len(parts) == 1 or of_parent.count("forks") > int(parts[-1])
         # A parent that got SIGBUS inside `fork` has announced a child that does not exist.
-        is_absent = not got and (not was_forked or paged[process.rpartition(".")[0]][-2:] == ["forks", "bus"])
+        is_absent = not got and (not was_forked or ("bus" in of_parent and as_natively(of_parent)[-1:] == ["forks"]))
         if got != expected and not (is_orphan and (is_lost or is_absent)):
             at = next(index for index, pair in enumerate(zip([*got, ""], [*expected, "."])) if pair[0] != pair[1])  # noqa: B905
             found.append(f"{process}, line {at}: {got[at : at + 1]} instead of {expected[at : at + 1]}")
@@ -82,3 +93,19 @@ def test_many_seeds(pool, program, tmp_path, first):
 )
 def test_only_orphans_may_stop_early(parent, child, count):
     assert len(differences({"1": [parent], "1.0": ["a", "b", "exits"]}, {"1": [parent], "1.0": child})) == count
+
+
+@pytest.mark.parametrize(
+    ("child", "count"),
+    [
+        (["bus", "bus"], 0),
+        (["madvise 18 of 2 gives -1", "bus", "a", "bus"], 0),
+        (["madvise 18 of 2 gives 0", "bus", "z"], 1),
+        (["madvise 18 of 2 gives -1", "a", "exits"], 0),
+        (["madvise 18 of 2 gives -1", "a"], 1),
+    ],
+)
+def test_lines_around_sigbus_are_compared_too(child, count):
+    native = {"1": ["killed"], "1.0": ["madvise 18 of 2 gives 0", "a", "exits"]}
+    assert len(differences(native, {"1": ["killed"], "1.0": child})) == count
+    assert len(differences(native | {"1": ["exits"]}, {"1": ["exits"], "1.0": child})) == 1
