@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{BorrowedFd, IntoRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, IntoRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// This process's `/proc/self/pagemap`.
@@ -19,14 +19,28 @@ pub struct Granted(AtomicU64);
 impl Granted {
     /// Keeps the file open from now on. Only threads that share the caller's table of files may use it.
     pub fn set(&self, file: OwnedFd) {
-        self.0.store(
-            u64::from(std::process::id()) << 32 | u64::from(file.into_raw_fd().cast_unsigned()),
-            Ordering::Release,
-        );
+        self.0.store(of_this_process(file.into_raw_fd()), Ordering::Release);
+    }
+
+    /// Grants a file only while `body` runs. No other thread may use this meanwhile.
+    pub fn lend<T>(&self, file: Option<OwnedFd>, body: impl FnOnce() -> T) -> T {
+        let before = self.0.load(Ordering::Acquire);
+        file.iter().for_each(|file| self.0.store(of_this_process(file.as_raw_fd()), Ordering::Release));
+        let result = body();
+        self.0.store(before, Ordering::Release);
+        result
+    }
+
+    /// Whether this process has the file, or an ancestor had it when it forked.
+    pub fn was_granted(&self) -> bool {
+        self.0.load(Ordering::Acquire) != 0
     }
 
     /// A copy of the file if there is one, and otherwise what `open` returns.
-    pub(crate) fn or(&self, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
+    ///
+    /// # Errors
+    /// That of `open`, or the process has too many files.
+    pub fn or(&self, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
         let both = self.0.load(Ordering::Acquire);
         if both >> 32 != u64::from(std::process::id()) {
             return open();
@@ -34,4 +48,8 @@ impl Granted {
         // SAFETY: `set` has kept this descriptor open in this process.
         Ok(unsafe { BorrowedFd::borrow_raw((both as u32).cast_signed()) }.try_clone_to_owned()?.into())
     }
+}
+
+fn of_this_process(file: RawFd) -> u64 {
+    u64::from(std::process::id()) << 32 | u64::from(file.cast_unsigned())
 }

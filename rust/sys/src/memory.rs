@@ -185,6 +185,11 @@ impl Span {
         self.advise(libc::MADV_DONTFORK)
     }
 
+    /// Undoes [`keep_from_children`](Self::keep_from_children).
+    pub fn pass_to_children(self) -> io::Result<()> {
+        self.advise(libc::MADV_DOFORK)
+    }
+
     /// Keeps the kernel from using huge pages for the range, which must be whole pages. A kernel without huge pages
     /// does not know this advice, and does not need it.
     pub fn keep_small(self) -> io::Result<()> {
@@ -211,12 +216,6 @@ impl Span {
     /// Makes forked children begin without the pages of this range.
     pub fn wipe_in_children(self) -> io::Result<()> {
         self.advise(libc::MADV_WIPEONFORK)
-    }
-
-    /// Gives this process copies of its own of the pages that it shares with a forked child, or shared with one that has
-    /// ended. Missing pages are touched.
-    pub fn unshare(self) -> io::Result<()> {
-        crate::access_check::with_access(|| self.advise(libc::MADV_POPULATE_WRITE))
     }
 
     /// Calls `body`, which moves paged memory into this writable range; see [`access_check`](crate::access_check).
@@ -287,7 +286,7 @@ impl Span {
         Ok(unsafe { munmap(self.base.cast(), self.len) }?)
     }
 
-    fn advise(self, advice: libc::c_int) -> io::Result<()> {
+    pub(crate) fn advise(self, advice: libc::c_int) -> io::Result<()> {
         // SAFETY: the span is mapped by its constructor's contract, and no Rust references into it exist, so the
         // compiler relies neither on its content nor on what fork copies.
         let rc = unsafe { libc::madvise(self.base.cast(), self.len, advice) };

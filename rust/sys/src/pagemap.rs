@@ -1,13 +1,18 @@
-//! `PAGEMAP_SCAN` (Linux 6.7): reports which pages of this process are present, and which were written since they were
-//! last write-protected. See `Documentation/admin-guide/mm/pagemap.rst`.
+//! Reports which pages of this process are present, and which were written since they were last write-protected. The latter needs
+//! `PAGEMAP_SCAN` (Linux 6.7). See `Documentation/admin-guide/mm/pagemap.rst`.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
+use crate::hidden_features::Feature;
+use crate::memory::PAGE_BYTES;
+
 /// Most runs of pages reported by one call; the list takes sixteen kilobytes of stack.
 const REGIONS_MAX: usize = 512;
+/// Most entries that one call reads from the file, which take as much.
+const ENTRIES_MAX: usize = 2048;
 
 const PAGE_IS_WPALLOWED: u64 = 1 << 0;
 const PAGE_IS_WRITTEN: u64 = 1 << 1;
@@ -18,6 +23,7 @@ const PAGE_IS_PFNZERO: u64 = 1 << 5;
 /// `PM_PRESENT | PM_MMAP_EXCLUSIVE`, in an entry that is read from the file.
 const PM_PRESENT_EXCLUSIVE: u64 = PM_PRESENT | 1 << 56;
 const PM_PRESENT: u64 = 1 << 63;
+const PM_SWAPPED: u64 = 1 << 62;
 const PM_SCAN_WP_MATCHING: u64 = 1 << 0;
 const PM_SCAN_CHECK_WPASYNC: u64 = 1 << 1;
 
@@ -54,6 +60,7 @@ const PAGEMAP_SCAN: libc::c_ulong = (3 << 30) | ((size_of::<ScanArgument>() as l
 #[derive(Debug)]
 pub struct Pagemap {
     file: File,
+    can_scan: bool,
 }
 
 impl Pagemap {
@@ -62,7 +69,11 @@ impl Pagemap {
     /// # Errors
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
-        Ok(Self { file: crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))? })
+        let file = crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))?;
+        let mut argument = ScanArgument { size: size_of::<ScanArgument>() as u64, ..ScanArgument::default() };
+        // SAFETY: an empty range without a result vector; the kernel only writes `walk_end` of a live struct.
+        let is_supported = unsafe { libc::ioctl(file.as_raw_fd(), PAGEMAP_SCAN, &raw mut argument) == 0 };
+        Ok(Self { file, can_scan: is_supported && !Feature::Scan.is_hidden() })
     }
 
     /// Which of the 64 pages from `start` on are present, in memory that a userfaultfd watches for writes, as bits.
@@ -70,10 +81,22 @@ impl Pagemap {
     /// # Errors
     /// The kernel's.
     pub fn watched(&self, start: u64) -> io::Result<u64> {
-        let (page, mut bits) = (crate::memory::PAGE_BYTES as u64, 0);
+        let (page, mut bits) = (PAGE_BYTES as u64, 0);
         let mask = PAGE_IS_WPALLOWED | PAGE_IS_PRESENT;
         let argument = ScanArgument { category_mask: mask, return_mask: mask, ..ScanArgument::default() };
         self.scan(argument, start, start + 64 * page, |from, to| {
+            bits |= u64::MAX >> (64 - (to - from) / page) << ((from - start) / page);
+        })?;
+        Ok(bits)
+    }
+
+    /// Which of the 64 pages from `start` on a touch would not miss, as bits.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn resident_bits(&self, start: u64) -> io::Result<u64> {
+        let (page, mut bits) = (PAGE_BYTES as u64, 0);
+        self.resident(start, start + 64 * page, |from, to| {
             bits |= u64::MAX >> (64 - (to - from) / page) << ((from - start) / page);
         })?;
         Ok(bits)
@@ -97,16 +120,14 @@ impl Pagemap {
 
     fn matching(&self, start: u64, flags: u64) -> io::Result<u64> {
         let mut entries = [[0; 8]; 64];
-        self.file.read_exact_at(entries.as_flattened_mut(), start / crate::memory::PAGE_BYTES as u64 * 8)?;
+        self.file.read_exact_at(entries.as_flattened_mut(), start / PAGE_BYTES as u64 * 8)?;
         let matches = |entry| u64::from_ne_bytes(entry) & PM_PRESENT_EXCLUSIVE == flags;
         Ok(entries.into_iter().rev().fold(0, |bits, entry| bits << 1 | u64::from(matches(entry))))
     }
 
     /// Whether this kernel supports `PAGEMAP_SCAN`.
     pub fn can_scan(&self) -> bool {
-        let mut argument = ScanArgument { size: size_of::<ScanArgument>() as u64, ..ScanArgument::default() };
-        // SAFETY: an empty range without a result vector; the kernel only writes `walk_end` of a live struct.
-        unsafe { libc::ioctl(self.file.as_raw_fd(), PAGEMAP_SCAN, &raw mut argument) == 0 }
+        self.can_scan
     }
 
     /// Calls `found(start, end)` for every run of pages in `start..end` that was written since it was last protected,
@@ -135,12 +156,33 @@ impl Pagemap {
     /// # Errors
     /// Any error of the scan.
     pub fn resident(&self, start: u64, end: u64, found: impl FnMut(u64, u64)) -> io::Result<()> {
+        if !self.can_scan {
+            return self.read_resident(start, end, found);
+        }
         let argument = ScanArgument {
             category_anyof_mask: PAGE_IS_PRESENT | PAGE_IS_SWAPPED,
             return_mask: PAGE_IS_PRESENT | PAGE_IS_SWAPPED,
             ..ScanArgument::default()
         };
         self.scan(argument, start, end, found)
+    }
+
+    /// As [`resident`](Self::resident), from the entries of the file.
+    fn read_resident(&self, start: u64, end: u64, mut found: impl FnMut(u64, u64)) -> io::Result<()> {
+        let (page, mut entries, mut run_start) = (PAGE_BYTES as u64, [[0; 8]; ENTRIES_MAX], None);
+        for first in (start..end).step_by(ENTRIES_MAX * PAGE_BYTES) {
+            let entries = &mut entries[..ENTRIES_MAX.min((end - first).div_ceil(page) as usize)];
+            self.file.read_exact_at(entries.as_flattened_mut(), first / page * 8)?;
+            for (address, entry) in (first..).step_by(PAGE_BYTES).zip(entries) {
+                if u64::from_ne_bytes(*entry) & (PM_PRESENT | PM_SWAPPED) != 0 {
+                    run_start.get_or_insert(address);
+                } else if let Some(from) = run_start.take() {
+                    found(from, address);
+                }
+            }
+        }
+        run_start.into_iter().for_each(|from| found(from, end));
+        Ok(())
     }
 
     fn scan(
@@ -150,6 +192,9 @@ impl Pagemap {
         end: u64,
         mut found: impl FnMut(u64, u64),
     ) -> io::Result<()> {
+        if !self.can_scan {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let mut regions = [PageRegion::default(); REGIONS_MAX];
         argument.size = size_of::<ScanArgument>() as u64;
         argument.start = start;
@@ -195,8 +240,8 @@ fn written() -> ScanArgument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::{Mapping, PAGE_BYTES};
-    use crate::uffd::{Features, Uffd};
+    use crate::memory::Mapping;
+    use crate::uffd::Features;
 
     fn runs(mapping: &Mapping, scan: impl FnOnce(u64, u64, &mut Vec<(u64, u64)>)) -> Vec<(u64, u64)> {
         let base = mapping.base() as u64;
@@ -214,9 +259,24 @@ mod tests {
     }
 
     #[test]
+    fn entries_of_the_file_show_the_resident_runs() {
+        let (pagemap, last) = (Pagemap::open().expect("pagemap"), ENTRIES_MAX + 2);
+        let memory = Mapping::anonymous((last + 1) * PAGE_BYTES, true).expect("mapping");
+        memory.span().keep_small().expect("advice");
+        for index in [3, last - 3, last - 2, last] {
+            memory.span().part(index * PAGE_BYTES, 1).expect("inside").copy_from(&[1]);
+        }
+        let read = |start, end, found: &mut Vec<(u64, u64)>| {
+            pagemap.read_resident(start, end, |start, end| found.push((start, end))).expect("read");
+        };
+        let last = last as u64;
+        assert_eq!(runs(&memory, read), [(3, 4), (last - 3, last - 1), (last, last + 1)]);
+    }
+
+    #[test]
     fn written_pages_are_reported_once() {
         let wanted = Features::WRITE_PROTECT.with(Features::WRITE_PROTECT_ASYNC);
-        let Some(uffd) = crate::skipped_tests::or_skip(Uffd::open(wanted)) else { return };
+        let Some(uffd) = crate::skipped_tests::with_features(wanted) else { return };
         let pagemap = Pagemap::open().expect("pagemap");
         let window = Mapping::anonymous(16 * PAGE_BYTES, true).expect("window");
         let source = Mapping::anonymous(16 * PAGE_BYTES, true).expect("source");

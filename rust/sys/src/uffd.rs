@@ -14,7 +14,8 @@ use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-use crate::memory::{PAGE_BYTES, Span};
+use crate::hidden_features::Feature;
+use crate::memory::{Mapping, PAGE_BYTES, Span};
 
 const API: u64 = 0xAA;
 
@@ -132,6 +133,17 @@ impl Features {
     /// The features of `other` that it lacks.
     pub const fn lacking(self, other: Self) -> Self {
         Self(other.0 & !self.0)
+    }
+
+    /// Those that a test hides.
+    fn hidden() -> Self {
+        let all = [
+            (Feature::Move, Self::MOVE),
+            (Feature::Scan, Self::WRITE_PROTECT_ASYNC),
+            (Feature::Poison, Self::POISON),
+            (Feature::Fork, Self::EVENT_FORK),
+        ];
+        all.into_iter().filter(|(name, _)| name.is_hidden()).map(|(_, bit)| bit).fold(Self::NONE, Self::with)
     }
 }
 
@@ -261,6 +273,9 @@ impl Uffd {
     /// wanted feature (see [`Uffd::supported`]).
     pub fn open(wanted: Features) -> io::Result<Self> {
         let (handle, kernel_faults) = Self::open_raw()?;
+        if wanted.0 & Features::hidden().0 != 0 {
+            return Err(io::Error::from_raw_os_error(libc::EINVAL));
+        }
         let mut argument = ApiArgument { api: API, features: wanted.0, ioctls: 0 };
         // SAFETY: the descriptor is a new userfaultfd, and the argument is a live struct of the expected layout.
         check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API, &raw mut argument) })?;
@@ -276,7 +291,7 @@ impl Uffd {
         let mut argument = ApiArgument { api: API, features: 0, ioctls: 0 };
         // SAFETY: as in `open`.
         check(unsafe { libc::ioctl(handle.as_raw_fd(), UFFDIO_API, &raw mut argument) })?;
-        Ok(Features(argument.features))
+        Ok(Features::hidden().lacking(Features(argument.features)))
     }
 
     fn open_raw() -> io::Result<(OwnedFd, bool)> {
@@ -297,7 +312,8 @@ impl Uffd {
         if refused.raw_os_error() != Some(libc::EPERM) {
             return Err(refused);
         }
-        userfaultfd(flags | UFFD_USER_MODE_ONLY).map(|handle| (handle, false))
+        // Before Linux 5.11 the flag is unknown, and the first error names the cause.
+        userfaultfd(flags | UFFD_USER_MODE_ONLY).map(|handle| (handle, false)).map_err(|_| refused)
     }
 
     /// The userfaultfd of a forked child, from [`Message::Fork`]. It has the features of its `parent`.
@@ -387,6 +403,7 @@ impl Uffd {
     /// # Errors
     /// Where it stopped, and why: [`Why::Busy`] for a page that is pinned or shared with a child.
     pub fn shift(&self, target: u64, source: u64, len: usize) -> Result<(), Halt> {
+        unless_hidden(Feature::Move)?;
         self.transfer(UFFDIO_MOVE, target, source, len, 0)
     }
 
@@ -395,6 +412,7 @@ impl Uffd {
     /// # Errors
     /// As there. Linux 6.18 may have moved more pages than it reports: [`Why::Present`] then stands for the next one.
     pub fn shift_some(&self, target: u64, source: u64, len: usize) -> Result<(), Halt> {
+        unless_hidden(Feature::Move)?;
         self.transfer(UFFDIO_MOVE, target, source, len, MOVE_ALLOW_HOLES)
     }
 
@@ -412,6 +430,7 @@ impl Uffd {
     /// # Errors
     /// Where it stopped, and why.
     pub fn poison(&self, address: u64, len: usize) -> Result<(), Halt> {
+        unless_hidden(Feature::Poison)?;
         self.fill(UFFDIO_POISON, address, len)
     }
 
@@ -434,6 +453,19 @@ impl Uffd {
         // SAFETY: as in `register`.
         let result = unsafe { libc::ioctl(self.raw(), UFFDIO_WRITEPROTECT, &raw mut argument) };
         if result == 0 { Ok(()) } else { Err(Halt::new(0, errno())) }
+    }
+
+    /// Checks that the page at `address` is still registered, by a copy from a source that cannot be read.
+    ///
+    /// # Errors
+    /// It is not, or the kernel cannot tell now.
+    pub fn check_registered(&self, address: u64) -> Result<(), Why> {
+        let source = Mapping::anonymous(PAGE_BYTES, false).map_err(Why::Failed)?;
+        source.span().forbid().map_err(Why::Failed)?;
+        match self.copy(address, source.span(), false) {
+            Ok(()) | Err(Halt { why: Why::Failed(_) | Why::Present, .. }) => Ok(()),
+            Err(halt) => Err(halt.why),
+        }
     }
 
     /// `COPY` and `MOVE` stop early for a present page, a signal, or lack of memory, and report how much they did.
@@ -493,6 +525,10 @@ fn advance(result: libc::c_int, done: i64) -> Result<usize, i32> {
     if done < 0 { Err(i32::try_from(-done).unwrap_or(libc::EIO)) } else { Err(errno()) }
 }
 
+fn unless_hidden(feature: Feature) -> Result<(), Halt> {
+    if feature.is_hidden() { Err(Halt::new(0, libc::EINVAL)) } else { Ok(()) }
+}
+
 fn range(address: u64, len: usize) -> RangeArgument {
     RangeArgument { start: address, len: len as u64 }
 }
@@ -519,9 +555,8 @@ fn userfaultfd(flags: libc::c_int) -> io::Result<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Mapping;
 
-    const WANTED: Features = Features::POISON.with(Features::EVENT_REMOVE);
+    const WANTED: Features = Features::EVENT_REMOVE;
 
     fn open() -> Option<Uffd> {
         crate::skipped_tests::or_skip(Uffd::open(WANTED))

@@ -217,8 +217,7 @@ impl CacheSession {
             // A copy may have ended within a page.
             let skipped = next.base().align_offset(weft_sys::memory::discarded_page_bytes()).min(next.len());
             let ahead = next.part(skipped, (next.len() - skipped).min(BACKED_AHEAD_BYTES)).expect("within the span");
-            // Kernels before 5.14 cannot do this, and take the faults.
-            let _ = ahead.unshare();
+            ahead.allocate_ahead();
             self.backed_bytes = Some(skipped + ahead.len());
         }
         self.backed_bytes.unwrap_or(usize::MAX)

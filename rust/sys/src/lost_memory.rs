@@ -1,0 +1,117 @@
+//! Makes pages raise SIGBUS on kernels without `UFFDIO_POISON`, by mapping an empty file over them.
+
+use std::io;
+use std::os::fd::OwnedFd;
+
+use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
+
+use crate::memory::{PAGE_BYTES, Span};
+
+/// Each covered range splits a mapping in two more, and a process may have 65,530.
+const RUNS_MAX: usize = 16_384;
+/// Pages for which one system call asks whether they are present.
+const ASKED_PAGES: usize = 4096;
+
+/// A file in which every page is beyond the end.
+#[derive(Debug)]
+pub struct EmptyFile(OwnedFd);
+
+impl EmptyFile {
+    /// Creates one.
+    ///
+    /// # Errors
+    /// The process has too many files.
+    pub fn new() -> io::Result<Self> {
+        Ok(Self(memfd_create("weft-lost", MemfdFlags::CLOEXEC)?))
+    }
+
+    /// Replaces whole pages. A userfaultfd reports that as an unmapping, and the call waits until its message is read. Threads
+    /// that wait for these pages are not woken.
+    ///
+    /// # Errors
+    /// The process has too many mappings.
+    pub fn cover(&self, span: Span) -> io::Result<()> {
+        let (rights, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::NORESERVE);
+        // SAFETY: the span is mapped by its constructor's contract, and no Rust references into it exist. With the address as
+        // the offset, the kernel merges neighbours.
+        unsafe { mmap(span.base().cast(), span.len(), rights, flags | MapFlags::FIXED, &self.0, span.base() as u64)? };
+        Ok(())
+    }
+
+    /// Covers ascending parts of `whole`. If they are too many for the kernel, all that follows the first ones is covered.
+    ///
+    /// # Errors
+    /// As [`cover`](Self::cover).
+    pub fn cover_parts(&self, whole: Span, parts: &[Span]) -> io::Result<()> {
+        parts.iter().take(RUNS_MAX).try_for_each(|part| self.cover(*part))?;
+        let Some(next) = parts.get(RUNS_MAX) else { return Ok(()) };
+        let offset = next.base() as usize - whole.base() as usize;
+        self.cover(whole.part(offset, whole.len() - offset).expect("a part of it"))
+    }
+}
+
+impl Span {
+    /// Replaces whole pages by new private memory without permissions.
+    ///
+    /// # Errors
+    /// The process has too many mappings.
+    pub fn uncover(self) -> io::Result<()> {
+        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE | MapFlags::FIXED;
+        // SAFETY: as in `cover`.
+        unsafe { mmap_anonymous(self.base().cast(), self.len(), ProtFlags::empty(), flags)? };
+        Ok(())
+    }
+
+    /// Calls `found` with the index of each of these pages that is in memory. It needs no file, but misses pages that are swapped
+    /// out.
+    ///
+    /// # Errors
+    /// A page is not mapped.
+    pub fn each_present_page(self, mut found: impl FnMut(usize)) -> io::Result<()> {
+        let (pages, mut states) = (self.len() / PAGE_BYTES, [0; ASKED_PAGES]);
+        for first in (0..pages).step_by(ASKED_PAGES) {
+            let (at, count) = (self.base().wrapping_add(first * PAGE_BYTES), ASKED_PAGES.min(pages - first));
+            // SAFETY: the kernel checks the range, and writes one byte for each of its pages.
+            if unsafe { libc::mincore(at.cast(), count * PAGE_BYTES, states.as_mut_ptr()) } != 0 {
+                return Err(io::Error::last_os_error());
+            }
+            (0..count).filter(|index| states[*index] & 1 == 1).for_each(|index| found(first + index));
+        }
+        Ok(())
+    }
+
+    /// The runs of these pages that are not in memory.
+    ///
+    /// # Errors
+    /// A page is not mapped.
+    pub fn missing_parts(self) -> io::Result<Vec<Self>> {
+        let (mut parts, mut next) = (Vec::new(), 0);
+        let mut end_at = |page: usize| {
+            parts.extend(self.part(next * PAGE_BYTES, (page - next) * PAGE_BYTES).filter(|part| !part.is_empty()));
+            next = page + 1;
+        };
+        self.each_present_page(&mut end_at)?;
+        end_at(self.len() / PAGE_BYTES);
+        Ok(parts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::Mapping;
+
+    #[test]
+    fn covered_pages_cannot_be_read_and_present_ones_stay() {
+        let memory = Mapping::anonymous(5 * PAGE_BYTES, true).expect("mapping");
+        let page = |index: usize| memory.span().part(index * PAGE_BYTES, PAGE_BYTES).expect("five pages");
+        page(2).copy_from(&[7]);
+        let missing = memory.span().missing_parts().expect("mapped");
+        assert_eq!(missing.iter().map(|part| part.len() / PAGE_BYTES).collect::<Vec<_>>(), [2, 2]);
+        EmptyFile::new().expect("memfd").cover_parts(memory.span(), &missing).expect("room");
+        assert_eq!([0, 1, 2, 3, 4].map(|index| page(index).fault_in().is_ok()), [false, false, true, false, false]);
+        page(0).uncover().and_then(|()| page(0).allow_writing()).expect("room");
+        assert!(page(0).unshare().is_ok());
+    }
+}
