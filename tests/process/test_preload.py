@@ -227,11 +227,19 @@ def test_memory_that_the_library_cannot_serve_is_reported(pool: Pool) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its capabilities")
-def test_program_without_the_right_to_serve_children_cannot_fork(pool: Pool) -> None:
+def test_program_without_capabilities_forks(pool: Pool) -> None:
+    pool.lend("large", 512)
     bare = ("setpriv", "--bounding-set=-all", "--inh-caps=-all")
-    child = start(pool, *bare, "python3", str(PROGRAMS / "growing.py"), str(HELD_MIB), "grow_in_child")
-    assert child.wait(WHOLE_S) != 0
-    assert any("CAP_SYS_PTRACE" in line and "spawn" in line for line in child.lines), child.lines
+    program = ("python3", str(PROGRAMS / "growing.py"), str(HELD_MIB), "grow_in_child")
+    child = start(pool, *bare, *program, before=("--remote", "600MiB"))
+    assert (child.wait(WHOLE_S), lines_of_program(child)) == (0, ["filled", "whole"])
+
+
+def test_kernel_that_could_lose_writes_is_refused(pool: Pool) -> None:
+    hidden = {"WEFT_HIDE_KERNEL_FEATURES": "move,reclaim", "WEFT_COORDINATOR": pool.url}
+    child = pool.crew.start("run", "-m", "weft.cli", "run", "--library", "--", "true", environment=hidden)
+    assert child.wait(DEADLINE_S) == 1
+    assert "reclaims pages that are pinned" in " ".join(child.lines)
 
 
 def test_recipe(pool: Pool, tmp_path: Path) -> None:

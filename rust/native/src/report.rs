@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
+use weft_pager::EvictionMethod;
 use weft_sys::pagemap::Pagemap;
+use weft_sys::reclaim;
 use weft_sys::uffd::{Features, Uffd};
 use weft_wire::{Advert, ClientHello, Grant, Header, Item, Kind, Mode, Rights};
 
@@ -76,7 +78,8 @@ pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 ///
 /// `userfaultfd` says whether one can be opened at all, and `userfaultfd_error` why not; `kernel_faults` whether system
 /// calls on missing pages wait for them; `pagemap_scan` whether written pages can be listed.
-/// Each userfaultfd feature is listed by its name.
+/// Each userfaultfd feature is listed by its name. `moves_pages` says whether written pages are evicted by moving or by copying them,
+/// and `eviction_error` why neither works.
 #[pyfunction]
 pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let report = PyDict::new(py);
@@ -99,6 +102,10 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     ] {
         report.set_item(name, features.has(feature))?;
     }
+    let moves_pages = EvictionMethod::of_this_machine() == EvictionMethod::Move;
+    report.set_item("moves_pages", moves_pages)?;
+    report.set_item("eviction_error", if moves_pages { None } else { reclaim::probe().err() }.unwrap_or_default())?;
+    report.set_item("protects_pinned_pages", moves_pages || reclaim::protection_keeps_pins())?;
     Ok(report)
 }
 

@@ -143,6 +143,13 @@ impl PagerError {
         Self::NoPrivilege { detail: detail.to_owned() }
     }
 
+    /// This kernel has no safe way to evict written pages.
+    pub(crate) fn cannot_evict(cause: String) -> Self {
+        Self::NotSupported {
+            detail: format!("written pages cannot be evicted: {cause}; use Linux 5.10 or newer, with its updates"),
+        }
+    }
+
     /// This process may not open a userfaultfd.
     pub(crate) fn no_userfaultfd() -> Self {
         let detail = "this process has no permission to use userfaultfd: run it as root or with CAP_SYS_PTRACE, make \

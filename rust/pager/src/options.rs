@@ -109,8 +109,7 @@ pub struct Options {
     /// Whether faults are served in the thread that touches a page, in a read-only window. They need no other thread, but
     /// system calls that meet a missing page fail, and the program must not move the window.
     pub inline_faults: bool,
-    /// Whether forked children see the window as it was when they were made. Where this process lacks the right for it
-    /// (`CAP_SYS_PTRACE`), they do not get the window. Only for [`Pager::over`](crate::Pager::over).
+    /// Whether forked children see the window as it was when they were made. Only for [`Pager::over`](crate::Pager::over).
     pub serves_children: bool,
     /// Whether the window grows on when no page has left for a fault's deadline, and the machine has nothing to spare. The
     /// kernel may then end the process, as it would without a pager. Otherwise each fault waits for room first.

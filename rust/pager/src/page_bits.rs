@@ -34,6 +34,20 @@ pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
     runs_of(bits).flat_map(|(first, count)| first..first + count)
 }
 
+/// Calls `attempt` with the first bit and the count of each run, and again for each page of a run that fails. Returns the pages
+/// for which it succeeded. One system call often covers only one mapping of the kernel.
+pub(crate) fn where_possible(pages: u64, mut attempt: impl FnMut(u32, u32) -> bool) -> u64 {
+    let mut done = 0;
+    for (first, count) in runs_of(pages) {
+        if attempt(first, count) {
+            done |= bits_between(first.into(), (first + count).into());
+        } else if count > 1 {
+            (first..first + count).filter(|index| attempt(*index, 1)).for_each(|index| done |= 1 << index);
+        }
+    }
+    done
+}
+
 /// `pages`, and the runs of `gaps` that have one of them on both sides.
 pub(crate) fn bridged(pages: u64, gaps: u64) -> u64 {
     let bridges = runs_of(gaps & !pages).map(|(first, count)| bits_between(first.into(), (first + count).into()));
@@ -50,6 +64,11 @@ mod tests {
     fn only_whole_gaps_between_pages_are_bridged() {
         assert_eq!(bridged(0b0100_1010, u64::MAX), 0b0111_1110);
         assert_eq!(bridged(0b0100_1010, 0b1001_0101), 0b0100_1110);
+    }
+
+    #[test]
+    fn failed_runs_are_tried_page_by_page() {
+        assert_eq!(where_possible(0b1101_1100, |first, count| !(first..first + count).contains(&3)), 0b1101_0100);
     }
 
     #[test]

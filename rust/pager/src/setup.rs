@@ -1,10 +1,11 @@
 //! Checks what a window needs of the kernel and of its options, and opens its userfaultfd.
 
 use weft_sys::memory::PAGE_BYTES as PAGE;
-use weft_sys::pagemap::Pagemap;
+use weft_sys::reclaim;
 use weft_sys::uffd::{Features, Uffd};
 
 use crate::error_messages::PagerError;
+use crate::eviction_method::EvictionMethod;
 use crate::options::{Options, RegionMode};
 
 /// Refuses options that contradict each other, and a kernel whose pages are too large.
@@ -17,15 +18,6 @@ pub(crate) fn check_options(mode: RegionMode, options: &Options) -> Result<(), P
     check_page_size(weft_sys::memory::kernel_page_bytes())
 }
 
-/// Opens this process's page map, which must be able to scan.
-pub(crate) fn open_pagemap() -> Result<Pagemap, PagerError> {
-    let pagemap = Pagemap::open().map_err(PagerError::page_map)?;
-    if !pagemap.can_scan() {
-        return Err(PagerError::NotSupported { detail: "windows need PAGEMAP_SCAN, Linux 6.7 or newer".to_owned() });
-    }
-    Ok(pagemap)
-}
-
 /// Some kernels for ARM64 have larger pages, and neither userfaultfd nor the page map can divide one.
 fn check_page_size(bytes: usize) -> Result<(), PagerError> {
     if bytes == PAGE {
@@ -34,9 +26,13 @@ fn check_page_size(bytes: usize) -> Result<(), PagerError> {
     Err(PagerError::page_size(bytes))
 }
 
-/// Opens a userfaultfd with the features that a window needs.
-pub(crate) fn open_uffd(mode: RegionMode, tracked: bool, options: &Options) -> Result<Uffd, PagerError> {
-    let mut wanted = Features::EVENT_REMAP.with(Features::EVENT_UNMAP).with(Features::POISON);
+/// Opens a userfaultfd with the features that a window needs. `method` is for one whose written pages can be evicted.
+pub(crate) fn open_uffd(
+    mode: RegionMode,
+    method: Option<EvictionMethod>,
+    options: &Options,
+) -> Result<Uffd, PagerError> {
+    let mut wanted = Features::EVENT_REMAP.with(Features::EVENT_UNMAP);
     // Dropping content that never changes needs no care, and the evictor drops pages of a read-only window all the time.
     if mode != RegionMode::Read {
         wanted = wanted.with(Features::EVENT_REMOVE);
@@ -44,9 +40,11 @@ pub(crate) fn open_uffd(mode: RegionMode, tracked: bool, options: &Options) -> R
     if options.inline_faults {
         wanted = wanted.with(Features::SIGBUS);
     }
-    if tracked {
-        wanted = wanted.with(Features::WRITE_PROTECT).with(Features::WRITE_PROTECT_ASYNC);
-    }
+    wanted = wanted.with(match method {
+        Some(EvictionMethod::Move) => Features::WRITE_PROTECT.with(Features::WRITE_PROTECT_ASYNC),
+        Some(EvictionMethod::Copy) if reclaim::protection_keeps_pins() => Features::WRITE_PROTECT,
+        _ => Features::NONE,
+    });
     let supported = match Uffd::supported() {
         Ok(supported) => supported,
         Err(error) if error.raw_os_error() == Some(rustix::io::Errno::PERM.raw_os_error()) => {
@@ -61,14 +59,17 @@ pub(crate) fn open_uffd(mode: RegionMode, tracked: bool, options: &Options) -> R
     let lacking = supported.lacking(wanted);
     if lacking != Features::NONE {
         return Err(PagerError::NotSupported {
-            detail: format!("this kernel's userfaultfd lacks features {:#x}: use Linux 6.7 or newer", lacking.0),
+            detail: format!("this kernel's userfaultfd lacks features {:#x}: use Linux 5.10 or newer", lacking.0),
         });
     }
     // Optional features: moving pages is faster than copying, and the thread id lets a fault thread run on the CPU of
-    // the thread it serves.
-    let optional = [Features::MOVE, Features::THREAD_ID].into_iter().filter(|&feature| supported.has(feature));
+    // the thread it serves. Without poison, an empty file is mapped over lost pages.
+    let optional =
+        [Features::MOVE, Features::THREAD_ID, Features::POISON].into_iter().filter(|&feature| supported.has(feature));
     let wanted = optional.fold(wanted, Features::with);
+    // Eviction by copying must exclude forks, and the kernel reports them only afterwards.
     if options.serves_children
+        && method == Some(EvictionMethod::Move)
         && let Ok(uffd) = Uffd::open(wanted.with(Features::EVENT_FORK))
     {
         return Ok(uffd);

@@ -300,10 +300,7 @@ fn pinned_page_is_not_compressed_and_its_writes_are_flushed() {
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, 8);
     // Pinning brings the page back from the tier.
-    let mut pinned = match Pinned::new(page_of(&pager, PINNED)) {
-        Ok(pinned) => pinned,
-        Err(error) => return eprintln!("skipped: io_uring cannot be used here: {error}"),
-    };
+    let Some(mut pinned) = weft_sys::skipped_tests::or_skip(Pinned::new(page_of(&pager, PINNED))) else { return };
     let others_leave = || {
         let compressed = pager.counters().pages_compressed.get();
         await_that(|| {

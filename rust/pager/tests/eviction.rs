@@ -127,7 +127,7 @@ fn pages_are_moved_into_a_window_that_changes_them_all() {
         }
     }
     let moved = pager.counters().pages_moved.get();
-    assert!(moved > 0, "no page was moved");
+    assert_eq!(moved > 0, common::moves_pages());
     pager.flush(soon()).expect("flush");
     assert!((0..PAGES).all(|page| home.first_byte(page) == 4));
 }

@@ -97,14 +97,15 @@ fn flush_reaches_healthy_homes_when_one_is_gone() {
 fn writes_through_pins_are_flushed() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
-    let mut pinned = match Pinned::new(page_of(&pager, 5)) {
-        Ok(pinned) => pinned,
-        Err(error) => return eprintln!("skipped: io_uring cannot be used here: {error}"),
-    };
+    let Some(mut pinned) = weft_sys::skipped_tests::or_skip(Pinned::new(page_of(&pager, 5))) else { return };
     [5, 6].into_iter().for_each(|page| write_byte(&pager, page, 100));
     assert_eq!(pager.flush(soon()).expect("flush"), 2 * PAGE as u64);
     assert_eq!(pager.flush(soon()).expect("nothing changed"), 0);
-    assert_eq!(pager.counters().pages_compared.get(), 1, "only one of the two is pinned");
+    assert_eq!(
+        pager.counters().pages_compared.get(),
+        u64::from(common::moves_pages()),
+        "only one of the two is pinned"
+    );
     let file = std::fs::File::open("/proc/self/exe").expect("this program");
     pinned.read(&file, page_of(&pager, 5));
     assert_eq!(touch(&pager, 5).to_le_bytes()[0], 0x7f, "a program begins with 0x7f");
@@ -183,15 +184,15 @@ fn patient_flush_gives_each_part_its_time() {
     let source = Arc::new(Source(home));
     let made = Pager::region("r", PAGES * PAGE as u64, RegionMode::Exclusive, source, sink, &[], &options());
     let Some(pager) = available(made) else { return };
-    let flushed = |flush: &dyn Fn() -> Result<u64, PagerError>| {
-        pager.write(0, &vec![7; PAGES as usize * PAGE], soon()).expect("write");
+    let flushed = |byte: u8, flush: &dyn Fn() -> Result<u64, PagerError>| {
+        pager.write(0, &vec![byte; PAGES as usize * PAGE], soon()).expect("write");
         assert_eq!(flush().expect("flush"), PAGES * PAGE as u64);
         std::mem::take(&mut *deadlines.lock().unwrap())
     };
     let deadline = soon();
-    let parts = flushed(&|| pager.flush(deadline));
+    let parts = flushed(7, &|| pager.flush(deadline));
     assert!(parts.len() > 1 && parts.iter().all(|each| *each == deadline), "{parts:?}");
-    let parts = flushed(&|| pager.flush_patiently(Duration::from_secs(10)));
+    let parts = flushed(8, &|| pager.flush_patiently(Duration::from_secs(10)));
     assert!(parts.len() > 1 && parts.is_sorted_by(|one, next| one < next), "{parts:?}");
 }
 
@@ -243,6 +244,10 @@ enum Step {
     FlushInVain,
 }
 
+fn changed(here: &[u8], there: &[u8]) -> usize {
+    here.iter().zip(there).filter(|(here, there)| here != there).count()
+}
+
 fn step() -> impl Strategy<Value = Step> {
     const PAGES: u64 = 24;
     prop_oneof![
@@ -292,14 +297,18 @@ proptest! {
                 }
                 Step::Flush => {
                     let count = dirty.iter().filter(|dirty| **dirty).count();
-                    prop_assert_eq!(pager.flush(soon()).expect("flush"), (count * PAGE) as u64);
+                    let flushed = pager.flush(soon()).expect("flush") as usize / PAGE;
+                    // Checksums do not show a write of the same content.
+                    let least = if common::moves_pages() { count } else { changed(&here, &there) };
+                    prop_assert!((least..=count).contains(&flushed), "{} of {} pages", flushed, count);
                     there.clone_from(&here);
                     dirty = [false; 24];
                 }
                 Step::FlushInVain => {
                     home.refuses_writes.store(true, Ordering::Relaxed);
                     let any = dirty.iter().any(|dirty| *dirty);
-                    prop_assert_eq!(pager.flush(soon()).is_err(), any);
+                    let must_fail = if common::moves_pages() { any } else { changed(&here, &there) > 0 };
+                    prop_assert!((must_fail..=any).contains(&pager.flush(soon()).is_err()));
                     home.refuses_writes.store(false, Ordering::Relaxed);
                     // Writes sent before the refusal have arrived, but stay dirty all the same.
                     (0..24).for_each(|page| there[page as usize] = home.first_byte(page));

@@ -8,7 +8,7 @@ use common::PAGE;
 use weft_pager::{Installer, SameProcess};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::{Features, Uffd, Why};
+use weft_sys::uffd::{Features, Why};
 
 const FEATURES: Features = Features::WRITE_PROTECT.with(Features::WRITE_PROTECT_ASYNC).with(Features::MOVE);
 
@@ -20,7 +20,7 @@ struct World {
 
 /// A registered window of eight pages, and eight registered pages to which pages can be moved out.
 fn world() -> Option<World> {
-    let uffd = Arc::new(weft_sys::skipped_tests::or_skip(Uffd::open(FEATURES))?);
+    let uffd = Arc::new(weft_sys::skipped_tests::with_features(FEATURES)?);
     let [window, pool] = [(); 2].map(|()| Mapping::anonymous(8 * PAGE, true).expect("mapping"));
     for memory in [&window, &pool] {
         memory.span().keep_small().expect("advice");

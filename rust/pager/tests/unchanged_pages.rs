@@ -25,7 +25,7 @@ fn walked(home: &Arc<Home>) -> Option<Pager> {
     for _ in 0..2 {
         assert!((0..PAGES).all(|page| touch(&pager, page) == page));
     }
-    assert!(pager.counters().pages_moved.get() > PAGES / 8, "few pages were moved");
+    assert_eq!(pager.counters().pages_moved.get() > PAGES / 8, common::moves_pages());
     Some(pager)
 }
 

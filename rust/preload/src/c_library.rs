@@ -23,6 +23,8 @@ use crate::{function, next_function, own_heap, threads};
 
 /// The loader's records are smaller. Larger allocations are a library's thread-local data, which may be paged.
 const LOADER_BYTES_MAX: usize = 256 << 10;
+/// The arguments of `calloc` for a block of thread-specific values: 32 of them, each with a sequence number.
+const SPECIFIC_BLOCK: (size_t, size_t) = (32, 16);
 /// One more than the highest error number of Linux.
 const ERRORS: usize = 134;
 const UNKNOWN_ERROR: &CStr = c"Unknown error";
@@ -124,10 +126,12 @@ fn bypass_wrappers() {
     }
 }
 
-/// Has the loader allocate from [`own_heap`]. Its `free` and `realloc` already tell the heaps apart by address.
-pub fn redirect_loader() {
+/// Has the loader allocate from [`own_heap`], and the C library its blocks of thread-specific values, which it clears in a forked
+/// child. Their `free` and `realloc` already tell the heaps apart by address.
+pub fn redirect_allocations() {
     // Before glibc 2.34, libdl and libpthread would free the loader's memory with an allocator that comes before this library.
-    let is_split = base_of(next_function(c"pthread_create")) != base_of(next_function(c"gnu_get_libc_version"));
+    let threads_library = base_of(next_function(c"pthread_create"));
+    let is_split = threads_library != base_of(next_function(c"gnu_get_libc_version"));
     if is_split && other_allocator::of_c_library().is_some() {
         return;
     }
@@ -142,6 +146,10 @@ pub fn redirect_loader() {
         for (name, theirs, ours) in redirected.into_iter().filter(|_| object.is_loader()) {
             // SAFETY: both functions have the same signature.
             unsafe { object.redirect(name, theirs, ours) };
+        }
+        if object.base == threads_library {
+            // SAFETY: as above.
+            unsafe { object.redirect(c"calloc", calloc as usize, calloc_for_threads as *const () as usize) };
         }
     });
 }
@@ -158,4 +166,11 @@ extern "C" fn malloc_for_loader(size: size_t) -> *mut c_void {
 extern "C" fn calloc_for_loader(count: size_t, each: size_t) -> *mut c_void {
     let size = count.saturating_mul(each);
     for_loader(size, || own_heap::allocate_zeros(size), |other| (other.calloc)(count, each))
+}
+
+extern "C" fn calloc_for_threads(count: size_t, each: size_t) -> *mut c_void {
+    match (count, each) {
+        SPECIFIC_BLOCK => calloc_for_loader(count, each),
+        _ => (LOADERS.get().expect("set before the C library is redirected").calloc)(count, each),
+    }
 }

@@ -13,22 +13,23 @@ use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::futex;
-use weft_pager::{ParentLink, Unlinked};
-use weft_sys::memory::{PAGE_BYTES, Span};
+use weft_pager::{MeetingPages, ParentLink, Unlinked};
 use weft_sys::{clock, files};
 
-use crate::{growth, next_function, own_mappings, own_stacks, page_properties, reserved_range, threads};
+use crate::lock::Lock;
+use crate::{growth, next_function, obstacles, own_mappings, own_stacks, page_properties, reserved_range, threads};
 
-/// What a child has from further ancestors with pagers of their own stays in local memory.
+/// What a child has from further ancestors with pagers of their own stays in local memory, or cannot be announced.
 const ANCESTORS_MAX: usize = 8;
-/// How long `fork` waits for the connection to a pager. That takes so long only if its process is stopped.
+/// How long `fork` waits for the connection to a pager. That takes so long only if its process is stopped. After an announced
+/// fork, it waits as long as the thread does.
 const CONNECTION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a thread may take to disappear after its end.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 struct Ancestor {
     /// Its meeting pages; null if this entry is free.
-    greeting: AtomicPtr<u8>,
+    pages: AtomicPtr<MeetingPages>,
     /// The thread of this process, as the C library and as the kernel know it; 0 if there is none.
     thread: AtomicU64,
     thread_id: AtomicI32,
@@ -38,20 +39,30 @@ struct Ancestor {
 
 static ANCESTORS: [Ancestor; ANCESTORS_MAX] = [const {
     Ancestor {
-        greeting: AtomicPtr::new(null_mut()),
+        pages: AtomicPtr::new(null_mut()),
         thread: AtomicU64::new(0),
         thread_id: AtomicI32::new(0),
         has_begun: AtomicU32::new(0),
     }
 }; ANCESTORS_MAX];
 static ARE_TO_END: AtomicBool = AtomicBool::new(false);
+/// Whether this child has lost its inherited memory as a whole, and the cause, unless that is the death of its parent.
+static IS_LOST: AtomicBool = AtomicBool::new(false);
+static FAILURE: Lock<Option<std::io::Error>> = Lock::new(None);
 /// The process that has the threads. A child of `vfork` or `clone` sees their records too.
 static PROCESS: AtomicI32 = AtomicI32::new(0);
 /// Its destructor runs when the thread that forked exits.
 static EXIT_KEY: OnceLock<libc::pthread_key_t> = OnceLock::new();
 
-/// This process's pager serves its children from now on.
-pub fn add_ancestor(meeting_pages: Span) {
+impl Ancestor {
+    fn pages(&self) -> Option<MeetingPages> {
+        // SAFETY: it is null, or lives as long as the process.
+        unsafe { self.pages.load(Ordering::Acquire).as_ref() }.copied()
+    }
+}
+
+/// This process's pager serves its children from now on, if it does not already. Returns `false` if there are too many ancestors.
+pub fn add_ancestor(pages: &'static MeetingPages) -> bool {
     extern "C" fn at_exit(_: *mut c_void) {
         end();
     }
@@ -60,33 +71,51 @@ pub fn add_ancestor(meeting_pages: Span) {
     if EXIT_KEY.get().is_none() && unsafe { libc::pthread_key_create(&raw mut key, Some(at_exit)) } == 0 {
         let _ = EXIT_KEY.set(key);
     }
+    let pages = (&raw const *pages).cast_mut();
     let take = |each: &Ancestor| {
-        each.greeting.compare_exchange(null_mut(), meeting_pages.base(), Ordering::AcqRel, Ordering::Relaxed).is_ok()
+        let found = each.pages.compare_exchange(null_mut(), pages, Ordering::AcqRel, Ordering::Acquire);
+        found.is_ok() || found == Err(pages)
     };
-    let _ = ANCESTORS.iter().any(take);
+    ANCESTORS.iter().any(|each| each.pages.load(Ordering::Acquire) == pages) || ANCESTORS.iter().any(take)
+}
+
+/// Tells the pagers that need it of the fork that this thread is about to make.
+pub fn announce_fork() {
+    let all = ANCESTORS.iter().filter_map(Ancestor::pages);
+    all.filter(|pages| pages.needs_announcement()).for_each(MeetingPages::announce_fork);
 }
 
 /// Called in each forked child. Returns when the threads have connected: next, the child may drop its privileges, or its
-/// parent may be killed.
-pub fn begin() {
-    let Some(&key) = EXIT_KEY.get() else { return };
+/// parent may be killed. Returns whether its inherited memory is lost.
+pub fn begin() -> bool {
+    let Some(&key) = EXIT_KEY.get() else { return false };
     ARE_TO_END.store(false, Ordering::Release);
+    IS_LOST.store(false, Ordering::Relaxed);
     PROCESS.store(rustix::process::getpid().as_raw_pid(), Ordering::Relaxed);
     for ancestor in &ANCESTORS {
         ancestor.thread.store(0, Ordering::Relaxed);
         ancestor.has_begun.store(0, Ordering::Relaxed);
-        if !ancestor.greeting.load(Ordering::Acquire).is_null()
-            && let Ok(thread) = threads::create(serve, (&raw const *ancestor).cast_mut().cast())
-        {
-            ancestor.thread.store(thread, Ordering::Release);
-            let (began, limit) = (clock::now(), rustix::time::Timespec::try_from(WAIT_MAX).expect("a second"));
-            while ancestor.has_begun.load(Ordering::Acquire) == 0 && clock::since(began) < CONNECTION_WAIT_MAX {
-                let _ = futex::wait(&ancestor.has_begun, futex::Flags::PRIVATE, 0, Some(&limit));
+        let Some(pages) = ancestor.pages() else { continue };
+        match threads::create(serve, (&raw const *ancestor).cast_mut().cast()) {
+            Ok(thread) => ancestor.thread.store(thread, Ordering::Release),
+            Err(error) => {
+                give_up(ancestor, pages, Unlinked::Failed(error));
+                continue;
             }
-            // SAFETY: the key exists, and any value but null has its destructor called.
-            unsafe { libc::pthread_setspecific(key, (&raw const ANCESTORS).cast()) };
         }
+        let (began, limit) = (clock::now(), rustix::time::Timespec::try_from(WAIT_MAX).expect("a second"));
+        let waits = || pages.needs_announcement() || clock::since(began) < CONNECTION_WAIT_MAX;
+        while ancestor.has_begun.load(Ordering::Acquire) == 0 && waits() {
+            let _ = futex::wait(&ancestor.has_begun, futex::Flags::PRIVATE, 0, Some(&limit));
+        }
+        // SAFETY: the key exists, and any value but null has its destructor called.
+        unsafe { libc::pthread_setspecific(key, (&raw const ANCESTORS).cast()) };
     }
+    if let Some(error) = FAILURE.with(Option::take) {
+        let cause = obstacles::explain(&error);
+        obstacles::warn(&format!("a forked child cannot reach its parent's pager, and gets SIGBUS: {cause}"));
+    }
+    IS_LOST.load(Ordering::Relaxed)
 }
 
 extern "C-unwind" fn serve(ancestor: *mut c_void) -> *mut c_void {
@@ -94,31 +123,41 @@ extern "C-unwind" fn serve(ancestor: *mut c_void) -> *mut c_void {
     let ancestor: &Ancestor = unsafe { &*ancestor.cast() };
     threads::begin_own();
     ancestor.thread_id.store(rustix::thread::gettid().as_raw_pid(), Ordering::Release);
-    // SAFETY: meeting pages are never unmapped.
-    let meeting_pages = unsafe { Span::from_raw(ancestor.greeting.load(Ordering::Acquire), 2 * PAGE_BYTES) };
+    let pages = ancestor.pages().expect("only this thread frees the entry");
+    let connect = |()| ParentLink::connect(pages, reserved_range::own_parts);
     let link =
-        files::begin_without().map_err(|_| Unlinked::Unreachable).and_then(|()| ParentLink::connect(meeting_pages));
-    match &link {
-        Ok(link) => page_properties::for_each_gap(|at, len| link.report_unmapping(at as u64, len as u64)),
-        Err(Unlinked::Lost) => lose_inherited_memory(),
-        Err(_) => {}
-    }
-    // Before `fork` returns, so that this process's children do not look for a pager that is gone.
-    let forget = || ancestor.greeting.store(null_mut(), Ordering::Release);
-    if matches!(link, Err(Unlinked::Lost | Unlinked::Released)) {
-        forget();
+        files::begin_without().map_err(Unlinked::Failed).and_then(connect).map_err(|why| give_up(ancestor, pages, why));
+    if let Ok(link) = &link {
+        page_properties::for_each_gap(|at, len| link.report_unmapping(at as u64, len as u64));
     }
     ancestor.has_begun.store(1, Ordering::Release);
     let _ = futex::wake(&ancestor.has_begun, futex::Flags::PRIVATE, 1);
     if link.is_ok_and(|link| !link.serve(|| ARE_TO_END.load(Ordering::Acquire))) {
-        forget();
+        ancestor.pages.store(null_mut(), Ordering::Release);
     }
     null_mut()
 }
 
-/// Makes every touch of inherited memory raise SIGBUS, by mapping an empty file over it. The parent was killed during the fork,
-/// and the C library may have read evicted pages as zeros since, so the pages that are present cannot be trusted either.
+/// This child has no connection to an ancestor's pager.
+fn give_up(ancestor: &Ancestor, pages: MeetingPages, why: Unlinked) {
+    match why {
+        Unlinked::Released => {}
+        Unlinked::Lost => lose_inherited_memory(),
+        Unlinked::Failed(error) if pages.needs_announcement() => {
+            FAILURE.with(|failure| *failure = Some(error));
+            lose_inherited_memory();
+        }
+        // The kernel has reported the fork, so the pager serves it all the same.
+        Unlinked::Unreachable | Unlinked::Failed(_) => return,
+    }
+    // Before `fork` returns, so that this process's children do not look for a pager that is gone.
+    ancestor.pages.store(null_mut(), Ordering::Release);
+}
+
+/// Makes every touch of inherited memory raise SIGBUS, by mapping an empty file over it. The parent was killed during the fork, or
+/// cannot be reached. The C library may have read evicted pages as zeros since, so the pages that are present cannot be trusted either.
 fn lose_inherited_memory() {
+    IS_LOST.store(true, Ordering::Relaxed);
     let (at, len) = (reserved_range::span().0.cast(), growth::inherited_bytes() as usize);
     let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
     // SAFETY: the content is lost.

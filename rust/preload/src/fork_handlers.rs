@@ -1,4 +1,4 @@
-//! What this library does after a fork, before the handlers of the program and its libraries.
+//! What this library does around a fork: last before it, and first after it, among the handlers of the program and its libraries.
 //!
 //! Those may write to memory that is to be wiped, or map something into a gap. Handlers run in the order of their registration,
 //! and a library's constructor may precede this one's, so the first registration of any handler registers this library's.
@@ -8,7 +8,7 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::{
-    child_threads, growth, next_function, own_heap, page_properties, process_calls, program_threads,
+    announced_forks, child_threads, growth, next_function, own_heap, page_properties, process_calls, program_threads,
     ranges_outside_room, replaced, reserved_range, threads,
 };
 
@@ -24,7 +24,7 @@ pub fn begin() -> Register {
         let register: Register = next_function(c"__register_atfork");
         if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
             // SAFETY: the last handler does only what a child with one thread may do. This library is never unloaded.
-            unsafe { register(None, Some(process_calls::after_fork), Some(begin_anew), null_mut()) };
+            unsafe { register(Some(prepare), Some(resume), Some(begin_anew), null_mut()) };
         }
         register
     })
@@ -33,8 +33,18 @@ pub fn begin() -> Register {
 /// What `pthread_atfork` calls.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __register_atfork(before: Handler, parent: Handler, child: Handler, object: *mut c_void) -> c_int {
-    // SAFETY: the caller's promise.
-    unsafe { begin()(before, parent, child, object) }
+    // SAFETY: the caller's promise. The list of handlers must not be paged, because a child reads it before any has run.
+    threads::as_ours(|| unsafe { begin()(before, parent, child, object) })
+}
+
+extern "C" fn prepare() {
+    announced_forks::prepare();
+}
+
+/// Called in the parent after each fork.
+extern "C" fn resume() {
+    announced_forks::end_in_parent();
+    process_calls::after_fork();
 }
 
 /// Called in each forked child. The program's heap is still locked.
@@ -44,10 +54,11 @@ unsafe extern "C" fn begin_anew() {
     ranges_outside_room::begin_anew();
     replaced::begin_anew();
     page_properties::reserve_gaps();
-    weft_pager::FORKS.begin_anew();
     program_threads::begin_anew();
     growth::begin_anew();
-    threads::as_ours(child_threads::begin);
+    weft_pager::FORKS.begin_anew();
+    let is_lost = threads::as_ours(child_threads::begin);
+    announced_forks::end_in_child(is_lost);
     page_properties::open_gaps();
     page_properties::wipe_evicted_pages();
 }

@@ -21,7 +21,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustix::thread::futex;
-use weft_pager::{ChildWatch, FORKS, LOCAL_BYTES_MIN, LocalBudget, Options, Pager, PrivatePages, spawn};
+use weft_pager::{
+    ChildWatch, HeldChild, LOCAL_BYTES_MIN, LocalBudget, MeetingPages, Options, Pager, PrivatePages, spawn,
+};
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::{clock, cpu};
@@ -33,7 +35,9 @@ use crate::resident_size::ResidentSize;
 use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
 use crate::use_report::{self, LastReport};
-use crate::{child_threads, program_heap, program_threads, replaced, reserved_range, threads, throttle};
+use crate::{
+    announced_forks, child_threads, program_heap, program_threads, replaced, reserved_range, threads, throttle,
+};
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
@@ -147,6 +151,22 @@ pub fn inherited_bytes() -> u64 {
     OWN_FROM.load(Ordering::Relaxed)
 }
 
+/// How much of the room, from its beginning on, this process's pager and those of its ancestors serve.
+pub fn handed_over_bytes() -> u64 {
+    heap().map_or_else(inherited_bytes, |heap| heap.handed_over.load(Ordering::Acquire))
+}
+
+/// The meeting pages of this process's pager, if the next fork must be announced to it.
+pub fn announced_pages() -> Option<&'static MeetingPages> {
+    heap()
+        .filter(|heap| heap.serves_children())?
+        .served
+        .get()?
+        .meeting_pages
+        .get()
+        .filter(|pages| pages.needs_announcement())
+}
+
 /// Checks that the pager can serve another child.
 ///
 /// # Errors
@@ -203,6 +223,8 @@ struct Served {
     pager: Pager,
     pages: Arc<PrivatePages>,
     places: Places,
+    /// Set at the first hand-over.
+    meeting_pages: OnceLock<MeetingPages>,
     /// The budget that the pager was last given; 0 before it serves anything.
     budget_bytes: AtomicU64,
 }
@@ -301,9 +323,7 @@ impl Heap {
             let (allowed, pause) = match served {
                 Some(served) if self.has_handed_over() || is_near => {
                     // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
-                    // It also gets that room while the first eviction would end the program's right to fork.
-                    let may_still_fork = !served.pager.serves_children() && !FORKS.have_ended();
-                    let kept = if clock::since(grew) < SETTLED && !may_still_fork { fresh } else { 0 };
+                    let kept = if clock::since(grew) < SETTLED { fresh } else { 0 };
                     let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
                     let allowed = until + fresh / 4;
                     self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;
@@ -354,11 +374,16 @@ impl Heap {
     }
 
     /// Has the pager serve the room up to `until`. Waits until it has made room for ordinary memory up to `allowed`.
-    fn hand_over(&self, served: &Served, until: u64, allowed: u64) -> io::Result<()> {
+    fn hand_over(&self, served: &'static Served, until: u64, allowed: u64) -> io::Result<()> {
         if until > self.handed_over.load(Ordering::Relaxed) {
             if !self.has_handed_over() {
-                served.pager.meeting_pages()?.into_iter().for_each(child_threads::add_ancestor);
+                let pages = served.pager.meeting_pages()?;
+                match served.meeting_pages.get_or_init(|| pages) {
+                    pages if pages.needs_announcement() => announced_forks::begin(),
+                    pages => _ = child_threads::add_ancestor(pages),
+                }
             }
+            let _no_fork = announced_forks::exclude();
             self.claimed.store(until, Ordering::Release);
             replaced::hold(|| {
                 let parts = replaced::parts(self.handed_over.load(Ordering::Relaxed), until);
@@ -408,6 +433,7 @@ impl Heap {
             pager,
             pages,
             places: Places::default(),
+            meeting_pages: OnceLock::new(),
             budget_bytes: AtomicU64::new(0),
         }))
     }
@@ -499,8 +525,9 @@ fn sleep(woken: u32, limit: Duration) {
 struct Watch(&'static Heap);
 
 impl ChildWatch for Watch {
-    fn began(&self, number: u64, descriptor: BorrowedFd<'_>, span: Span) {
-        let child = Said::Child { number, address: span.base() as u64, size_bytes: span.len() as u64 };
+    fn began(&self, number: u64, descriptor: BorrowedFd<'_>, child: HeldChild) {
+        let HeldChild { address, size_bytes, greeting_address, process } = child;
+        let child = Said::Child { number, address, size_bytes, greeting_address, process, parent: process_id() };
         let _ = self.0.supervisor.pass_on(&child, Some(descriptor));
     }
 

@@ -15,10 +15,12 @@
 
 mod address_space_limits;
 mod allocation_calls;
+mod announced_forks;
 mod c_library;
 mod child_threads;
 mod deep_binding;
 mod exec_calls;
+mod fork_footprint;
 mod fork_handlers;
 mod growth;
 mod library_search;
@@ -41,6 +43,7 @@ mod program_threads;
 mod ranges_outside_room;
 mod replaced;
 mod reserved_range;
+mod resident_record;
 mod resident_size;
 mod supervisor;
 mod temporary_regions;
@@ -95,7 +98,7 @@ extern "C" fn begin() {
     if !other_allocator::redirect_c_library() {
         return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
     }
-    c_library::redirect_loader();
+    c_library::redirect_allocations();
     // Where the address space is limited, the program has ordinary memory.
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();

@@ -9,7 +9,7 @@ use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WR
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::page_properties::{self, Properties};
-use crate::{own_mappings, replaced, reserved_range, set_errno, threads};
+use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno, threads};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
@@ -107,7 +107,7 @@ unsafe fn map_over(
         // SAFETY: the caller's promise: what is there may be replaced by zeros.
         return if unsafe { empty(at, len, protection) } { at } else { MAP_FAILED };
     }
-    let from = reserved_range::offset_of(at.cast());
+    let (from, _no_fork) = (reserved_range::offset_of(at.cast()), announced_forks::exclude());
     page_properties::forget(at, len);
     replaced::replace(from, from + len as u64, map).unwrap_or_else(|| {
         set_errno(libc::ENOMEM);
@@ -118,7 +118,17 @@ unsafe fn map_over(
 /// Makes memory of the room read as zeros, with these permissions. Returns whether that worked.
 unsafe fn empty(at: *mut c_void, len: size_t, protection: c_int) -> bool {
     // SAFETY: the callers' promise: nobody needs the content.
-    page_properties::reset(at, len, protection) && unsafe { own_mappings::madvise(at, len, libc::MADV_DONTNEED) } == 0
+    page_properties::reset(at, len, protection) && unsafe { discard(at, len, libc::MADV_DONTNEED) } == 0
+}
+
+/// Gives an advice that drops pages of the room.
+///
+/// # Safety
+/// As in C.
+pub unsafe fn discard(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
+    let _no_fork = announced_forks::exclude();
+    // SAFETY: the caller's promise.
+    unsafe { own_mappings::madvise(at, len, advice) }
 }
 
 #[unsafe(no_mangle)]
@@ -193,7 +203,7 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
             unmap(at, from);
         } else {
             page_properties::protect(at, from, properties.protection);
-            own_mappings::madvise(at, from, libc::MADV_DONTNEED);
+            discard(at, from, libc::MADV_DONTNEED);
         }
     }
     found
@@ -217,11 +227,14 @@ unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     if !reserved_range::has(at.cast()) {
         return call(advice);
     }
+    // SAFETY: the caller's promise.
+    let drop_pages = |advice| unsafe { discard(at, len, advice) };
     match advice {
+        libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED => drop_pages(advice),
         libc::MADV_POPULATE_WRITE if len > POPULATED_BYTES_MAX => populate(at, len),
         // A page that the kernel drops later would come back with what a lender has of it.
-        libc::MADV_FREE if reserved_range::serves(at.cast()) => call(libc::MADV_DONTNEED),
-        MADV_GUARD_INSTALL if call(advice) == 0 => call(libc::MADV_DONTNEED),
+        libc::MADV_FREE if reserved_range::serves(at.cast()) => drop_pages(libc::MADV_DONTNEED),
+        MADV_GUARD_INSTALL if drop_pages(advice) == 0 => drop_pages(libc::MADV_DONTNEED),
         _ => page_properties::advise(at, len, advice).unwrap_or_else(|| call(advice)),
     }
 }

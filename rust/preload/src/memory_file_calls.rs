@@ -6,10 +6,10 @@
 use std::ffi::{c_int, c_long, c_void};
 
 use libc::{off_t, size_t, ssize_t};
-use weft_sys::memory::PAGE_BYTES;
+use weft_sys::memory::{PAGE_BYTES, Span};
 
 use crate::next_function::NextFunction;
-use crate::{own_mappings, reserved_range, threads};
+use crate::{reserved_range, threads};
 
 /// The most that is brought in for one system call.
 const PIECE_BYTES_MAX: usize = 256 << 10;
@@ -51,8 +51,9 @@ impl Function {
         while done < len {
             let (at, piece) = (offset as usize + done, PIECE_BYTES_MAX.min(len - done));
             let lead = at % PAGE_BYTES;
-            // SAFETY: this advice changes no content. If it fails, so does the call.
-            unsafe { own_mappings::madvise((at - lead) as *mut c_void, lead + piece, libc::MADV_POPULATE_READ) };
+            // SAFETY: the span is only passed to the kernel. If that fails, so does the call.
+            let _ = unsafe { Span::from_raw((at - lead) as *mut u8, (lead + piece).next_multiple_of(PAGE_BYTES)) }
+                .fault_in();
             match call(done, piece) {
                 more @ 1.. => (done, tries) = (done + more as usize, 0),
                 -1 if tries < TRIES && std::io::Error::last_os_error().raw_os_error() == Some(libc::EIO) => tries += 1,

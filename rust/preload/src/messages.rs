@@ -25,7 +25,7 @@ pub enum Said {
     /// How a place fares. `layouts` counts the [`Heard::Layout`] it has taken, and `is_settled` is about the last of them.
     PlaceState { number: usize, layouts: u64, is_settled: bool, is_failing: bool, refusing: Vec<String> },
     /// The userfaultfd that comes with this record is that of a forked child, whose memory may be missing here.
-    Child { number: u64, address: u64, size_bytes: u64 },
+    Child { number: u64, address: u64, size_bytes: u64, greeting_address: u64, process: Option<i32>, parent: i32 },
     /// That child has ended, or has all its pages.
     ChildEnded { number: u64 },
     /// A child exceeds the local memory limit, and the library has printed why.

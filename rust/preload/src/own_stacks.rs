@@ -60,6 +60,11 @@ pub fn measure_thread_local_data() {
     });
 }
 
+/// At least the size of that data.
+pub fn thread_local_bytes() -> usize {
+    stack_bytes() - OWN_BYTES
+}
+
 fn stack_bytes() -> usize {
     STACK_BYTES.load(Ordering::Relaxed)
 }
@@ -91,8 +96,7 @@ fn stack_at(address: usize) -> Option<&'static Stack> {
 pub fn begin() {
     let here = 0_u8;
     if let Some(stack) = stack_at(&raw const here as usize) {
-        // SAFETY: this has no conditions.
-        stack.thread.store(unsafe { libc::gettid() }, Ordering::Release);
+        stack.thread.store(rustix::thread::gettid().as_raw_pid(), Ordering::Release);
         let end = stack.base.load(Ordering::Relaxed) + stack_bytes();
         drop_zero_pages(end - (stack_bytes() - OWN_BYTES), end, &raw const here as usize);
     }

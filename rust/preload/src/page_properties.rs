@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use libc::{MAP_ANONYMOUS, MAP_FIXED, MAP_NORESERVE, MAP_PRIVATE, PROT_EXEC, PROT_NONE, PROT_READ, PROT_WRITE};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{own_mappings, replaced, reserved_range, set_errno};
+use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno};
 
 /// From this size on, the C library's `free` unmaps an allocation.
 const UNMAPPED_BYTES_MIN: usize = 128 << 10;
@@ -115,6 +115,7 @@ pub fn advise(at: *mut c_void, len: usize, advice: c_int) -> Option<c_int> {
     if !(at as usize).is_multiple_of(PAGE_BYTES) || len > reserved_range::span().1 {
         return Some(call(at, len));
     }
+    let _no_fork = announced_forks::exclude();
     for part in reserved_range::parts(at.cast(), len) {
         let (at, len) = (reserved_range::at(part.from).cast::<c_void>(), (part.to - part.from) as usize);
         // In this order, so that a child that is forked meanwhile finds at least what the kernel has applied.
@@ -123,8 +124,9 @@ pub fn advise(at: *mut c_void, len: usize, advice: c_int) -> Option<c_int> {
             return Some(-1);
         }
         // The pager has given this advice too, so that a child of a raw `clone` cannot read evicted pages as zeros.
-        let is_overruled = advice == libc::MADV_DOFORK && part.is_ours && weft_pager::FORKS.have_ended();
-        let failed = if is_overruled { 0 } else { call(at, len) };
+        let is_overruled = advice == libc::MADV_DOFORK && part.is_ours;
+        let kept = if is_overruled { announced_forks::kept_bytes().saturating_sub(part.from) as usize } else { 0 };
+        let failed = if kept >= len { 0 } else { call(at.wrapping_byte_add(kept), len - kept) };
         if (advice == giving) == (failed != 0) {
             set.set(pages_of(at, len), false);
         }

@@ -3,8 +3,12 @@
 use std::cell::Cell;
 use std::ffi::{c_char, c_int, c_void};
 
+use crate::fork_footprint::{self, _IO_list_lock, _IO_list_unlock};
 use crate::threads::{self, Body};
-use crate::{growth, next_function, obstacles, own_stacks, program_heap, program_threads, reserved_range, set_errno};
+use crate::{
+    announced_forks, growth, next_function, obstacles, own_stacks, program_heap, program_threads, reserved_range,
+    set_errno,
+};
 
 /// What a new thread of the program begins with. (`pthread_exit` may unwind through `begin_thread`.)
 struct Begun {
@@ -22,6 +26,7 @@ extern "C-unwind" fn begin_thread(begun: *mut c_void) -> *mut c_void {
     } else {
         program_heap::serve_this_thread();
         program_threads::remove_at_exit();
+        fork_footprint::note_this_thread();
     }
     drop(begun);
     body(argument)
@@ -74,33 +79,26 @@ extern "C" fn pthread_detach(id: libc::pthread_t) -> c_int {
 }
 
 unsafe extern "C" {
-    fn _IO_list_lock();
-    fn _IO_list_unlock();
     fn _IO_list_resetlock();
 }
 
-/// Refuses to fork where this process may not serve children, and their evicted pages would read as zeros.
+/// Refuses to fork where a child could not be served.
 ///
 /// A fork holds the locks of all open streams and of the heap. The C library takes them in this order only for its own heap;
 /// in the other order, a thread that reads a line while another one flushes all streams would wait for ever.
 fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
-    if let Err(cause) = growth::admit_child() {
+    let refusal = growth::admit_child().err().map(|cause| (cause, libc::EAGAIN));
+    if let Some((cause, number)) = refusal.or_else(|| Some((announced_forks::admit().err()?.to_owned(), libc::EPERM))) {
         obstacles::warn(&format!("the program cannot fork: {cause}"));
-        set_errno(libc::EAGAIN);
+        set_errno(number);
         return -1;
     }
     // SAFETY: the lock can be taken again by the thread that has it.
     unsafe { _IO_list_lock() };
-    let child = weft_pager::FORKS.run(fork);
+    let child = fork();
     // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
-    unsafe { if child == Some(0) { _IO_list_resetlock() } else { _IO_list_unlock() } };
-    child.unwrap_or_else(|| {
-        obstacles::warn(
-            "the program cannot fork: part of its memory is compressed or remote, and only a process with CAP_SYS_PTRACE may pass that on to a child. In Python, call multiprocessing.set_start_method(\"spawn\"). Otherwise fork before the program grows, raise --local, or run `weft run` as root",
-        );
-        set_errno(libc::EPERM);
-        -1
-    })
+    unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
+    child
 }
 
 #[unsafe(no_mangle)]
@@ -138,7 +136,7 @@ thread_local! {
 }
 
 /// Called in the parent after each fork. `daemon` then exits inside the C library, past [`_exit`].
-pub extern "C" fn after_fork() {
+pub fn after_fork() {
     if IS_IN_DAEMON.get() {
         growth::end();
     }

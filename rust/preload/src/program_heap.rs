@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tikv_jemalloc_sys as jemalloc;
 
-use crate::{own_mappings, ranges_outside_room, reserved_range};
+use crate::{mapping_calls, own_mappings, ranges_outside_room, reserved_range};
 
 /// Most arenas: threads that allocate at the same time rarely wait for each other with so many.
 const ARENAS_MAX: usize = 8;
@@ -89,7 +89,7 @@ unsafe extern "C" fn empty_extent(
     _: c_uint,
 ) -> bool {
     // SAFETY: jemalloc has no use for the content of this part of its extent.
-    unsafe { own_mappings::madvise(at.byte_add(offset), len, libc::MADV_DONTNEED) != 0 }
+    unsafe { mapping_calls::discard(at.byte_add(offset), len, libc::MADV_DONTNEED) != 0 }
 }
 
 unsafe extern "C" fn split_extent(

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_sys::access_check;
+use weft_sys::memory::Span;
 
 use crate::lock::Lock;
 use crate::obstacles::warn;
@@ -86,6 +87,12 @@ pub fn serves(at: *const u8) -> bool {
 pub fn parts(at: *const u8, len: usize) -> Vec<Part> {
     let offset = offset_of(at);
     replaced::parts(offset, offset + len as u64)
+}
+
+/// The parts of a range of the room that the program has not replaced.
+pub fn own_parts(span: Span) -> Vec<Span> {
+    let (first, own) = (offset_of(span.base()), parts(span.base(), span.len()).into_iter().filter(|part| part.is_ours));
+    own.filter_map(|part| span.part((part.from - first) as usize, (part.to - part.from) as usize)).collect()
 }
 
 /// How far an address is from the beginning of the room, which has it.

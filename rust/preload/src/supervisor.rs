@@ -1,5 +1,6 @@
 //! The connection to `weft run`, which has the leases, the addresses and the right to ask for memory.
 
+use std::fs::OpenOptions;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
@@ -55,6 +56,10 @@ impl Supervisor {
             if !can_open && let Some(file) = supervisor.ask_for_file(name, &mut size_bytes)? {
                 granted.set(file);
             }
+        }
+        // For the children of announced forks, should the program drop its privileges later.
+        if let Ok(device) = USERFAULTFD.or(|| OpenOptions::new().read(true).write(true).open("/dev/userfaultfd")) {
+            USERFAULTFD.set(device.into());
         }
         Ok((supervisor, size_bytes))
     }

@@ -89,15 +89,26 @@ pub fn start(body: Body) -> std::io::Result<()> {
 
 /// As [`start`], for a thread with an argument that can be joined.
 pub fn create(body: Body, argument: *mut c_void) -> std::io::Result<libc::pthread_t> {
-    // SAFETY: the masks are live values, initialised before use. Errors leave the thread unstarted.
+    let (before, create, mut id) = (block_signals(), real().create, 0);
+    // SAFETY: the id and the attributes are live values. Errors leave the thread unstarted.
+    let failed = with_own_stack(|attributes| unsafe { create(&raw mut id, attributes, body, argument) });
+    restore_signals(&before);
+    if failed == 0 { Ok(id) } else { Err(std::io::Error::from_raw_os_error(failed)) }
+}
+
+/// Blocks all signals in this thread, and returns its mask from before.
+pub fn block_signals() -> libc::sigset_t {
+    // SAFETY: the masks are live values, initialised before use.
     unsafe {
         let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&raw mut all);
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
-        let mut id = 0;
-        let create = real().create;
-        let failed = with_own_stack(|attributes| create(&raw mut id, attributes, body, argument));
-        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
-        if failed == 0 { Ok(id) } else { Err(std::io::Error::from_raw_os_error(failed)) }
+        before
     }
+}
+
+/// Undoes [`block_signals`].
+pub fn restore_signals(before: &libc::sigset_t) {
+    // SAFETY: the mask is a live value.
+    unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, before, std::ptr::null_mut()) };
 }

@@ -241,7 +241,7 @@ class _Process:
         self._connection = connection
         self._places: list[RemotePlace] = []
         self._maker: threading.Thread | None = None
-        self._children: dict[int, tuple[int, int, int]] = {}
+        self._children: dict[int, tuple[int, int, int, int, int | None]] = {}
         self.use: Mapping[str, int] = {}
         self._peak_use: Mapping[str, int] = {}
         self._share_bytes = 0
@@ -331,7 +331,10 @@ class _Process:
                     self._await_place()
                 self._places[message.pop("number")].note_state(**message)
             case "child":
-                self._children[message["number"]] = (descriptors[0], message["address"], message["size_bytes"])
+                # In another PID namespace, the child's id means another process here.
+                process = message["process"] if message["parent"] == self.number else None
+                memory = (message["address"], message["size_bytes"], message["greeting_address"])
+                self._children[message["number"]] = (descriptors[0], *memory, process)
             case "child_ended":
                 os.close(self._children.pop(message["number"])[0])
             case "child_exceeds":
@@ -379,9 +382,9 @@ class _Process:
     def _end(self) -> None:
         """Free what was kept for it. The missing pages of its children are lost with it, and must not read as zeros."""
         has_orphans = False
-        for descriptor, address, size_bytes in self._children.values():
-            has_orphans |= end_child(descriptor, address, size_bytes)
-            os.close(descriptor)
+        for child in self._children.values():
+            has_orphans |= end_child(*child)
+            os.close(child[0])
         if has_orphans:
             click.echo(
                 f"weft: {self._name} was killed, and the memory that its children inherited from it is lost", err=True

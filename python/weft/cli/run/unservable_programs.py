@@ -44,6 +44,8 @@ def find_obstacle(program: Path) -> str | None:
             "this user has no permission to handle page faults in system calls. To grant it permanently: "
             f"`{ALLOW_PAGE_FAULTS}`. A container also needs `--device /dev/userfaultfd`"
         )
+    if cause := report.get("eviction_error"):
+        return f"{cause}; use Linux 5.10 or newer, with its updates"
     if not LIBRARY.exists():
         return f"{LIBRARY.name} is not installed; run `make build`"
     if mmap.PAGESIZE != _PAGE_BYTES:

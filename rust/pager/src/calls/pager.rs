@@ -1,6 +1,7 @@
 //! The window and the threads that serve it: creation, public calls, closing.
 
 use std::io;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -14,7 +15,6 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
-use weft_sys::uffd::Features;
 
 use crate::announcer::Subject;
 use crate::calls::idle_channels::Lanes;
@@ -23,6 +23,7 @@ use crate::compressed::tier::Tier;
 use crate::counters::Counters;
 use crate::error_messages::PagerError;
 use crate::eviction::evictor::{Evictor, SharedSink};
+use crate::eviction_method::EvictionMethod;
 use crate::faults::inline_faults::InlineFaults;
 use crate::faults::window_faults::WindowFaults;
 use crate::mapped_lender_memory::{SharedPart, SharedParts};
@@ -35,6 +36,9 @@ use crate::window::window_state::{Origin, WindowState};
 
 /// How long `Drop` waits for the threads to end: longer than it takes to give a fault up. `close` may allow more.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
+
+/// How often [`Pager::forget`] tries to reclaim a page.
+const RECLAIM_TRIES: u32 = 4;
 
 /// The memory behind a window, as first mapped.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +75,8 @@ pub struct Pager {
     /// Serves faults in the threads that touch pages, if wanted.
     inline_faults: Mutex<Option<InlineFaults>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    /// The thread of [`WindowState::collector`], which ends last.
+    collecting: Mutex<Option<JoinHandle<()>>>,
     released: AtomicBool,
     /// The process that created the pager. A forked child has neither the window nor the threads.
     process: rustix::process::Pid,
@@ -83,7 +89,7 @@ impl Pager {
     /// fetching them.
     ///
     /// # Errors
-    /// The process may not use userfaultfd, or the kernel lacks what the window needs (Linux 6.8). The error says what
+    /// The process may not use userfaultfd, or the kernel lacks what the window needs. The error says what
     /// would help.
     pub fn region(
         name: &str,
@@ -178,6 +184,7 @@ impl Pager {
             _reservation: (!memory.grows).then(|| Reservation::of(span)),
             inline_faults: Mutex::default(),
             threads: Mutex::new(Vec::with_capacity(options.threads + 4)),
+            collecting: Mutex::default(),
             released: AtomicBool::new(false),
             process: rustix::process::getpid(),
             target: Arc::new(target),
@@ -206,8 +213,7 @@ impl Pager {
         span.keep_small()
             .map_err(|error| refused("disable huge pages for the window", error, io::ErrorKind::OutOfMemory))?;
         for piece in self.target.addresses().pieces() {
-            let registered =
-                self.target.uffd().register(span_at(piece.address, piece.len), self.target.tracks_writes());
+            let registered = self.target.register(span_at(piece.address, piece.len));
             registered.map_err(|error| refused("register the window", error, io::ErrorKind::InvalidInput))?;
         }
         // This comes last, so that children still inherit memory that was refused.
@@ -229,7 +235,11 @@ impl Pager {
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         threads.push(self.target.keeper().start(self.target.uffd())?);
         self.target.dialers().start(threads)?;
-        if self.target.uffd().features().has(Features::EVENT_FORK) {
+        if self.target.causes_events() {
+            let thread = self.target.collector().start(Arc::clone(self.target.uffd()))?;
+            *self.collecting.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(thread);
+        }
+        if options.serves_children {
             threads.push(self.target.children().start()?);
         }
         for index in 0..options.threads {
@@ -265,7 +275,7 @@ impl Pager {
     /// left.
     ///
     /// # Errors
-    /// The range is outside the window, or this kernel cannot move pages.
+    /// The range is outside the window, or its pages cannot be evicted.
     pub fn forget(&self, offset: u64, len: u64) -> Result<u64, PagerError> {
         let _inside = self.gate.enter()?;
         self.check_range(offset, len)?;
@@ -273,14 +283,22 @@ impl Pager {
         let evictor = Evictor::new(Arc::clone(&self.target), Arc::clone(&self.sink));
         let (first, end) = (offset.div_ceil(PAGE_BYTES), (offset + len) / PAGE_BYTES);
         self.target.await_installs();
-        let mut left = 0;
+        let (mut left, mut tries) = (0, 0);
         loop {
+            if self.target.method() == Some(EvictionMethod::Copy) {
+                weft_sys::reclaim::collect_new_pages();
+            }
             let mut blocks = blocks_of(first, end).peekable();
             while blocks.peek().is_some() {
                 left += evictor.evict(&mut || blocks.next(), u64::MAX).map_err(PagerError::system("evict pages"))?;
             }
             left += evictor.release_range(local, first, end);
-            if left == end - first || !evictor.await_room() {
+            tries += 1;
+            // Reclaim passes over a page that is in use for a moment.
+            let may_be_passing = self.target.method() == Some(EvictionMethod::Copy)
+                && tries < RECLAIM_TRIES
+                && blocks_of(first, end).any(|(block, pages)| self.target.share().bits(block) & pages != 0);
+            if left == end - first || !may_be_passing && !evictor.await_room() {
                 return Ok(left * PAGE_BYTES);
             }
         }
@@ -412,7 +430,11 @@ impl Pager {
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());
-        self.release().map_err(PagerError::system("take the window out of use"))?;
+        let released = self.release();
+        self.target.collector().stop();
+        // It holds the userfaultfd, and ends within its tick.
+        drop(self.collecting.lock_unpoisoned().take().map(JoinHandle::join));
+        released.map_err(PagerError::system("take the window out of use"))?;
         if alone && ended { Ok(()) } else { Err(PagerError::TimedOut { what: "closing the window" }) }
     }
 
@@ -451,8 +473,8 @@ impl Pager {
     /// In claimed memory, makes missing pages that other nodes own raise SIGBUS instead of reading as zeros.
     fn poison_remote(&self) -> io::Result<()> {
         let Origin::Directory(directory, _) = self.target.origin() else { return Ok(()) };
-        let window = self.target.addresses();
-        for piece in window.pieces() {
+        let mut window = self.target.addresses_mut();
+        for piece in window.pieces().to_vec() {
             let mut next = piece.address;
             let mut missing = Vec::new();
             let end = piece.address + piece.len;
@@ -461,13 +483,17 @@ impl Pager {
                 next = end;
             })?;
             missing.push((next, end));
+            let mut remote = Vec::<Range<u64>>::new();
             for address in missing.into_iter().flat_map(|(start, end)| (start..end).step_by(PAGE)) {
                 let page = (piece.offset + (address - piece.address)) / PAGE as u64;
-                if matches!(directory.get_owner(page), Owner::Remote(_)) {
-                    // Fails if the page arrived meanwhile, which is just as good.
-                    let _ = self.target.installer().poison(address, PAGE);
+                match remote.last_mut() {
+                    _ if !matches!(directory.get_owner(page), Owner::Remote(_)) => {}
+                    Some(run) if run.end == address => run.end += PAGE_BYTES,
+                    _ => remote.push(address..address + PAGE_BYTES),
                 }
             }
+            let parts: Vec<_> = remote.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect();
+            self.target.mark_parts_lost(&mut window, span_at(piece.address, piece.len), &parts)?;
         }
         Ok(())
     }

@@ -16,8 +16,8 @@ use crate::announcer::Subject;
 use crate::calls::pager::{Memory, Pager, check_len};
 use crate::children::forked_child::ChildWatch;
 use crate::children::orders::MeetingPages;
-use crate::children::unserved_forks::FORKS;
 use crate::error_messages::PagerError;
+use crate::fork_gate::FORKS;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{Options, RegionMode};
 use crate::page_source::{Completion, PageChannel, PageRead, PageReply, PageSource, RUN_PAGES_MAX};
@@ -58,7 +58,7 @@ impl Pager {
 
     /// Serves the first `end` bytes of the memory from now on: their pages may leave. `parts` are those of the new bytes
     /// that still are the memory of [`over`](Self::over), in order; something else may be mapped between them. Returns how
-    /// many of them are here.
+    /// many of them are here. The caller must have entered the [gate](FORKS).
     ///
     /// # Errors
     /// The kernel's.
@@ -74,10 +74,10 @@ impl Pager {
         for &span in &spans {
             span.keep_small()?;
             // From here on nothing becomes a page of zeros by itself, so what is here now was touched before.
-            self.target.uffd().register(span, self.target.tracks_writes())?;
+            self.target.register(span)?;
         }
         let mut window = self.target.addresses_mut();
-        if FORKS.have_ended() {
+        if FORKS.is_keeping() {
             spans.iter().try_for_each(|span| span.keep_from_children())?;
         }
         let (base, mut here, mut at) = (self.memory.span.base() as u64, 0, start);
@@ -120,24 +120,22 @@ impl Pager {
         self.target.tally().stalls()
     }
 
-    /// Whether forked children see this memory as it was when they were made.
+    /// Whether a child that is forked now gets its missing pages from this pager.
     pub fn serves_children(&self) -> bool {
-        self.target.uffd().features().has(Features::EVENT_FORK)
+        self.target.uffd().features().has(Features::EVENT_FORK) || FORKS.is_keeping()
     }
 
-    /// Returns the pages through which the [`ParentLink`](crate::ParentLink) of each forked child finds this pager; `None` if
-    /// children are not served. From this call on, every fork waits for the pager.
+    /// Returns the pages through which the [`ParentLink`](crate::ParentLink) of each forked child finds this pager. Call it once,
+    /// before [`take_over`](Self::take_over). From then on, every fork waits for the pager, or must be announced.
     ///
     /// # Errors
     /// The kernel's.
-    pub fn meeting_pages(&self) -> io::Result<Option<Span>> {
-        if !self.serves_children() {
-            return Ok(None);
-        }
-        let pages = MeetingPages::map()?;
+    pub fn meeting_pages(&self) -> io::Result<MeetingPages> {
+        let method = self.target.method().expect("a program's memory is writable");
+        let pages = MeetingPages::map(self.target.uffd().features(), method)?;
         self.target.children().meet_at(pages);
         self.target.uffd().register(pages.span(), false)?;
-        Ok(Some(pages.span()))
+        Ok(pages)
     }
 
     /// Checks that another child can be served. It takes no lock, so a thread of the program may call it.

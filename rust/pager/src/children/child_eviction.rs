@@ -16,13 +16,15 @@ use weft_paging::readahead::Run;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::memory::Span;
-use weft_sys::uffd::{Halt, Why};
+use weft_sys::uffd::{Halt, Message, Why};
 
 use crate::children::child_faults::ChildFaults;
 use crate::children::orders::{Action, Order};
+use crate::eviction_method::EvictionMethod;
 use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_hash::checksum;
 use crate::page_source::PAGE;
+use crate::residency::removal::Pages;
 
 /// Blocks that are evicted together: 4 MiB, so that the round trip of their modified pages hardly counts.
 const EVICTED_BLOCKS: usize = 16;
@@ -96,7 +98,7 @@ impl ChildEviction {
         let mut tries = faults.pages.count() / BLOCK_PAGES / EVICTED_BLOCKS as u64 + 2;
         while faults.pages.count() > allowed {
             for (block, pages) in faults.pages.oldest(EVICTED_BLOCKS) {
-                order(faults, Action::Unshare, block, pages, &mut []);
+                order(faults, Action::Unshare, block, pages);
             }
             if faults.link.exists() && !faults.link.is_ready() {
                 if self.is_silent() {
@@ -178,7 +180,8 @@ impl ChildEviction {
             // A fork or a `MADV_DONTNEED` must not be followed while modified pages are neither in the child nor stored.
             let is_wanted = faults.pages.count() > wanted && (index == 0 || !is_changing(faults));
             let Some((block, each)) = is_wanted.then(|| faults.pages.take_oldest()).flatten() else { break };
-            let (mapped, moved) = order(faults, Action::Evict, block, each.pages, content);
+            let (mapped, moved) =
+                for_each_part(faults, block, each.pages, |faults, part| evict_part(faults, part, content));
             let page_of = |index: u32| &content[index as usize * PAGE..][..PAGE];
             let differs = |index: &u32| checksum(page_of(*index)) != each.sums[*index as usize];
             for (index, count) in runs_of(bits_of(moved).filter(differs).fold(0, |bits, index| bits | 1 << index)) {
@@ -192,6 +195,9 @@ impl ChildEviction {
         let stored = faults.child.memory.store(&writes, self.write_patience);
         if stored.is_err() {
             faults.put_back(&modified);
+        }
+        if !faults.deferred.is_empty() {
+            faults.follow_change();
         }
         stored
     }
@@ -212,9 +218,9 @@ fn charge_unshared(faults: &mut ChildFaults, stride: usize, answers: bool) -> u6
         let in_parent = faults.child.span.base() as u64 + first_of(block) * PAGE_BYTES;
         let kept = faults.child.parents_pages.as_ref().and_then(|pages| pages.shared(in_parent).ok());
         let left = shared & !kept.unwrap_or(u64::MAX);
-        let (_, exclusive) = order(faults, Action::FindExclusive, block, shared, &mut []);
+        let (_, exclusive) = order(faults, Action::FindExclusive, block, shared);
         let orphans = match left & !exclusive {
-            pages if answers => order(faults, Action::FindPresent, block, pages, &mut []).1,
+            pages if answers => order(faults, Action::FindPresent, block, pages).1,
             pages => pages,
         };
         faults.pages.charge(block, exclusive | orphans, |_| 0);
@@ -224,9 +230,34 @@ fn charge_unshared(faults: &mut ChildFaults, stride: usize, answers: bool) -> u6
     found
 }
 
-/// Gives an order for pages of a block, in as many parts as the child has moved them to. Returns those that it maps at all,
+/// Gives an order for pages of a block; see [`for_each_part`].
+fn order(faults: &mut ChildFaults, action: Action, block: u32, pages: u64) -> (u64, u64) {
+    for_each_part(faults, block, pages, |faults, part| {
+        faults.link.order(Order { action, address: part.base, pages: part.bits })
+    })
+}
+
+/// Has the child evict pages, and returns those that it has.
+fn evict_part(faults: &mut ChildFaults, part: Pages, content: &mut [u8]) -> u64 {
+    let copies = faults.meeting_pages.method == EvictionMethod::Copy;
+    if copies {
+        faults.link.order(Order { action: Action::Prepare, address: part.base, pages: part.bits });
+        // If it has faulted, it waits for this thread.
+        if !faults.link.is_ready() {
+            return 0;
+        }
+    }
+    faults.link.evict(part, copies.then_some(&faults.uffd), content, &mut faults.deferred)
+}
+
+/// Calls `ask` for pages of a block, in as many parts as the child has moved them to. Returns those that it maps at all,
 /// and those of the answers.
-fn order(faults: &mut ChildFaults, action: Action, block: u32, pages: u64, content: &mut [u8]) -> (u64, u64) {
+fn for_each_part(
+    faults: &mut ChildFaults,
+    block: u32,
+    pages: u64,
+    mut ask: impl FnMut(&mut ChildFaults, Pages) -> u64,
+) -> (u64, u64) {
     let (mut left, mut mapped, mut answered) = (pages, 0, 0);
     while left != 0 {
         let index = u64::from(left.trailing_zeros());
@@ -235,8 +266,7 @@ fn order(faults: &mut ChildFaults, action: Action, block: u32, pages: u64, conte
             continue;
         };
         let pages = left & bits_between(index, index + contiguous / PAGE_BYTES);
-        answered |=
-            faults.link.order(Order { action, address: address.wrapping_sub(index * PAGE_BYTES), pages }, content);
+        answered |= ask(faults, Pages { base: address.wrapping_sub(index * PAGE_BYTES), bits: pages });
         (left, mapped) = (left & !pages, mapped | pages);
     }
     (mapped, answered)
@@ -249,7 +279,8 @@ fn settle(faults: &mut ChildFaults) {
     }
 }
 
-/// Whether the child has changed its address space, and the kernel's message is unread.
+/// Whether the child has changed its address space, and the kernel's message is not handled yet.
 fn is_changing(faults: &ChildFaults) -> bool {
-    matches!(faults.child.uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. }))
+    faults.deferred.iter().any(|message| !matches!(message, Message::Fault { .. }))
+        || matches!(faults.uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. }))
 }

@@ -1,6 +1,5 @@
 //! A forked child as the fault engine sees it: its pages come from what the parent held when it forked.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -9,56 +8,46 @@ use std::time::Duration;
 use weft_paging::PAGE_BYTES;
 use weft_paging::faults::{Event, Fault, Memory, Need, Read};
 use weft_paging::inflight::{InFlight, Slot};
-use weft_paging::mapped_addresses::Window;
 use weft_paging::readahead::{Advice, DenseReadahead, Prefetcher, Run, Touch};
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::memory::{Mapping, Span};
-use weft_sys::pagemap::Pagemap;
 use weft_sys::readiness::Waker;
-use weft_sys::uffd::{Halt, Message, Uffd, Why};
+use weft_sys::uffd::{Features, Halt, Message, Uffd, Why};
 
 use crate::FetchError;
 use crate::announcer::Announcer;
 use crate::children::child_budget::ChildBudget;
 use crate::children::child_link::ChildLink;
 use crate::children::child_pages::ChildPages;
+use crate::children::newborn::{Contact, Inheritance, Newborn};
 use crate::children::orders::{MeetingPages, RELEASE};
 use crate::engine::fault_loop::Served;
 use crate::page_bits::first_of;
 use crate::page_hash::checksum_of;
-use crate::page_source::{ForkedPages, PAGE, PageReply, RUN_PAGES_MAX};
+use crate::page_source::{PAGE, PageReply, RUN_PAGES_MAX};
 
 /// Fewest pages that one fault brings while the child fits: one that saves a snapshot or collects garbage reads most of them.
 /// Once it evicts, they would only displace each other.
 const NEIGHBOURS: u32 = 16;
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
-/// A child that was just made.
-pub(crate) struct Child {
-    /// Where it has the window's pages.
-    pub window: Window,
-    /// The part of its memory that is watched.
-    pub span: Span,
-    pub uffd: Arc<Uffd>,
-    pub memory: Box<dyn ForkedPages>,
-    /// The pages that it began with, by block.
-    pub shared: BTreeMap<u32, u64>,
-    /// The page tables of its parent. `None` for a child of a child, which finds only the pages that it has alone.
-    pub parents_pages: Option<Arc<Pagemap>>,
-}
-
 /// The memory of one child.
 pub(super) struct ChildFaults {
-    pub child: Child,
+    pub child: Inheritance,
+    pub uffd: Arc<Uffd>,
     /// Serves a child of the child.
-    serve: Box<dyn Fn(Child) + Send>,
+    serve: Box<dyn Fn(Newborn) + Send>,
     waker: Arc<Waker>,
     pub in_flight: InFlight,
     pub pages: ChildPages,
     pub link: ChildLink,
-    meeting_pages: Option<MeetingPages>,
+    pub meeting_pages: MeetingPages,
     announcer: Arc<Announcer>,
+    /// Messages that were read during an eviction. They come before those of the kernel.
+    pub deferred: Vec<Message>,
+    /// Whether a page is lost that cannot be poisoned. Only the child can mark it, which it does when its service ends.
+    pub has_unmarked_loss: bool,
     /// Whether it has ever had more pages than it may.
     pub is_full: bool,
     /// How many events of the kernel were read.
@@ -73,18 +62,20 @@ pub(super) struct ChildFaults {
 
 impl ChildFaults {
     pub fn new(
-        mut child: Child,
+        mut child: Inheritance,
+        Contact { uffd, link, .. }: Contact,
         budget: Arc<ChildBudget>,
-        meeting_pages: Option<MeetingPages>,
+        meeting_pages: MeetingPages,
         announcer: Arc<Announcer>,
         waker: Arc<Waker>,
-        serve: Box<dyn Fn(Child) + Send>,
+        serve: Box<dyn Fn(Newborn) + Send>,
     ) -> io::Result<Self> {
-        let (pages, link) = (ChildPages::new(budget, std::mem::take(&mut child.shared)), ChildLink::None);
+        let pages = ChildPages::new(budget, std::mem::take(&mut child.shared));
         let scratch = Mapping::anonymous(RUN_PAGES_MAX as usize * PAGE, true)?;
         let (in_flight, prefetcher) = (InFlight::default(), DenseReadahead::new(0));
         Ok(Self {
             child,
+            uffd,
             serve,
             waker,
             in_flight,
@@ -92,6 +83,8 @@ impl ChildFaults {
             link,
             meeting_pages,
             announcer,
+            deferred: Vec::new(),
+            has_unmarked_loss: false,
             is_full: false,
             events: 0,
             prefetcher,
@@ -103,24 +96,20 @@ impl ChildFaults {
 
     /// Whether the child has exited or runs another program. The kernel tells only by refusing to change its memory.
     pub fn is_gone(&self) -> bool {
-        matches!(
-            self.child.uffd.protect(self.child.span.base() as u64, PAGE, false),
-            Err(Halt { why: Why::Exited, .. })
-        )
+        matches!(self.uffd.protect(self.child.span.base() as u64, PAGE, false), Err(Halt { why: Why::Exited, .. }))
     }
 
     /// Tells a child that has all its pages so. What is still missing was never written, or was dropped: zeros are right from
     /// now on.
     pub fn release(&mut self) {
-        if let Some(pages) = self.meeting_pages {
-            let copy = |uffd: &Uffd| uffd.copy(pages.release_address(), Span::of_const(&RELEASE), false);
-            while matches!(copy(&self.child.uffd), Err(Halt { why: Why::Changing, .. })) {
-                self.follow_change();
-            }
-            let _ = self.child.uffd.unregister(pages.greeting_address(), PAGE);
+        let pages = self.meeting_pages;
+        let copy = |uffd: &Uffd| uffd.copy(pages.release_address(), Span::of_const(&RELEASE), false);
+        while matches!(copy(&self.uffd), Err(Halt { why: Why::Changing, .. })) {
+            self.follow_change();
         }
+        let _ = self.uffd.unregister(pages.greeting_address(), PAGE);
         // If this fails, the registration ends when the last descriptor is closed.
-        let _ = self.child.uffd.unregister(self.child.span.base() as u64, self.child.span.len());
+        let _ = self.uffd.unregister(self.child.span.base() as u64, self.child.span.len());
     }
 
     /// Keeps new faults from the loop, or hands them to it again. Their deadlines begin then.
@@ -132,23 +121,26 @@ impl ChildFaults {
     }
 
     fn read_messages(&mut self) {
-        let (child, greeting_page) = (&mut self.child, self.meeting_pages.map(MeetingPages::greeting_address));
-        while let Ok(Some(message)) = child.uffd.next() {
+        let mut deferred = std::mem::take(&mut self.deferred).into_iter();
+        while let Some(message) = deferred.next().or_else(|| self.uffd.next().ok().flatten()) {
             self.events += u64::from(!matches!(message, Message::Fault { .. }));
+            let child = &mut self.child;
             match message {
-                Message::Fault { address, .. } if Some(address) == greeting_page => {
-                    // If the copy fails, the thread faults again, and is greeted anew.
-                    let mut greeting = self.link.greet();
-                    greeting.resize(PAGE, 0);
-                    if child.uffd.copy(address, Span::of_const(&greeting), false).is_err() {
-                        let _ = child.uffd.wake(address, PAGE);
-                    }
+                Message::Fault { address, .. } if address == self.meeting_pages.greeting_address() => {
+                    self.greet(address)
                 }
                 Message::Fault { address, write, thread } => match child.window.offset_at(address) {
                     Some(offset) => {
                         self.faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: clock::now() })
                     }
-                    None => drop(child.uffd.poison(address, PAGE).map_err(|_| child.uffd.wake(address, PAGE))),
+                    None if self.can_poison() => {
+                        drop(self.uffd.poison(address, PAGE).map_err(|_| self.uffd.wake(address, PAGE)))
+                    }
+                    // It was unmapped since. If it is registered all the same, only the child can mark it.
+                    None => {
+                        self.has_unmarked_loss |= self.uffd.check_registered(address).is_ok();
+                        let _ = self.uffd.wake(address, PAGE);
+                    }
                 },
                 Message::Remove { start, end } => {
                     for piece in child.window.shown_in(start, end) {
@@ -160,22 +152,45 @@ impl ChildFaults {
                 }
                 Message::Unmap { start, end } => {
                     child.window.unmap(start, end);
-                    let _ = child.uffd.wake(start, (end - start) as usize);
+                    let _ = self.uffd.wake(start, (end - start) as usize);
                 }
                 Message::Remap { from, to, len } => {
                     child.window.remap(from, to, len);
-                    let _ = child.uffd.wake(from, len as usize);
+                    let _ = self.uffd.wake(from, len as usize);
                 }
-                Message::Fork { descriptor } => (self.serve)(Child {
-                    window: child.window.clone(),
-                    span: child.span,
-                    uffd: Arc::new(Uffd::of_child(descriptor, &child.uffd)),
-                    memory: child.memory.again(),
-                    shared: self.pages.all(),
-                    parents_pages: None,
-                }),
+                Message::Fork { descriptor } => {
+                    (self.serve)(Newborn::reported(self.inheritance(), Uffd::of_child(descriptor, &self.uffd)));
+                }
             }
         }
+    }
+
+    /// Answers a thread at the greeting page: it is about to fork, or it is the child's own.
+    fn greet(&mut self, address: u64) {
+        if self.meeting_pages.needs_announcement() {
+            return Newborn::announced(Some(self.inheritance()), &self.uffd, address).into_iter().for_each(&self.serve);
+        }
+        // If the copy fails, the thread faults again, and is greeted anew.
+        if self.uffd.copy(address, Span::of_const(&self.link.greet()), false).is_err() {
+            let _ = self.uffd.wake(address, PAGE);
+        }
+    }
+
+    /// What a child of the child has that is forked now.
+    fn inheritance(&self) -> Inheritance {
+        let Inheritance { window, span, memory, .. } = &self.child;
+        Inheritance {
+            window: window.clone(),
+            span: *span,
+            memory: memory.again(),
+            shared: self.pages.all(),
+            parents_pages: None,
+        }
+    }
+
+    /// Whether lost pages can be marked from here.
+    fn can_poison(&self) -> bool {
+        self.meeting_pages.features.has(Features::POISON)
     }
 
     /// The kernel changes nothing until the child's event is read, and its thread has resumed.
@@ -201,7 +216,7 @@ impl ChildFaults {
             let count = u64::from(kept).min(contiguous / PAGE_BYTES) as usize;
             let pages = content.part(index as usize * PAGE, count * PAGE).expect("as long as the run");
             let stale = Halt { done: 0, why: Why::Present };
-            let Err(halt) = (if count == 0 { Err(stale) } else { self.child.uffd.copy(address, pages, false) }) else {
+            let Err(halt) = (if count == 0 { Err(stale) } else { self.uffd.copy(address, pages, false) }) else {
                 self.charge(run.first + u64::from(index), pages);
                 index += count as u32;
                 continue;
@@ -214,7 +229,7 @@ impl ChildFaults {
                 Why::Unregistered if count > 1 => step = 1,
                 Why::Failed(error) => return Err(error),
                 _ => {
-                    let _ = self.child.uffd.wake(address + halt.done as u64, PAGE);
+                    let _ = self.uffd.wake(address + halt.done as u64, PAGE);
                     index += 1;
                 }
             }
@@ -241,6 +256,9 @@ impl ChildFaults {
                 content.part(index * PAGE, PAGE).expect("a page of the run").copy_to(&mut bytes);
                 self.child.memory.keep(page, bytes.into());
             }
+        }
+        if !self.deferred.is_empty() {
+            self.follow_change();
         }
         for (run, _) in runs {
             let events = self.events;
@@ -284,14 +302,14 @@ impl ChildFaults {
 
 impl Served for ChildFaults {
     fn faults(&self) -> Option<BorrowedFd<'_>> {
-        Some(self.child.uffd.as_fd())
+        Some(self.uffd.as_fd())
     }
 
     fn collect(&mut self, is_readable: bool, _idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()> {
-        if is_readable {
+        if is_readable || !self.deferred.is_empty() {
             self.read_messages();
         }
-        self.link.accept(&self.child.uffd, self.child.span);
+        self.link.accept(&self.uffd, self.child.span);
         if !self.holds_faults {
             let since = clock::now();
             faults.extend(self.faults.drain(..).map(|fault| Fault { since, ..fault }));
@@ -362,15 +380,16 @@ impl Memory for ChildFaults {
 
     fn wake(&mut self, page: u64) {
         if let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
-            let _ = self.child.uffd.wake(address, PAGE);
+            let _ = self.uffd.wake(address, PAGE);
         }
     }
 
     fn give_up(&mut self, page: u64, error: Option<&FetchError>) {
         let error = error.cloned().unwrap_or_else(|| FetchError::overdue("unknown"));
         self.announcer.page_lost(page * PAGE_BYTES, &error.node, error.code, &error.detail);
-        while let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES) {
-            match self.child.uffd.poison(address, PAGE) {
+        self.has_unmarked_loss |= !self.can_poison();
+        while let Some((address, _)) = self.child.window.address_of(page * PAGE_BYTES).filter(|_| self.can_poison()) {
+            match self.uffd.poison(address, PAGE) {
                 Err(Halt { why: Why::Changing, .. }) => self.follow_change(),
                 Err(_) => return self.wake(page),
                 Ok(()) => return,

@@ -1,25 +1,33 @@
 //! The parent's end of the connection to a child's evicting thread; see [`super::orders`].
 
-use std::hash::{BuildHasher, RandomState};
+use std::fs::OpenOptions;
 use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, poll};
 use weft_sys::clock;
+use weft_sys::granted_files::USERFAULTFD;
 use weft_sys::memory::Span;
 use weft_sys::neighbour::Connection;
 use weft_sys::readiness::{Interest, wait_for};
-use weft_sys::uffd::Uffd;
+use weft_sys::uffd::{Message, Uffd};
 
+use crate::children::newborn::Contact;
 use crate::children::orders::{Action, Greeting, Order};
+use crate::own_events::OwnEvents;
 use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
+use crate::residency::removal::Pages;
 
 /// How long a child may take to show that it runs. Its faults wait meanwhile.
 const PING_PATIENCE: Duration = Duration::from_millis(50);
 /// How long it may take to connect. From another network namespace it never does.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+/// How long an announced child may take to register its memory, once it has connected. Without the pager, it loses that memory.
+const REGISTER_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) enum ChildLink {
@@ -38,19 +46,54 @@ pub(super) enum ChildLink {
     },
 }
 
+/// A new greeting, and the socket that it names.
+pub(super) fn listen() -> (Greeting, io::Result<UnixListener>) {
+    let greeting = Greeting::random();
+    let listener = greeting.address().and_then(|address| UnixListener::bind_addr(&address));
+    (greeting, listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)))
+}
+
 impl ChildLink {
-    /// Listens for the child, and returns the beginning of its greeting page.
+    /// Listens for a reported child, and returns its greeting page.
     pub fn greet(&mut self) -> Vec<u8> {
-        // Its keys come from the kernel's random source.
-        let random = RandomState::new();
-        let words = [0, 1, 2].map(|word: u8| random.hash_one(word).to_ne_bytes());
-        let greeting = Greeting::from_bytes(words.as_flattened().try_into().expect("three words"));
-        let listener = greeting.address().and_then(|address| UnixListener::bind_addr(&address));
-        let Ok(listener) = listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener)) else {
-            return Vec::new();
-        };
+        let (greeting, Ok(listener)) = listen() else { return Greeting::default().to_page() };
         *self = Self::Greeted(listener, greeting, clock::now());
-        words.concat()
+        greeting.to_page()
+    }
+
+    /// See [`Arrival::contact`](super::newborn::Arrival::contact).
+    pub fn await_announced(
+        listener: &UnixListener,
+        greeting: Greeting,
+        span: Span,
+        is_overdue: impl Fn() -> bool,
+    ) -> io::Result<Option<Contact>> {
+        // The child may have lost the permission to open it.
+        let device = USERFAULTFD.or(|| OpenOptions::new().read(true).write(true).open("/dev/userfaultfd")).ok();
+        while !is_overdue() {
+            wait_for(listener.as_fd(), Interest::READ, PING_PATIENCE)?;
+            let Ok((mut child, _)) = listener.accept() else { continue };
+            // Any user can connect.
+            let Ok(can_evict) = introduce(&mut child, greeting, span, device.as_ref().map(AsFd::as_fd)) else {
+                continue;
+            };
+            let (connection, began) = (Connection::from(OwnedFd::from(child.try_clone()?)), clock::now());
+            let descriptor = loop {
+                wait_for(child.as_fd(), Interest::READ, CONNECT_PATIENCE)?;
+                match connection.receive(&mut [0]) {
+                    Err(error)
+                        if error.kind() == io::ErrorKind::WouldBlock && clock::since(began) < REGISTER_PATIENCE => {}
+                    received => break received.ok().and_then(|(_, descriptor)| descriptor),
+                }
+            };
+            let (process, link) = (Some(connection.credentials()?.process), Self::of(child, can_evict));
+            return Ok(descriptor.map(|descriptor| Contact { uffd: Arc::new(Uffd::held(descriptor)), link, process }));
+        }
+        Ok(None)
+    }
+
+    fn of(child: UnixStream, can_evict: bool) -> Self {
+        if can_evict { Self::Connected { child, is_late: false } } else { Self::Watching { _child: child } }
     }
 
     /// Whether the child has a thread that takes orders, or is about to.
@@ -61,16 +104,47 @@ impl ChildLink {
     /// Whether that thread runs now. An order to evict waits for its answer as long as the child lives, because it takes pages
     /// away even if it is abandoned. So none is given to a child that is stopped.
     pub fn is_ready(&mut self) -> bool {
-        self.exchange(Order { action: Action::Ping, address: 0, pages: 0 }, &mut []).is_some()
+        self.exchange(Order { action: Action::Ping, address: 0, pages: 0 }).is_some()
     }
 
-    /// Gives an order, and returns the pages of its answer; none if the thread has ended or is late. The content of evicted
-    /// pages is written to their places in `content`.
-    pub fn order(&mut self, order: Order, content: &mut [u8]) -> u64 {
-        self.exchange(order, content).unwrap_or(0)
+    /// Gives an order, and returns the pages of its answer; none if the thread has ended or is late.
+    pub fn order(&mut self, order: Order) -> u64 {
+        self.exchange(order).unwrap_or(0)
     }
 
-    fn exchange(&mut self, order: Order, content: &mut [u8]) -> Option<u64> {
+    /// Has pages evicted, and returns those that were. Their content is written to their places in `content`. If the child
+    /// copies, it waits for the messages of its userfaultfd to be read: those that it has not caused are added to `deferred`.
+    pub fn evict(
+        &mut self,
+        pages: Pages,
+        copying: Option<&Uffd>,
+        content: &mut [u8],
+        deferred: &mut Vec<Message>,
+    ) -> u64 {
+        let Self::Connected { child, is_late: false } = self else { return 0 };
+        let (mut messages, mut reported) = (Vec::new(), 0);
+        let mut exchange = || -> io::Result<u64> {
+            Order { action: Action::Evict, address: pages.base, pages: pages.bits }.write(child)?;
+            if let Some(uffd) = copying {
+                collect_until_readable(uffd, child, &mut messages)?;
+            }
+            let mut answer = [[0; 8]; 2];
+            child.set_read_timeout(None)?;
+            child.read_exact(answer.as_flattened_mut())?;
+            let evicted;
+            [evicted, reported] = answer.map(|word| u64::from_ne_bytes(word) & pages.bits);
+            for (index, count) in runs_of(evicted) {
+                child.read_exact(&mut content[index as usize * PAGE..][..count as usize * PAGE])?;
+            }
+            Ok(evicted)
+        };
+        let evicted = exchange();
+        let own = OwnEvents { removed: pages.with(reported).ranges(), ..OwnEvents::default() };
+        deferred.extend(own.subtract_from(messages));
+        self.note_end(evicted).unwrap_or(0)
+    }
+
+    fn exchange(&mut self, order: Order) -> Option<u64> {
         let Self::Connected { child, is_late } = self else { return None };
         if *is_late && order.action != Action::Ping {
             return None;
@@ -81,27 +155,27 @@ impl ChildLink {
                 order.write(child)?;
             }
             let mut answer = [0; 8];
-            if order.action != Action::Unshare {
+            if !matches!(order.action, Action::Unshare | Action::Prepare) {
                 *is_late = true;
-                child.set_read_timeout((order.action != Action::Evict).then_some(PING_PATIENCE))?;
+                child.set_read_timeout(Some(PING_PATIENCE))?;
                 child.read_exact(&mut answer)?;
                 *is_late = false;
             }
-            let pages = u64::from_ne_bytes(answer) & order.pages;
-            for (index, count) in runs_of(pages).filter(|_| order.action == Action::Evict) {
-                child.read_exact(&mut content[index as usize * PAGE..][..count as usize * PAGE])?;
-            }
-            Ok(pages)
+            Ok(u64::from_ne_bytes(answer) & order.pages)
         };
         let answer = exchange();
-        // The thread ends only between two orders, unless the whole child does.
+        self.note_end(answer)
+    }
+
+    /// The thread ends only between two orders, unless the whole child does.
+    fn note_end(&mut self, answer: io::Result<u64>) -> Option<u64> {
         if answer.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
             *self = Self::None;
         }
         answer.ok()
     }
 
-    /// Accepts a child that was greeted, and gives it its userfaultfd, in whose `span` its pages may be missing. Its `fork`
+    /// Accepts a reported child that was greeted, and gives it its userfaultfd, in whose `span` its pages may be missing. Its `fork`
     /// waits for that, so right after the greeting this waits a moment for it.
     pub fn accept(&mut self, uffd: &Uffd, span: Span) {
         let Self::Greeted(listener, greeting, at) = self else { return };
@@ -112,23 +186,35 @@ impl ChildLink {
             }
             return;
         };
-        let mut introduce = || -> io::Result<bool> {
-            let mut heard = [0; 17];
-            child.set_read_timeout(Some(CONNECT_PATIENCE))?;
-            child.set_write_timeout(Some(PING_PATIENCE))?;
-            child.read_exact(&mut heard)?;
-            let [secret @ .., can_evict] = heard;
-            if secret != greeting.secret {
-                return Err(io::ErrorKind::PermissionDenied.into());
-            }
-            let words = [span.base() as u64, span.len() as u64].map(u64::to_ne_bytes);
-            Connection::from(OwnedFd::from(child.try_clone()?)).send(words.as_flattened(), Some(uffd.as_fd()))?;
-            Ok(can_evict != 0)
-        };
-        match introduce() {
-            Ok(true) => *self = Self::Connected { child, is_late: false },
-            Ok(false) => *self = Self::Watching { _child: child },
-            Err(_) => {}
+        if let Ok(can_evict) = introduce(&mut child, *greeting, span, Some(uffd.as_fd())) {
+            *self = Self::of(child, can_evict);
         }
+    }
+}
+
+/// Checks that this is the child that was greeted, and sends it `span` and a descriptor. Returns whether it can evict.
+fn introduce(child: &mut UnixStream, greeting: Greeting, span: Span, file: Option<BorrowedFd<'_>>) -> io::Result<bool> {
+    let mut heard = [0; 17];
+    child.set_read_timeout(Some(CONNECT_PATIENCE))?;
+    child.set_write_timeout(Some(PING_PATIENCE))?;
+    child.read_exact(&mut heard)?;
+    let [secret @ .., can_evict] = heard;
+    if secret != greeting.secret {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    let words = [span.base() as u64, span.len() as u64].map(u64::to_ne_bytes);
+    Connection::from(OwnedFd::from(child.try_clone()?)).send(words.as_flattened(), file)?;
+    Ok(can_evict != 0)
+}
+
+/// Reads messages until the child answers or exits.
+fn collect_until_readable(uffd: &Uffd, child: &UnixStream, messages: &mut Vec<Message>) -> io::Result<()> {
+    loop {
+        let mut both = [PollFd::new(child, PollFlags::IN), PollFd::new(uffd, PollFlags::IN)];
+        rustix::io::retry_on_intr(|| poll(&mut both, None))?;
+        if !both[0].revents().is_empty() {
+            return Ok(());
+        }
+        messages.extend(uffd.next()?);
     }
 }

@@ -3,19 +3,22 @@
 use std::io::{self, Write};
 use std::os::unix::net::UnixStream;
 
-use weft_paging::PAGE_BYTES;
 use weft_sys::pagemap::Pagemap;
+use weft_sys::uffd::Uffd;
 
-use crate::children::orders::{Action, Order};
+use crate::children::orders::{Action, MeetingPages, Order};
+use crate::eviction_method::EvictionMethod;
+use crate::fork_gate::FORKS;
 use crate::page_bits::runs_of;
-use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::residency::pages_in_transit::Staging;
+use crate::residency::removal::{Pages, Source, Taken};
 
 /// The child's side of its eviction.
 pub(super) struct ChildEvictor {
     staging: Staging,
     pagemap: Pagemap,
+    pager: MeetingPages,
 }
 
 impl ChildEvictor {
@@ -23,38 +26,56 @@ impl ChildEvictor {
     ///
     /// # Errors
     /// The kernel's.
-    pub fn new() -> io::Result<Self> {
-        Ok(Self { staging: Staging::new()?, pagemap: Pagemap::open()? })
+    pub fn new(pager: MeetingPages) -> io::Result<Self> {
+        Ok(Self { staging: Staging::new(pager.method)?, pagemap: Pagemap::open()?, pager })
     }
 
-    /// Carries out an order, and answers it.
-    pub fn obey(&self, Order { action, address, pages }: Order, parent: &mut UnixStream) -> io::Result<()> {
-        let address_of = |index: u32| address.wrapping_add(u64::from(index) * PAGE_BYTES);
-        // The parent does not know of memory that was kept from this child (`MADV_DONTFORK`). Anything may be mapped there now.
-        let pages = if pages == 0 { 0 } else { pages & self.pagemap.watched(address)? };
+    /// Carries out an order, and answers it. `uffd` serves the pages.
+    pub fn obey(
+        &self,
+        Order { action, address, pages }: Order,
+        uffd: &Uffd,
+        parent: &mut UnixStream,
+    ) -> io::Result<()> {
+        let present = match self.pager.method {
+            _ if pages == 0 => 0,
+            // The parent may not know of memory that was kept from this child (`MADV_DONTFORK`). Anything may be mapped there now.
+            EvictionMethod::Move => self.pagemap.watched(address)?,
+            EvictionMethod::Copy => self.pagemap.resident_bits(address)?,
+        };
+        let pages = Pages { base: address, bits: pages & present };
         match action {
             Action::Ping => parent.write_all(&0_u64.to_ne_bytes()),
-            Action::FindExclusive => parent.write_all(&(self.pagemap.exclusive(address)? & pages).to_ne_bytes()),
-            Action::FindPresent => parent.write_all(&pages.to_ne_bytes()),
+            Action::FindExclusive => parent.write_all(&(self.pagemap.exclusive(address)? & pages.bits).to_ne_bytes()),
+            Action::FindPresent => parent.write_all(&pages.bits.to_ne_bytes()),
             Action::Unshare => {
                 // If it fails, the pages stay.
-                runs_of(pages).for_each(|(index, count)| {
-                    drop(span_at(address_of(index), u64::from(count) * PAGE_BYTES).unshare());
-                });
+                pages.spans().for_each(|span| drop(span.unshare()));
                 Ok(())
             }
-            Action::Evict => {
-                let place = self.staging.place()?;
-                runs_of(pages).for_each(|(index, count)| self.staging.take(address_of(index), place, index, count));
-                // Without this record their content would be lost, and the child would read stale data.
-                let moved = self.staging.here(&self.pagemap, place).unwrap_or_else(|_| std::process::abort());
-                parent.write_all(&moved.to_ne_bytes())?;
-                for (index, count) in runs_of(moved) {
-                    let content = self.staging.pages(place, index, count);
-                    self.staging.read(content, |bytes| parent.write_all(&bytes[..count as usize * PAGE]))?;
-                }
-                self.staging.free(1 << place)
+            Action::Prepare => {
+                self.staging.prepare(pages, &self.pagemap);
+                Ok(())
             }
+            Action::Evict => self.evict(pages, uffd, parent),
         }
+    }
+
+    fn evict(&self, pages: Pages, uffd: &Uffd, parent: &mut UnixStream) -> io::Result<()> {
+        let place = self.staging.place()?;
+        // A fork in progress waits for the parent, so this must not wait for the fork.
+        let change = FORKS.try_enter();
+        let pages = if change.is_none() && self.pager.needs_announcement() { pages.with(0) } else { pages };
+        // The library never moves or unmaps paged memory.
+        let source = Source { uffd, pagemap: &self.pagemap, has_moved: &|| false };
+        // If none can be taken, the parent reports the excess.
+        let Taken { pages, reported } = self.staging.take(pages, place, source).unwrap_or_default();
+        drop(change);
+        parent.write_all([pages, reported].map(u64::to_ne_bytes).as_flattened())?;
+        for (index, count) in runs_of(pages) {
+            let content = self.staging.pages(place, index, count);
+            self.staging.read(content, |bytes| parent.write_all(&bytes[..count as usize * PAGE]))?;
+        }
+        self.staging.free(1 << place)
     }
 }

@@ -1,6 +1,6 @@
 //! What forked children see of a window: the pages that it held when each was made, or an explanation.
 //!
-//! The kernel hands over a userfaultfd for a child's memory. Pages that were here are shared, copy on write; the others are
+//! The pager [gets a userfaultfd](super::newborn) for a child's memory. Pages that were here are shared, copy on write; the others are
 //! fetched by a thread of the *parent*. So the child may run another program at once. What it fetches counts against the
 //! parent's budget, and is evicted with the help of a thread in the child: see [`super::child_eviction`].
 //!
@@ -24,9 +24,8 @@ use std::time::Duration;
 use weft_paging::PAGE_BYTES;
 use weft_paging::faults::Limits;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::Span;
 use weft_sys::readiness::Waker;
-use weft_sys::uffd::Uffd;
+use weft_sys::uffd::Features;
 use weft_sys::{clock, memory_left_for_others};
 
 use crate::FetchError;
@@ -34,10 +33,11 @@ use crate::announcer::Announcer;
 use crate::blocking_reader::BlockingReader;
 use crate::children::child_budget::ChildBudget;
 use crate::children::child_eviction::ChildEviction;
-use crate::children::child_faults::{Child, ChildFaults};
+use crate::children::child_faults::ChildFaults;
 use crate::children::child_files::make_room_for;
 use crate::children::hand_over::copy_missing_pages;
-use crate::children::lost_children::LostChild;
+use crate::children::lost_children::HeldChild;
+use crate::children::newborn::{Contact, Inheritance, Newborn};
 use crate::children::orders::MeetingPages;
 use crate::dialers::Dialers;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions};
@@ -56,11 +56,15 @@ const LOOKED: Duration = Duration::from_millis(2);
 const ALLOWED_PAGES_MIN: u64 = 2048;
 /// How long a fork waits for the descriptors of children that have exited.
 const ADMISSION_PATIENCE: Duration = Duration::from_millis(200);
+/// How long an announced child may take to connect, which includes the fork itself. None comes if that fails, so a process that
+/// is about to exit waits less long.
+const ANNOUNCED_PATIENCE: Duration = Duration::from_secs(60);
+const ANNOUNCED_PATIENCE_AT_EXIT: Duration = Duration::from_secs(10);
 
 /// Holds the userfaultfds of children too, so that their missing pages never read as zeros, even if this process is killed.
 pub trait ChildWatch: Send + Sync {
-    /// A child began; `span` is where its memory may be missing.
-    fn began(&self, number: u64, descriptor: BorrowedFd<'_>, span: Span);
+    /// A child began.
+    fn began(&self, number: u64, descriptor: BorrowedFd<'_>, child: HeldChild);
     /// That child has ended, or has all its pages.
     fn ended(&self, number: u64);
     /// A warning was printed that a child exceeds the local memory limit.
@@ -70,7 +74,7 @@ pub trait ChildWatch: Send + Sync {
 /// A child that was just forked, and whether there are enough descriptors for it.
 struct Arrival {
     number: u64,
-    child: Child,
+    child: Newborn,
     room: Result<(), String>,
 }
 
@@ -139,6 +143,16 @@ impl Children {
     /// Greets children that touch these pages; see [`super::orders`].
     pub fn meet_at(&self, pages: MeetingPages) {
         self.meeting_pages.get_or_init(|| pages);
+    }
+
+    /// Whether children are served, and their forks must be [announced](super::newborn).
+    pub fn are_announced(&self) -> bool {
+        self.meeting_pages.get().is_some_and(|pages| pages.needs_announcement())
+    }
+
+    /// Whether a fault at this address announces a fork.
+    pub fn is_greeting_page(&self, address: u64) -> bool {
+        self.meeting_pages.get().is_some_and(|pages| pages.greeting_address() == address)
     }
 
     /// How many pages each child may have that it does not share.
@@ -251,7 +265,7 @@ impl Children {
 
     /// Has a child served in a thread of its own. A fault loop must not start that itself: it would need locks of the C library,
     /// which a thread of the program may hold while it waits for a page.
-    pub fn serve(&self, child: Child) {
+    pub fn serve(&self, child: Newborn) {
         let room = make_room_for(self.served.fetch_add(1, Ordering::SeqCst) + 1);
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let _ = self.arrivals.send(Some(Arrival { number, child, room }));
@@ -269,34 +283,54 @@ impl Children {
     }
 
     fn begin(self: &Arc<Self>, Arrival { number, child, room }: Arrival) {
-        if let Some(watch) = self.watch.get() {
-            watch.began(number, child.uffd.as_fd(), child.span);
-        }
-        let (children, uffd, span) = (Arc::clone(self), Arc::clone(&child.uffd), child.span);
-        let body = move || {
-            let uffd = Arc::clone(&child.uffd);
-            let served = children.serve_until_done(child).map_err(|error| error.to_string());
-            children.end(number, &uffd, span, served);
-        };
+        // The thread takes it, unless none can be started.
+        let child = Arc::new(Mutex::new(Some(child)));
+        let (children, given) = (Arc::clone(self), Arc::clone(&child));
+        let body = move || children.attend(number, given.lock_unpoisoned().take().expect("taken once"), Ok(()));
         let start = |()| spawn("weft-child", body).map_err(|error| format!("{error}; raise `ulimit -u` or pids.max"));
         if let Err(cause) = room.and_then(start) {
-            self.end(number, &uffd, span, Err(cause));
+            self.attend(number, child.lock_unpoisoned().take().expect("taken once"), Err(cause));
         }
     }
 
-    /// Ends the service of a child. If it has failed, the missing pages must not become zeros.
-    fn end(&self, number: u64, uffd: &Uffd, span: Span, served: Result<(), String>) {
-        if let Err(cause) = served {
-            if !self.is_failure_reported.swap(true, Ordering::Relaxed) {
-                self.announcer.warn(&format!("a forked child cannot be served, and gets SIGBUS: {cause}"));
+    /// Serves a child to its end, if it `can` be. If that fails, the missing pages must not become zeros.
+    fn attend(self: &Arc<Self>, number: u64, Newborn { inheritance, arrival }: Newborn, can: Result<(), String>) {
+        let (began, span) = (clock::now(), inheritance.span);
+        let pages = *self.meeting_pages.get().expect("no child is served before there are meeting pages");
+        let is_overdue = || {
+            let is_exiting = self.completes.load(Ordering::SeqCst) > 0;
+            can.is_err()
+                || clock::since(began) > if is_exiting { ANNOUNCED_PATIENCE_AT_EXIT } else { ANNOUNCED_PATIENCE }
+        };
+        match arrival.contact(span, is_overdue) {
+            Ok(Some(contact)) => {
+                let (uffd, (address, size_bytes)) =
+                    (Arc::clone(&contact.uffd), (span.base() as u64, span.len() as u64));
+                let held = HeldChild {
+                    address,
+                    size_bytes,
+                    greeting_address: pages.greeting_address(),
+                    process: contact.process,
+                };
+                self.watch.get().inspect(|watch| watch.began(number, uffd.as_fd(), held));
+                let serve = |()| self.serve_until_done(inheritance, contact, pages).map_err(|error| error.to_string());
+                if let Err(cause) = can.and_then(serve) {
+                    self.report_failure(&cause);
+                    held.end(&uffd, pages.features.has(Features::POISON));
+                }
+                self.watch.get().inspect(|watch| watch.ended(number));
             }
-            LostChild::new(uffd, span.base() as u64, span.len() as u64).end();
-        }
-        if let Some(watch) = self.watch.get() {
-            watch.ended(number);
+            Ok(None) => can.err().into_iter().for_each(|cause| self.report_failure(&cause)),
+            Err(error) => self.report_failure(&error.to_string()),
         }
         self.served.fetch_sub(1, Ordering::SeqCst);
         self.forget_unshared();
+    }
+
+    fn report_failure(&self, cause: &str) {
+        if !self.is_failure_reported.swap(true, Ordering::Relaxed) {
+            self.announcer.warn(&format!("a forked child cannot be served, and gets SIGBUS: {cause}"));
+        }
     }
 
     /// Returns when no child needs this process any more: each has ended, or has all its pages. Those of a child that does
@@ -312,12 +346,13 @@ impl Children {
     }
 
     /// Returns when the child needs this process no more.
-    fn serve_until_done(self: &Arc<Self>, child: Child) -> io::Result<()> {
+    fn serve_until_done(self: &Arc<Self>, child: Inheritance, contact: Contact, pages: MeetingPages) -> io::Result<()> {
         let (waker, children, channel) = (Arc::new(Waker::new()?), Arc::clone(self), child.memory.channel());
         let memory = ChildFaults::new(
             child,
+            contact,
             Arc::clone(&self.budget),
-            self.meeting_pages.get().copied(),
+            pages,
             Arc::clone(&self.announcer),
             Arc::clone(&waker),
             Box::new(move |child| children.serve(child)),
@@ -331,6 +366,7 @@ impl Children {
         loop {
             let pause = CHECKED.max(CHECKED_PER_CHILD * children() as u32);
             engine.turn(Some(if is_behind { Duration::ZERO } else { pause }))?;
+            check_marked(engine.memory())?;
             // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
             let is_sharing = engine.memory().pages.shared_blocks() > 0;
             let (allowed, has_faults) = (self.allowed_pages(is_sharing), engine.has_faults());
@@ -369,8 +405,17 @@ impl Children {
         }
         let reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
         copy_missing_pages(faults, reader, self.limits.deadline)?;
+        check_marked(faults)?;
         faults.release();
         Ok(true)
+    }
+}
+
+/// Ends the service of a child with a lost page that only the child itself can mark.
+fn check_marked(faults: &ChildFaults) -> io::Result<()> {
+    match faults.has_unmarked_loss {
+        true => Err(io::Error::other("a page is lost, and this kernel cannot mark it alone in another process")),
+        false => Ok(()),
     }
 }
 

@@ -27,7 +27,9 @@ pub(super) fn copy_missing_pages(
     // After a run has failed, its pages are read one by one: it may span several lenders.
     let (mut next, mut singles_until) = (0, 0);
     let (mut failed_for, mut last_error) = (Duration::ZERO, None::<FetchError>);
-    while let Some(first) = faults.child.memory.next_page(next).filter(|_| !faults.is_gone()) {
+    while let Some(first) =
+        faults.child.memory.next_page(next).filter(|_| !faults.is_gone() && !faults.has_unmarked_loss)
+    {
         let run = Run { first, count: faults.run_at(first).min(if first < singles_until { 1 } else { u32::MAX }) };
         next = first + u64::from(run.count.max(1));
         let began = clock::now();

@@ -2,20 +2,61 @@
 //!
 //! They read as zeros once the last descriptor of the child's userfaultfd is closed. So each holder marks them before it closes
 //! its own: the parent if it cannot serve the child, `weft run`, and a thread of the child itself.
+//!
+//! Without `UFFDIO_POISON`, only the child can mark them ([`super::parent_link`]). The others wait for that, and kill a child that
+//! has no thread for it.
 
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use weft_paging::PAGE_BYTES;
-use weft_sys::uffd::{Halt, Message, Uffd, Why};
+use weft_sys::clock;
+use weft_sys::uffd::{Features, Halt, Message, Uffd, Why};
 
 /// The pause while a thread of the child that has changed its address space has not resumed yet.
 const CHANGE_PAUSE: Duration = Duration::from_micros(200);
+/// How long a child may take to mark its pages, and how often that is checked.
+const MARKING_PATIENCE: Duration = Duration::from_secs(10);
+const MARKING_PAUSE: Duration = Duration::from_millis(2);
 
-/// Marks the missing pages of `len` bytes from `address` on, also in the children that this child forks meanwhile.
-/// `descriptor` is what [`ChildWatch::began`](crate::ChildWatch::began) was given. Returns whether the child still existed.
-pub fn end_child(descriptor: OwnedFd, address: u64, len: u64) -> bool {
-    LostChild::new(&Uffd::held(descriptor), address, len).end()
+/// What the holder of a child's userfaultfd must know of it.
+#[derive(Clone, Copy, Debug)]
+pub struct HeldChild {
+    /// Where its pages may be missing.
+    pub address: u64,
+    /// The length of that range.
+    pub size_bytes: u64,
+    /// A page that is registered until the child has marked its missing ones.
+    pub greeting_address: u64,
+    /// Its id, if that is known.
+    pub process: Option<i32>,
+}
+
+/// Marks the missing pages of a child, also in the children that it forks meanwhile. The arguments are what
+/// [`ChildWatch::began`](crate::ChildWatch::began) was given. Returns whether the child still existed.
+pub fn end_child(descriptor: OwnedFd, child: HeldChild) -> bool {
+    child.end(&Uffd::held(descriptor), Uffd::supported().is_ok_and(|features| features.has(Features::POISON)))
+}
+
+impl HeldChild {
+    /// As [`end_child`]. Its connection to the pager must be closed.
+    pub(super) fn end(self, uffd: &Uffd, can_poison: bool) -> bool {
+        if can_poison {
+            return LostChild::new(uffd, self.address, self.size_bytes).end();
+        }
+        let began = clock::now();
+        while clock::since(began) < MARKING_PATIENCE {
+            match uffd.check_registered(self.greeting_address) {
+                Err(Why::Exited) => return clock::since(began) > MARKING_PAUSE,
+                Err(Why::Unregistered) => return true,
+                _ => std::thread::sleep(MARKING_PAUSE),
+            }
+        }
+        // Its memory exists, so the id is still its own.
+        self.process.and_then(Pid::from_raw).into_iter().for_each(|process| _ = kill_process(process, Signal::KILL));
+        true
+    }
 }
 
 /// A child that nobody serves any more.

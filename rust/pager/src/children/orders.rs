@@ -5,72 +5,95 @@
 //! of a socket and a secret. The child sends the secret and whether it can evict, and receives its own userfaultfd with the
 //! address and length of what it inherited.
 //!
+//! Where forks are [announced](super::newborn), the parent has fetched the greeting, and the child finds it in its copy of the
+//! page. It receives `/dev/userfaultfd` instead, if the pager has that, and answers with the userfaultfd that it has opened.
+//!
 //! A greeting of zeros means that nobody serves the child. The *release page* then tells whether that is in order: a pager fills
 //! it once the child has all its pages, and the child's children inherit it.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::SocketAddr;
 
 use weft_sys::memory::{Mapping, Span};
+use weft_sys::uffd::Features;
 
+use crate::eviction_method::EvictionMethod;
 use crate::page_source::PAGE;
 
 /// The content of a release page.
 pub(super) static RELEASE: [u8; PAGE] = [1; PAGE];
 
-/// The greeting page, and the release page after it.
-#[derive(Clone, Copy)]
-pub(crate) struct MeetingPages(Span);
+/// The greeting page and the release page after it, and what a child must know of the pager behind them.
+#[derive(Clone, Copy, Debug)]
+pub struct MeetingPages {
+    span: Span,
+    /// Those of the pager's userfaultfd.
+    pub(super) features: Features,
+    pub(super) method: EvictionMethod,
+}
 
 impl MeetingPages {
-    /// Maps them for ever. In this process, the greeting page is never missing, and the release page cannot be touched.
-    pub fn map() -> io::Result<Self> {
-        let pages = Self(Mapping::missing(2 * PAGE, true)?.into_span());
+    /// Maps them for ever. In this process, the greeting page is missing only to announce a fork, and the release page cannot be
+    /// touched.
+    pub(crate) fn map(features: Features, method: EvictionMethod) -> io::Result<Self> {
+        let pages = Self { span: Mapping::missing(2 * PAGE, true)?.into_span(), features, method };
         pages.page(1).forbid()?;
         pages.page(0).unshare()?;
-        pages.page(0).wipe_in_children()?;
+        if !pages.needs_announcement() {
+            pages.page(0).wipe_in_children()?;
+        }
         Ok(pages)
     }
 
-    pub fn of(span: Span) -> Self {
-        Self(span)
+    /// Whether the pager learns of a fork only by [`announce_fork`](Self::announce_fork).
+    pub fn needs_announcement(self) -> bool {
+        !self.features.has(Features::EVENT_FORK)
     }
 
-    pub fn span(self) -> Span {
-        self.0
+    /// Has the pager expect a child with the memory that this process has now. The [gate](crate::FORKS) must be closed until the
+    /// fork has happened. If this fails, the child finds no pager.
+    pub fn announce_fork(self) {
+        if self.forget_greeting().is_ok() {
+            self.greeting();
+        }
     }
 
-    pub fn greeting_address(self) -> u64 {
+    pub(crate) fn span(self) -> Span {
+        self.span
+    }
+
+    pub(crate) fn greeting_address(self) -> u64 {
         self.page(0).base() as u64
     }
 
-    pub fn release_address(self) -> u64 {
+    pub(super) fn release_address(self) -> u64 {
         self.page(1).base() as u64
     }
 
     /// Waits for the greeting; `None` if nobody serves this process.
     pub(super) fn greeting(self) -> Option<Greeting> {
         let mut bytes = [0; Greeting::BYTES];
-        self.0.part(0, Greeting::BYTES).expect("a page").copy_to(&mut bytes);
+        self.span.part(0, Greeting::BYTES).expect("a page").copy_to(&mut bytes);
         Some(Greeting::from_bytes(bytes)).filter(|greeting| *greeting != Greeting::default())
     }
 
-    pub fn forget_greeting(self) -> io::Result<()> {
+    pub(super) fn forget_greeting(self) -> io::Result<()> {
         self.page(0).unlock_and_discard()
     }
 
     /// Whether a process that nobody serves has all its pages.
-    pub fn is_released(self) -> bool {
+    pub(super) fn is_released(self) -> bool {
         let mut first = [0];
         if self.page(1).allow_reading().is_ok() {
-            self.0.part(PAGE, 1).expect("two pages").copy_to(&mut first);
+            self.span.part(PAGE, 1).expect("two pages").copy_to(&mut first);
         }
         first[0] == RELEASE[0]
     }
 
     fn page(self, index: usize) -> Span {
-        self.0.part(index * PAGE, PAGE).expect("two pages")
+        self.span.part(index * PAGE, PAGE).expect("two pages")
     }
 }
 
@@ -84,6 +107,18 @@ pub(super) struct Greeting {
 
 impl Greeting {
     pub const BYTES: usize = 24;
+
+    pub fn random() -> Self {
+        // Its keys come from the kernel's random source.
+        let random = RandomState::new();
+        let words = [0, 1, 2].map(|word: u8| random.hash_one(word).to_ne_bytes());
+        Self::from_bytes(words.as_flattened().try_into().expect("three words"))
+    }
+
+    /// The content of a page with it.
+    pub fn to_page(self) -> Vec<u8> {
+        [&self.name[..], &self.secret, &[0; PAGE - Self::BYTES]].concat()
+    }
 
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         let (name, secret) = bytes.split_first_chunk().expect("it is longer");
@@ -104,10 +139,13 @@ pub(super) enum Action {
     FindExclusive,
     /// Tell which of them are present.
     FindPresent,
-    /// Move them out of its memory, and tell which it could. Their content follows.
+    /// Take them out of its memory, and tell which it could. A second word tells for which the kernel has reported a removal, and
+    /// their content follows.
     Evict,
     /// Make them its own, so that they can be moved. This may fault, so there is no answer to wait for.
     Unshare,
+    /// Get ready to evict them by copying. This may fault too.
+    Prepare,
 }
 
 /// An action for up to 64 pages.
@@ -129,7 +167,8 @@ impl Order {
         let mut words = [[0; 8]; 3];
         from.read_exact(words.as_flattened_mut())?;
         let [action, address, pages] = words.map(u64::from_ne_bytes);
-        let actions = [Action::Ping, Action::FindExclusive, Action::FindPresent, Action::Evict, Action::Unshare];
+        let actions =
+            [Action::Ping, Action::FindExclusive, Action::FindPresent, Action::Evict, Action::Unshare, Action::Prepare];
         let action = actions.into_iter().find(|each| *each as u64 == action).ok_or(io::ErrorKind::InvalidData)?;
         Ok(Self { action, address, pages })
     }

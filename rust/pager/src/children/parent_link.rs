@@ -6,16 +6,20 @@
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
+use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::neighbour::Connection;
 use weft_sys::readiness::{Interest, wait_for};
-use weft_sys::uffd::Uffd;
+use weft_sys::uffd::{Features, Uffd};
 
 use crate::children::evicting_thread::ChildEvictor;
+use crate::children::inherited_memory::{OwnParts, SelfMarking, register};
 use crate::children::lost_children::LostChild;
 use crate::children::orders::{Greeting, MeetingPages, Order};
+use crate::page_operations::span_at;
 
 /// How often the thread checks whether it is to end.
 const CHECKED: Duration = Duration::from_millis(100);
@@ -23,7 +27,7 @@ const CHECKED: Duration = Duration::from_millis(100);
 const ACCEPT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Why a child has no connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum Unlinked {
     /// It has all its pages.
     Released,
@@ -31,6 +35,8 @@ pub enum Unlinked {
     Unreachable,
     /// The pager is gone, and the pages that are missing read as zeros.
     Lost,
+    /// The same, because this child could not introduce itself after an announced fork.
+    Failed(io::Error),
 }
 
 /// The connection.
@@ -38,37 +44,77 @@ pub struct ParentLink {
     parent: UnixStream,
     pages: MeetingPages,
     evictor: Option<ChildEvictor>,
-    /// This process's userfaultfd, and the address and length of what it inherited.
-    held: (Uffd, u64, u64),
+    /// This process's userfaultfd, and what it inherited.
+    uffd: Arc<Uffd>,
+    inherited: Span,
+    /// `None` where pages can be poisoned.
+    marking: Option<SelfMarking>,
 }
 
 impl ParentLink {
     /// Connects to the pager whose [meeting pages](crate::Pager::meeting_pages) these are. The calling thread must have its own
-    /// table of open files.
+    /// table of open files. After an announced fork, no thread may touch a missing page until this returns.
     ///
     /// # Errors
     /// Why there is no connection.
-    pub fn connect(meeting_pages: Span) -> Result<Self, Unlinked> {
-        let (pages, evictor) = (MeetingPages::of(meeting_pages), ChildEvictor::new().ok());
+    pub fn connect(pages: MeetingPages, own_parts: OwnParts) -> Result<Self, Unlinked> {
+        let evictor = ChildEvictor::new(pages).ok();
         if let Some(greeting) = pages.greeting() {
-            if let Ok((parent, held)) = introduce(greeting, evictor.is_some()) {
-                return Ok(Self { parent, pages, evictor, held });
-            }
-            // A pager that is still there greets again.
-            if pages.forget_greeting().is_err() || pages.greeting().is_some() {
-                return Err(Unlinked::Unreachable);
+            match Self::introduce(pages, greeting, evictor, own_parts) {
+                Ok(link) => return Ok(link),
+                Err(error) if pages.needs_announcement() && !is_end(&error) => return Err(Unlinked::Failed(error)),
+                Err(_) if pages.needs_announcement() => return Err(Unlinked::Lost),
+                // A pager that is still there greets again.
+                Err(_) if pages.forget_greeting().is_err() || pages.greeting().is_some() => {
+                    return Err(Unlinked::Unreachable);
+                }
+                Err(_) => {}
             }
         }
         Err(if pages.is_released() { Unlinked::Released } else { Unlinked::Lost })
     }
 
+    /// Proves to the pager which child this is, and receives or sends the userfaultfd.
+    fn introduce(
+        pages: MeetingPages,
+        greeting: Greeting,
+        evictor: Option<ChildEvictor>,
+        own_parts: OwnParts,
+    ) -> io::Result<Self> {
+        let mut parent = UnixStream::connect_addr(&greeting.address()?)?;
+        parent.write_all(&[&greeting.secret[..], &[evictor.is_some().into()]].concat())?;
+        let (connection, mut words) = (Connection::from(OwnedFd::from(parent.try_clone()?)), [[0; 8]; 2]);
+        let began = clock::now();
+        let (len, descriptor) = loop {
+            wait_for(parent.as_fd(), Interest::READ, ACCEPT_PATIENCE)?;
+            match connection.receive(words.as_flattened_mut()) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && clock::since(began) < ACCEPT_PATIENCE => {}
+                received => break received?,
+            }
+        };
+        let [address, size_bytes] = words.map(u64::from_ne_bytes);
+        let inherited = span_at(address, size_bytes);
+        let uffd = Arc::new(match descriptor {
+            device if len == 16 && pages.needs_announcement() => register(pages, &own_parts(inherited), device)?,
+            Some(descriptor) if len == 16 => Uffd::held(descriptor),
+            _ => return Err(io::ErrorKind::UnexpectedEof.into()),
+        });
+        let marking =
+            (!pages.features.has(Features::POISON)).then(|| SelfMarking::start(&uffd, own_parts)).transpose()?;
+        if pages.needs_announcement() {
+            connection.send(&[0], Some(uffd.as_fd()))?;
+        }
+        parent.set_read_timeout(Some(CHECKED))?;
+        Ok(Self { parent, pages, evictor, uffd, inherited, marking })
+    }
+
     /// Has the kernel tell the pager when a placeholder is unmapped, which stands for memory that this child did not inherit.
     /// Otherwise the pager would install the parent's pages in whatever another userfaultfd registers there later.
     pub fn report_unmapping(&self, address: u64, len: u64) {
-        let (uffd, first, inherited) = &self.held;
-        let (from, to) = (address.max(*first), (address + len).min(first + inherited));
+        let (first, inherited) = (self.inherited.base() as u64, self.inherited.len() as u64);
+        let (from, to) = (address.max(first), (address + len).min(first + inherited));
         if from < to {
-            let _ = uffd.register_at(from, to - from, false);
+            let _ = self.uffd.register_at(from, to - from, false);
         }
     }
 
@@ -76,38 +122,34 @@ impl ParentLink {
     pub fn serve(mut self, is_to_end: impl Fn() -> bool) -> bool {
         while !is_to_end() {
             let obeyed = Order::read(&mut self.parent).and_then(|order| match &self.evictor {
-                Some(evictor) => evictor.obey(order, &mut self.parent),
+                Some(evictor) => evictor.obey(order, &self.uffd, &mut self.parent),
                 None => Err(io::ErrorKind::Unsupported.into()),
             });
-            match obeyed.map_err(|error| error.kind()) {
-                Ok(()) | Err(io::ErrorKind::WouldBlock) => {}
-                Err(io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
-                    let (uffd, address, len) = &self.held;
-                    let mut child = LostChild::new(uffd, *address, *len);
-                    if !child.has_page(self.pages.release_address()) {
-                        child.end();
-                    }
+            match obeyed {
+                Err(error) if is_end(&error) => {
+                    self.mark_lost_pages();
                     return false;
                 }
-                Err(_) => break,
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => break,
+                _ => {}
             }
         }
         true
     }
+
+    /// The pager has gone. Unless it has released this child, the pages that are missing are lost.
+    fn mark_lost_pages(&self) {
+        let mut child = LostChild::new(&self.uffd, self.inherited.base() as u64, self.inherited.len() as u64);
+        match &self.marking {
+            _ if child.has_page(self.pages.release_address()) => {}
+            Some(marking) => marking.mark(&self.uffd, self.inherited, self.pages),
+            None => _ = child.end(),
+        }
+    }
 }
 
-/// Proves to the pager which child this is, and receives the userfaultfd.
-fn introduce(greeting: Greeting, can_evict: bool) -> io::Result<(UnixStream, (Uffd, u64, u64))> {
-    let mut parent = UnixStream::connect_addr(&greeting.address()?)?;
-    parent.write_all(&[&greeting.secret[..], &[can_evict.into()]].concat())?;
-    wait_for(parent.as_fd(), Interest::READ, ACCEPT_PATIENCE)?;
-    let mut words = [[0; 8]; 2];
-    let (16, Some(descriptor)) =
-        Connection::from(OwnedFd::from(parent.try_clone()?)).receive(words.as_flattened_mut())?
-    else {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    };
-    parent.set_read_timeout(Some(CHECKED))?;
-    let [address, len] = words.map(u64::from_ne_bytes);
-    Ok((parent, (Uffd::held(descriptor), address, len)))
+/// Whether an error means that the pager's process is gone, or has closed the connection.
+fn is_end(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | BrokenPipe | ConnectionReset | ConnectionRefused)
 }

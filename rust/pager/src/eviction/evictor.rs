@@ -2,7 +2,7 @@
 //!
 //! The awkward questions:
 //! * What if a thread writes to a page while it leaves? The page leaves the window in one step (see
-//!   [`crate::residency::pages_in_transit`]). A write before that step is sent home with the page; a write after it
+//!   [`crate::residency::removal`]). A write before that step is sent home with the page; a write after it
 //!   faults.
 //! * What if the page is touched again before its home node has it? The fault thread copies it back from staging.
 //! * What if an answer with the old content is under way meanwhile? It is not installed (see
@@ -30,16 +30,15 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
-use weft_sys::uffd::Features;
 use weft_sys::{clock, cpu};
 
-use crate::children::unserved_forks::FORKS;
 use crate::error_messages::PagerError;
 use crate::eviction::entering::{Compression, Entering};
 use crate::eviction::overflow::Overflow;
 use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
+use crate::fork_gate::{Change, FORKS};
 use crate::options::RegionMode;
 use crate::page_bits::{bits_between, bridged, runs_of};
 use crate::page_operations::span_at;
@@ -63,7 +62,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
 /// leave.
 const STUCK_AFTER: Duration = Duration::from_millis(20);
-/// How long the first eviction waits for a fork in progress, and how often it checks.
+/// How long eviction waits for a fork in progress, and how often it checks.
 const FORK_PATIENCE: Duration = Duration::from_secs(1);
 const FORK_PAUSE: Duration = Duration::from_millis(1);
 /// Most batches in a round, after which a flush gets its turn.
@@ -85,7 +84,6 @@ pub(crate) struct Evictor {
     pub(super) outgoing: RefCell<Outgoing>,
     /// When a home node last refused pages of the tier.
     pub(super) refused_at: Cell<Option<Instant>>,
-    has_ended_forks: Cell<bool>,
 }
 
 impl Evictor {
@@ -103,7 +101,6 @@ impl Evictor {
             spare_buffers: RefCell::default(),
             outgoing: RefCell::default(),
             refused_at: Cell::new(None),
-            has_ended_forks: Cell::new(false),
         }
     }
 
@@ -203,7 +200,7 @@ impl Evictor {
     /// The kernel's; nothing can leave any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
         let local = self.target.local().expect("only windows with local memory evict");
-        if !self.end_unserved_forks(local)? {
+        if !self.await_fork(local) {
             return Ok(0);
         }
         match &local.staging {
@@ -212,32 +209,38 @@ impl Evictor {
         }
     }
 
-    /// Before the first eviction: keeps the memory from children that would read evicted pages as zeros. Returns `false` if a
-    /// fork is still in progress at the deadline.
-    fn end_unserved_forks(&self, local: &LocalMemory) -> io::Result<bool> {
-        let children = self.target.children();
-        let serves_children = self.target.uffd().features().has(Features::EVENT_FORK);
-        if self.has_ended_forks.get() || serves_children || !children.is_taken_over() {
-            return Ok(true);
-        }
+    /// Waits for a fork that [excludes eviction](crate::fork_gate). Returns `false` if it is still in progress at the deadline.
+    fn await_fork(&self, local: &LocalMemory) -> bool {
         let began = clock::now();
-        while !FORKS.end() {
+        while self.target.children().are_announced() && FORKS.is_closed() {
             if clock::since(began) > FORK_PATIENCE {
-                return Ok(false);
+                return false;
             }
-            // The fork may wait for a lock that a throttled thread holds.
+            // The fork may wait for a page, or for a lock that a throttled thread holds.
             local.budget.exceed(RUN_PAGES_MAX.into());
             std::thread::sleep(FORK_PAUSE);
         }
-        // The lock orders this with the take-over of more memory.
-        let window = self.target.settled(|| self.target.addresses());
-        // A raw `clone` cannot be refused. Its child gets SIGSEGV instead of zeros.
-        for piece in window.pieces() {
-            let len = piece.len.min(children.watched_bytes().saturating_sub(piece.offset));
-            span_at(piece.address, len).keep_from_children()?;
+        true
+    }
+
+    /// Excludes forks while pages leave, if that is needed. Returns `None` if one is in progress.
+    pub(super) fn exclude_forks(&self) -> io::Result<Option<Option<Change<'static>>>> {
+        let children = self.target.children();
+        if !children.are_announced() {
+            return Ok(Some(None));
         }
-        self.has_ended_forks.set(true);
-        Ok(true)
+        let Some(change) = FORKS.try_enter() else { return Ok(None) };
+        if !FORKS.is_keeping() {
+            // The lock orders this with the take-over of more memory.
+            let window = self.target.settled(|| self.target.addresses());
+            FORKS.begin_keeping();
+            // A raw `clone` is not announced. Its child gets SIGSEGV instead of zeros.
+            for piece in window.pieces() {
+                let len = piece.len.min(children.watched_bytes().saturating_sub(piece.offset));
+                span_at(piece.address, len).keep_from_children()?;
+            }
+        }
+        Ok(Some(Some(change)))
     }
 
     /// A number that grows when pages enter the tier, or turn out not to compress. The next round gets further then.

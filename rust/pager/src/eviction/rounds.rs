@@ -114,6 +114,7 @@ impl Evictor {
         let (staged_max, taken_max) = (staged.len() + STAGED_BLOCKS, round.taken + pages_wanted);
         let (mut blocks, mut compressing) = (0, 0);
         while blocks < BLOCKS_MAX && staged.len() < staged_max && round.taken < taken_max {
+            let Some(_change) = self.exclude_forks()? else { break };
             let Some((block, allowed)) = next() else { break };
             if staged.contains(&block) {
                 // A page that was touched again would leave with newer content than it left with before.
@@ -204,7 +205,7 @@ impl Evictor {
             self.put_back(round.staging, left, *pages);
             round.later.push(left.block);
         }
-        self.release_staged(round, &blocks, batch.pages, self.target.reuses_pages());
+        self.release_staged(round, &blocks, batch.pages, self.target.reuses_pages() && self.target.tracks_writes());
         has_failed
     }
 

@@ -9,9 +9,12 @@ use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
-use crate::page_bits::{bits_between, bits_of, runs_of};
+use crate::eviction_method::EvictionMethod;
+use crate::own_events::OwnEvents;
+use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
+use crate::residency::removal::{Pages, Source, Taken};
 use crate::window::local_memory::LocalMemory;
 
 use crate::eviction::evictor::{Evictor, mapped};
@@ -50,33 +53,17 @@ impl Evictor {
     ) -> io::Result<Staged> {
         let (block, place) = (victim.block, staging.place()?);
         let first = u64::from(block) * BLOCK_PAGES;
-        let (moved, unwritten) = {
-            // No page may be installed between these steps, so the window is locked against it.
-            let window = self.target.settled(|| self.target.addresses_mut());
-            let mut in_flight = self.target.in_flight();
-            let unwritten = victim.unwritten & !self.written(&window, first, victim.unwritten)?;
-            let is_read_only = self.target.is_read_only();
-            let may_leave = if sends { victim.pages } else { victim.known | unwritten };
-            // The program may have dropped some since they were chosen. The kernel is about to remove these.
-            for (index, count) in runs_of(may_leave & self.target.share().bits(block)) {
-                for (address, page, count) in mapped(&window, first + u64::from(index), count) {
-                    // The kernel moves pages only out of writable memory.
-                    let span = span_at(address, u64::from(count) * PAGE_BYTES);
-                    if is_read_only && span.allow_writing().is_err() {
-                        continue;
-                    }
-                    staging.take(address, place, (page - first) as u32, count);
-                    if is_read_only {
-                        // If this fails, a write here is not refused any more. The pages that were taken must go on.
-                        let _ = span.make_read_only();
-                    }
-                }
-            }
-            let moved = staging.here(self.target.pagemap(), place)?;
-            in_flight.leave(first, moved, place);
-            self.target.share().remove(block, moved);
-            (moved, unwritten)
-        };
+        let mut unwritten = victim.unwritten;
+        let moved = self.take_to(
+            staging,
+            place,
+            block,
+            if sends { victim.pages } else { victim.known | unwritten },
+            |window| {
+                unwritten &= !self.written(window, first, unwritten)?;
+                Ok(if sends { victim.pages } else { victim.known | unwritten })
+            },
+        )?;
         let (mut known, mut sums) = (0, victim.sums);
         local.home_checksums.take(first, moved, |index, sum| {
             sums[index as usize] = sum;
@@ -103,6 +90,64 @@ impl Evictor {
         Ok(Staged { block, place, pages: moved, changed })
     }
 
+    /// Takes `pages` of a block to an empty place, as far as `may_leave` still names them once the window is locked. Returns
+    /// those that have left. The place is freed if that fails.
+    fn take_to(
+        &self,
+        staging: &Staging,
+        place: usize,
+        block: u32,
+        pages: u64,
+        mut may_leave: impl FnMut(&Window) -> io::Result<u64>,
+    ) -> io::Result<u64> {
+        let window = self.target.settled(|| self.target.addresses());
+        let parts = parts_of(&window, block, pages);
+        // The kernel gives up pages only from writable memory.
+        let unlocked = parts.iter().flat_map(|part| part.spans()).filter(|_| self.target.is_read_only());
+        let unlocked: Vec<_> = unlocked.filter(|span| span.allow_writing().is_ok()).collect();
+        drop(window);
+        let mut moved = 0;
+        let result = parts.into_iter().try_for_each(|part| {
+            staging.prepare(part, self.target.pagemap());
+            self.take_part(staging, place, block, part, &mut may_leave).map(|taken| moved |= taken)
+        });
+        // If this fails, a write here is not refused any more. The pages that were taken must go on.
+        unlocked.into_iter().for_each(|span| drop(span.make_read_only()));
+        match result {
+            Err(error) if moved == 0 => staging.free(1 << place).and(Err(error)),
+            _ => Ok(moved),
+        }
+    }
+
+    fn take_part(
+        &self,
+        staging: &Staging,
+        place: usize,
+        block: u32,
+        part: Pages,
+        may_leave: &mut impl FnMut(&Window) -> io::Result<u64>,
+    ) -> io::Result<u64> {
+        // No page may be installed between these steps, so the window is locked against it.
+        let (target, mut window) = (&self.target, self.target.settled(|| self.target.addresses_mut()));
+        // The program may have moved or dropped some since they were chosen. The kernel is about to remove dropped ones.
+        let wanted = part.bits & may_leave(&window)? & target.share().bits(block);
+        let now = parts_of(&window, block, wanted).into_iter().find(|now| now.base == part.base);
+        let mut in_flight = target.in_flight();
+        let (uffd, ranges) = (target.uffd(), part.ranges());
+        let has_moved = &|| target.collector().has_seen_move(uffd, ranges[0].start..ranges[ranges.len() - 1].end);
+        let take =
+            || staging.take(now.unwrap_or(part.with(0)), place, Source { uffd, pagemap: target.pagemap(), has_moved });
+        let is_reported = target.method() == Some(EvictionMethod::Copy);
+        let (taken, messages) = if is_reported { target.collector().during(take) } else { (take(), Vec::new()) };
+        let Taken { pages, reported } = taken.as_ref().copied().unwrap_or_default();
+        in_flight.leave(first_of(block), pages, place);
+        target.share().remove(block, pages);
+        drop(in_flight);
+        let own = OwnEvents { removed: part.with(reported).ranges(), ..OwnEvents::default() };
+        target.handle_messages(&mut window, own.subtract_from(messages));
+        taken.map(|_| pages)
+    }
+
     /// Finds the pages that were not written since their home nodes had them, and takes their checksums if they are not
     /// known.
     pub(super) fn compare(
@@ -114,7 +159,7 @@ impl Evictor {
         let first = u64::from(victim.block) * BLOCK_PAGES;
         victim.known = victim.pages & local.home_checksums.bits(first);
         let unknown = victim.pages & !victim.known;
-        if unknown == 0 {
+        if unknown == 0 || !self.target.tracks_writes() {
             return Ok(());
         }
         let window = self.target.settled(|| self.target.addresses());
@@ -162,19 +207,7 @@ impl Evictor {
     /// The kernel's.
     pub fn move_out_and_back(&self, staging: &Staging, block: u32, pages: u64) -> io::Result<u64> {
         let (place, first) = (staging.place()?, u64::from(block) * BLOCK_PAGES);
-        let moved = {
-            let window = self.target.settled(|| self.target.addresses_mut());
-            let mut in_flight = self.target.in_flight();
-            for (index, count) in runs_of(pages & self.target.share().bits(block)) {
-                for (address, page, count) in mapped(&window, first + u64::from(index), count) {
-                    staging.take(address, place, (page - first) as u32, count);
-                }
-            }
-            let moved = staging.here(self.target.pagemap(), place)?;
-            in_flight.leave(first, moved, place);
-            self.target.share().remove(block, moved);
-            moved
-        };
+        let moved = self.take_to(staging, place, block, pages, |_| Ok(pages))?;
         self.put_back(staging, &Staged { block, place, pages: moved, changed: 0 }, moved);
         self.target.in_flight().have_left(first);
         if let Some(local) = self.target.local() {
@@ -220,4 +253,18 @@ impl Evictor {
             }
         }
     }
+}
+
+/// The mapped ones among pages of a block: one part, unless the program has moved some.
+fn parts_of(window: &Window, block: u32, pages: u64) -> Vec<Pages> {
+    let (first, mut parts) = (first_of(block), Vec::<Pages>::new());
+    for (address, page, count) in mapped(window, first, BLOCK_PAGES as u32) {
+        let (base, index) = (address.wrapping_sub((page - first) * PAGE_BYTES), page - first);
+        let bits = pages & bits_between(index, index + u64::from(count));
+        match parts.iter_mut().find(|part| part.base == base) {
+            Some(part) => part.bits |= bits,
+            None => parts.extend((bits != 0).then_some(Pages { base, bits })),
+        }
+    }
+    parts
 }

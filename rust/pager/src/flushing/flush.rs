@@ -2,7 +2,7 @@
 //!
 //! For every page of an exclusive window, the kernel tracks whether it was written since it was last write-protected.
 //! One scan takes the written pages and protects them again atomically. They are sent straight from the window's
-//! memory.
+//! memory. Where the kernel cannot do that, every resident page is a candidate; see [`super::compared_copies`].
 //!
 //! The awkward questions:
 //! * What if a page is written while it is sent? It was protected before, so it counts as written again, and the next
@@ -36,6 +36,7 @@ use crate::FetchError;
 use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
 use crate::eviction::pace::Pace;
+use crate::flushing::compared_copies::{COPIED_BYTES_MAX, ChangedPages};
 use crate::options::RegionMode;
 use crate::page_bits::bits_between;
 use crate::page_hash::checksum_of;
@@ -111,8 +112,12 @@ impl Pager {
         if self.target.mode() != RegionMode::Exclusive {
             return Ok(0);
         }
-        self.target.pinned_writes().begin();
-        let pace = Pace::new(BATCH_BYTES_MAX.min(self.fitting_bytes() / 4 / PAGE_BYTES * PAGE_BYTES));
+        let is_tracked = self.target.tracks_writes();
+        if is_tracked {
+            self.target.pinned_writes().begin();
+        }
+        let batch_bytes = if is_tracked { BATCH_BYTES_MAX } else { COPIED_BYTES_MAX };
+        let pace = Pace::new(batch_bytes.min(self.fitting_bytes() / 4 / PAGE_BYTES * PAGE_BYTES));
         let mut progress =
             Progress { deadline, patience, pace, writes: Vec::new(), bytes: 0, flushed: 0, failed: Vec::new() };
         let _flushing = Flushing::begin(&self.target);
@@ -120,7 +125,9 @@ impl Pager {
         loop {
             let refused = self.target.counters().evictions_refused.get();
             let written = self.take_written()?;
-            self.target.pinned_writes().note_new_pins();
+            if is_tracked {
+                self.target.pinned_writes().note_new_pins();
+            }
             for (start, end) in written {
                 let mut offset = start;
                 while offset < end {
@@ -190,14 +197,16 @@ impl Pager {
                 let offset = piece.offset + (start - piece.address);
                 dirty.insert(offset, offset + (end - start));
             };
-            self.target
-                .pagemap()
-                .written(piece.address, piece.address + piece.len, add)
-                .map_err(PagerError::system("scan the window for dirty pages"))?;
+            let (pagemap, end) = (self.target.pagemap(), piece.address + piece.len);
+            match self.target.tracks_writes() {
+                true => pagemap.written(piece.address, end, add),
+                false => pagemap.resident(piece.address, end, add),
+            }
+            .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
         self.target.lost().each(|page| dirty.remove(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         drop(sink);
-        if let Some(local) = self.target.local().filter(|_| self.target.limit().is_some()) {
+        if let Some(local) = self.target.with_checksums() {
             self.remove_unchanged(local, &mut dirty);
         }
         let _sink = self.sink.lock_unpoisoned();
@@ -242,10 +251,12 @@ impl Pager {
                 let offset = piece.offset + (start - piece.address);
                 unsent.insert(offset, offset + (end - start));
             };
-            self.target
-                .pagemap()
-                .take_written(piece.address, piece.address + piece.len, take)
-                .map_err(PagerError::system("scan the window for dirty pages"))?;
+            let (pagemap, end) = (self.target.pagemap(), piece.address + piece.len);
+            match self.target.tracks_writes() {
+                true => pagemap.take_written(piece.address, end, take),
+                false => pagemap.resident(piece.address, end, take),
+            }
+            .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
         changed.iter().for_each(|page| unsent.insert(page * PAGE_BYTES, (page + 1) * PAGE_BYTES));
         // For the scan, poisoned pages count as written.
@@ -304,6 +315,10 @@ impl Pager {
     fn send(&self, progress: &mut Progress) -> Result<(), PagerError> {
         let mut writes = std::mem::take(&mut progress.writes);
         progress.bytes = 0;
+        if let Some(local) = self.target.local().filter(|_| !self.target.tracks_writes()) {
+            self.send_copies(local, &writes, progress);
+            return Ok(());
+        }
         if !progress.failed.is_empty() {
             writes = self.target.without(&writes, &progress.failed);
         }
@@ -327,6 +342,33 @@ impl Pager {
         let mut unsent = self.target.unsent();
         came_home.iter().for_each(|(offset, span)| unsent.remove(*offset, offset + span.len() as u64));
         Ok(())
+    }
+
+    /// As [`send`](Self::send), for ranges of which only checksums tell what has changed.
+    fn send_copies(&self, local: &LocalMemory, ranges: &[(u64, Span)], progress: &mut Progress) {
+        local.let_evictor_pass();
+        let mut sink = self.sink.lock_unpoisoned();
+        self.target.await_installs();
+        let changed = ChangedPages::among(local, ranges);
+        let mut writes = changed.writes();
+        {
+            let mut unsent = self.target.unsent();
+            ranges.iter().for_each(|(offset, span)| unsent.remove(*offset, offset + span.len() as u64));
+            writes.iter().for_each(|(offset, span)| unsent.insert(*offset, offset + span.len() as u64));
+        }
+        if !progress.failed.is_empty() {
+            writes = self.target.without(&writes, &progress.failed);
+        }
+        let Some(sink) = sink.as_mut().filter(|_| !writes.is_empty()) else {
+            // Comparing gigabytes takes longer than a lender may.
+            progress.deadline = progress.patience.map_or(progress.deadline, |patience| clock::now() + patience);
+            return;
+        };
+        let came_home = self.write_part(sink.as_mut(), writes.clone(), progress);
+        self.target.forget_homes(pages_of(&writes));
+        pages_of(&came_home).for_each(|pages| changed.note_arrived(local, pages));
+        let mut unsent = self.target.unsent();
+        came_home.iter().for_each(|(offset, span)| unsent.remove(*offset, offset + span.len() as u64));
     }
 
     /// Sends the changed pages of the compressed tier.

@@ -1,11 +1,6 @@
 //! Where pages are between the window and their home nodes.
 //!
-//! `UFFDIO_MOVE` takes pages out of the window atomically: no write is lost, however many threads write meanwhile, and
-//! a page that a device has pinned stays. The pages keep their content here until their home nodes have it.
-//!
-//! The kernel moves pages only into memory registered with the userfaultfd of the call. This memory has one of its own,
-//! without events: emptying it would otherwise wait for a fault thread each time. No thread serves its faults, so a touch
-//! of a missing page fails at once: `mlockall` touches all memory, and passes over pages that fail.
+//! A [`Remover`] takes pages out of the window. They keep their content here until their home nodes have it.
 //!
 //! Pages whose content has arrived at their home nodes stay here for a while, to receive other pages into. These can
 //! then be moved into the window, which takes a tenth of the time of copying them there: the kernel need not allocate a
@@ -19,10 +14,13 @@ use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::{Features, Halt, Uffd, Why};
 
-use crate::page_bits::{bits_between, bits_of, runs_of};
+use crate::eviction_method::EvictionMethod;
+use crate::page_bits::{bits_of, runs_of};
 use crate::page_hash::checksum;
+use crate::residency::copying_out::Copier;
+use crate::residency::moving_out::Mover;
+use crate::residency::removal::{Pages, Remover, Source, Taken};
 
 /// Blocks that leave together: 4 MiB, so that the round trip to a home node hardly counts.
 pub(crate) const STAGED_BLOCKS: usize = 16;
@@ -35,11 +33,9 @@ const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
 /// Memory for pages that are leaving, in places of one block each.
 pub(crate) struct Staging {
-    uffd: Uffd,
+    remover: Box<dyn Remover>,
     memory: Mapping,
     places: Mutex<Places>,
-    /// Whether the kernel moves the shared page of zeros too. Linux 6.8 does not, and such pages would stay for ever.
-    pub moves_zeros: bool,
     /// The checksum of a page of zeros.
     pub zeros_checksum: u64,
 }
@@ -80,16 +76,17 @@ impl Staging {
     /// Maps the memory.
     ///
     /// # Errors
-    /// The kernel's, among them `EINVAL` before Linux 6.8, which cannot move pages.
-    pub fn new() -> io::Result<Self> {
-        let uffd = Uffd::open(Features::MOVE.with(Features::SIGBUS))?;
+    /// The kernel's.
+    pub fn new(method: EvictionMethod) -> io::Result<Self> {
         let memory = Mapping::missing(PLACES * PLACE_BYTES, true)?;
         memory.keep_from_children()?;
         memory.span().keep_small()?;
-        uffd.register(memory.span(), false)?;
-        let moves_zeros = moves_zeros(&uffd, memory.span())?;
+        let remover: Box<dyn Remover> = match method {
+            EvictionMethod::Move => Box::new(Mover::new(memory.span())?),
+            EvictionMethod::Copy => Box::new(Copier::new()?),
+        };
         let places = Places { empty: low_bits(PLACES as u32), full: Vec::with_capacity(LANDINGS_MAX), landings: 0 };
-        Ok(Self { uffd, memory, places: Mutex::new(places), moves_zeros, zeros_checksum: checksum(&[0; PAGE]) })
+        Ok(Self { remover, memory, places: Mutex::new(places), zeros_checksum: checksum(&[0; PAGE]) })
     }
 
     /// Takes an empty place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
@@ -173,47 +170,23 @@ impl Staging {
         reader(unsafe { page.bytes() })
     }
 
-    /// Moves the `count` pages at `address` to a place, from page `index` on. Pages that are missing, pinned or shared
-    /// with a child stay; [`Staging::here`] tells which came.
-    pub fn take(&self, address: u64, place: usize, index: u32, count: u32) {
-        let into = self.pages(place, index, count);
-        let (mut done, mut step) = (0, into.len());
-        into.like_paged_memory(|| {
-            while done < into.len() {
-                step = step.min(into.len() - done);
-                match self.uffd.shift_some(into.base() as u64 + done as u64, address + done as u64, step) {
-                    Ok(()) => done += step,
-                    // One call covers one mapping of the kernel, and only one that is writable and not locked.
-                    Err(Halt { done: 0, why: Why::Failed(_) | Why::Unregistered }) if step > PAGE => step = PAGE,
-                    // This page cannot move; the next may. (A kernel that reports fewer pages than it moved says that the
-                    // next one is present here.)
-                    Err(halt) => done += halt.done + PAGE,
-                }
-            }
-        });
+    /// See [`Remover::prepare`].
+    pub fn prepare(&self, pages: Pages, pagemap: &Pagemap) {
+        self.remover.prepare(pages, pagemap);
     }
 
-    /// The pages that are here, as bits.
+    /// See [`Remover::take`].
     ///
     /// # Errors
-    /// The kernel's.
-    pub fn here(&self, pagemap: &Pagemap, place: usize) -> io::Result<u64> {
-        let span = self.pages(place, 0, BLOCK_PAGES as u32);
-        let start = span.base() as u64;
-        let mut bits = 0;
-        pagemap.resident(start, start + span.len() as u64, |from, to| {
-            bits |= bits_between((from - start) / PAGE as u64, (to - start) / PAGE as u64);
-        })?;
-        Ok(bits)
+    /// As there.
+    pub fn take(&self, pages: Pages, place: usize, source: Source<'_>) -> io::Result<Taken> {
+        self.remover.take(pages, self.pages(place, 0, BLOCK_PAGES as u32), source)
     }
-}
 
-/// Tries it with the first two pages of empty memory.
-fn moves_zeros(uffd: &Uffd, memory: Span) -> io::Result<bool> {
-    let first = memory.base() as u64;
-    let moves = uffd.zero(first, PAGE).is_ok() && uffd.shift(first + PAGE as u64, first, PAGE).is_ok();
-    memory.part(0, 2 * PAGE).expect("there are more").unlock_and_discard()?;
-    Ok(moves)
+    /// See [`Remover::takes_zeros`].
+    pub fn takes_zeros(&self) -> bool {
+        self.remover.takes_zeros()
+    }
 }
 
 #[cfg(test)]
@@ -223,7 +196,7 @@ mod tests {
 
     #[test]
     fn landings_leave_places_for_pages_on_their_way() {
-        let Some(staging) = or_skip(Staging::new()).map(Arc::new) else { return };
+        let Some(staging) = or_skip(Staging::new(EvictionMethod::of_this_machine())).map(Arc::new) else { return };
         let take_all = || (0..2 * STAGED_BLOCKS).map(|_| staging.place().expect("a place")).collect::<Vec<_>>();
         for _ in 0..2 {
             let rest = take_all().into_iter().filter(|&place| !staging.keep(place));
@@ -236,23 +209,13 @@ mod tests {
 
     #[test]
     fn freeing_spares_the_places_in_between() {
-        let Some(staging) = or_skip(Staging::new()) else { return };
+        let Some(staging) = or_skip(Staging::new(EvictionMethod::Copy)) else { return };
         let places = [(); 5].map(|()| staging.place().expect("a place"));
-        for place in places {
-            let memory = staging.pages(place, 0, BLOCK_PAGES as u32);
-            staging.uffd.zero(memory.base() as u64, memory.len()).expect("missing pages");
-        }
+        let memory = |place| staging.pages(place, 0, BLOCK_PAGES as u32);
+        places.into_iter().for_each(|place| memory(place).unshare().expect("writable"));
         staging.free(1 << places[0] | 1 << places[1] | 1 << places[3]).expect("freed");
         let pagemap = Pagemap::open().expect("page map");
-        assert_eq!(places.map(|place| staging.here(&pagemap, place).expect("scan")), [0, 0, u64::MAX, 0, u64::MAX]);
-    }
-
-    #[test]
-    fn page_of_zeros_moves_or_is_known_to_stay() {
-        let Some(staging) = or_skip(Staging::new()) else { return };
-        assert_eq!(staging.here(&Pagemap::open().expect("page map"), 0).expect("scan"), 0, "the probe left a page");
-        let (from, into) = (staging.page(0, 5), staging.page(1, 5));
-        staging.uffd.zero(from.base() as u64, PAGE).expect("a missing page");
-        assert_eq!(staging.uffd.shift(into.base() as u64, from.base() as u64, PAGE).is_ok(), staging.moves_zeros);
+        let resident = places.map(|place| pagemap.resident_bits(memory(place).base() as u64).expect("scan"));
+        assert_eq!(resident, [0, 0, u64::MAX, 0, u64::MAX]);
     }
 }

@@ -137,7 +137,7 @@ impl WindowState {
             let run = run.min(u32::try_from(contiguous / PAGE_BYTES).unwrap_or(u32::MAX));
             let part = content.after(index);
             // Replace the marks of lost pages first: a thread that walks up to one must find the page there.
-            self.replace_marks(address, page + u64::from(index), run, part)
+            self.replace_marks(window, address, page + u64::from(index), run, part)
                 .and_then(|()| self.place(address, page + u64::from(index), run, part, written))
                 .map_err(|halt| Halt { done: index as usize * PAGE + halt.done, why: halt.why })?;
             index += run;
@@ -148,7 +148,7 @@ impl WindowState {
     /// Puts `count` pages from `first` on at `address`, except where a page is already present.
     pub fn place(&self, address: u64, first: u64, count: u32, content: Content, written: bool) -> Result<(), Halt> {
         let len = count as usize * PAGE;
-        let watched = !written && self.watches(first);
+        let watched = !written && self.tracks_writes() && self.watches(first);
         let mut done = 0;
         let sums = if written { None } else { self.checksums(first, count, content) };
         let arrived = |done: usize, more: usize| {
@@ -241,7 +241,14 @@ impl WindowState {
 
     /// Replaces the poison marks of lost pages among these `count` pages with content. They are ordinary pages from
     /// then on.
-    fn replace_marks(&self, address: u64, first: u64, count: u32, content: Content) -> Result<(), Halt> {
+    fn replace_marks(
+        &self,
+        window: &Window,
+        address: u64,
+        first: u64,
+        count: u32,
+        content: Content,
+    ) -> Result<(), Halt> {
         while let Some(page) = self.lost().first_in(first, first + u64::from(count)) {
             let index = (page - first) as u32;
             let source = match content.after(index) {
@@ -251,6 +258,7 @@ impl WindowState {
                 // The shared page of zeros cannot replace a mark; a copy can.
                 Content::Zeros => self.zeros(PAGE),
             };
+            self.uncover(window, page, page + 1);
             // If this fails, no page of the run counts as placed.
             self.place(address + u64::from(index) * PAGE_BYTES, page, 1, Content::Bytes(source), false)
                 .map_err(|halt| Halt { done: 0, ..halt })?;
@@ -261,7 +269,7 @@ impl WindowState {
 
     /// Whether writes to `page` are to be noticed.
     fn watches(&self, page: u64) -> bool {
-        self.tracks_writes() && self.local().is_none_or(|local| local.forecast.must_watch(page))
+        self.method().is_some() && self.local().is_none_or(|local| local.forecast.must_watch(page))
     }
 
     /// Memory to receive `count` pages into, so that they can be moved into the window. `None` if there are too few to use up
@@ -274,13 +282,13 @@ impl WindowState {
     /// Whether the shared page of zeros can leave the window, if pages of it have to.
     fn zeros_leave(&self) -> bool {
         let staging = self.local().filter(|_| self.limit().is_some()).and_then(|local| local.staging.as_ref());
-        staging.is_none_or(|staging| staging.moves_zeros)
+        staging.is_none_or(|staging| staging.takes_zeros())
     }
 
     /// The checksums of pages that are about to arrive, if they may have to leave again and the program may not change
     /// them.
     fn checksums(&self, first: u64, count: u32, content: Content) -> Option<Checksums> {
-        let staging = self.local().filter(|_| self.limit().is_some() && self.watches(first))?.staging.as_ref()?;
+        let staging = self.with_checksums().filter(|_| self.watches(first))?.staging.as_ref()?;
         let mut sums = [0; BLOCK_PAGES as usize];
         let wanted = &mut sums[..count as usize];
         match content {

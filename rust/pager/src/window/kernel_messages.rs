@@ -4,6 +4,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::faults::Fault;
@@ -12,7 +13,7 @@ use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
-use crate::children::child_faults::Child;
+use crate::children::newborn::{Inheritance, Newborn};
 use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
 use crate::page_operations::span_at;
@@ -22,6 +23,21 @@ use crate::window::window_state::WindowState;
 /// Most messages that one system call reads.
 const MESSAGES_MAX: usize = 64;
 
+/// What some messages have brought.
+struct Handled<'a> {
+    now: Instant,
+    faults: &'a mut Vec<Fault>,
+    /// The addresses of faults outside the window.
+    outside: Vec<u64>,
+    has_event: bool,
+}
+
+impl<'a> Handled<'a> {
+    fn new(faults: &'a mut Vec<Fault>) -> Self {
+        Self { now: clock::now(), faults, outside: Vec::new(), has_event: false }
+    }
+}
+
 impl WindowState {
     /// Appends the pending faults, and handles the events among them. Returns whether there was an event.
     ///
@@ -29,20 +45,33 @@ impl WindowState {
     /// The userfaultfd can no longer be read.
     pub fn read_faults(&self, faults: &mut Vec<Fault>) -> io::Result<bool> {
         let mut window = self.addresses_mut();
-        let (now, mut has_event) = (clock::now(), false);
-        let mut each = |message| match message {
-            Message::Fault { address, write, thread } => match window.offset_at(address) {
-                Some(offset) => faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: now }),
-                None => self.refuse(address),
-            },
-            event => {
-                has_event = true;
-                self.handle_event(&mut window, event);
-            }
+        let (mut handled, _reading) = (Handled::new(faults), self.children().begin_reading());
+        while self.uffd().read::<MESSAGES_MAX>(|message| self.handle(&mut window, message, &mut handled))?
+            == MESSAGES_MAX
+        {}
+        handled.outside.into_iter().for_each(|address| self.refuse(&mut window, address));
+        Ok(handled.has_event)
+    }
+
+    /// Handles messages that were [collected](crate::own_events) while `window` was locked.
+    pub fn handle_messages(&self, window: &mut Window, messages: Vec<Message>) {
+        let mut faults = Vec::new();
+        let mut handled = Handled::new(&mut faults);
+        messages.into_iter().for_each(|message| self.handle(window, message, &mut handled));
+        handled.outside.into_iter().for_each(|address| self.refuse(window, address));
+        faults.into_iter().for_each(|fault| self.inboxes()[0].push(fault));
+    }
+
+    fn handle(&self, window: &mut Window, message: Message, handled: &mut Handled<'_>) {
+        let Message::Fault { address, write, thread } = message else {
+            handled.has_event = true;
+            return self.handle_event(window, message);
         };
-        let _reading = self.children().begin_reading();
-        while self.uffd().read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {}
-        Ok(has_event)
+        match window.offset_at(address) {
+            Some(offset) => handled.faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: handled.now }),
+            None if self.children().is_greeting_page(address) => self.expect_child(window, address),
+            None => handled.outside.push(address),
+        }
     }
 
     /// Handles the pending events, and passes the faults before them to the first loop. Returns `false` if there was no
@@ -75,8 +104,18 @@ impl WindowState {
     fn handle_event(&self, window: &mut Window, event: Message) {
         match event {
             Message::Fault { .. } => unreachable!("a fault is no event"),
-            Message::Remove { start, end } => self.content_dropped(window, start, end),
-            Message::Fork { descriptor } => self.forked(window, descriptor),
+            Message::Remove { start, end } => {
+                self.content_dropped(window, start, end);
+                for piece in window.shown_in(start, end) {
+                    self.uncover(window, piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
+                }
+            }
+            Message::Fork { descriptor } => {
+                let uffd = Uffd::of_child(descriptor, self.uffd());
+                if let Some(inheritance) = self.inheritance(window) {
+                    self.children().serve(Newborn::reported(inheritance, uffd));
+                }
+            }
             Message::Unmap { start, end } => {
                 self.content_dropped(window, start, end);
                 window.unmap(start, end);
@@ -91,12 +130,18 @@ impl WindowState {
         self.counters().events.add(1);
     }
 
-    /// The process has forked. While the window is locked, no page leaves or is dropped, so this is what the child has.
-    fn forked(&self, window: &Window, descriptor: i32) {
-        let uffd = Arc::new(Uffd::of_child(descriptor, self.uffd()));
+    /// A thread is about to fork, and waits for the greeting that its child will need.
+    fn expect_child(&self, window: &Window, address: u64) {
+        if let Some(child) = Newborn::announced(self.inheritance(window), self.uffd(), address) {
+            self.children().serve(child);
+        }
+    }
+
+    /// What a child has that is forked now. While the window is locked, no page leaves or is dropped.
+    fn inheritance(&self, window: &Window) -> Option<Inheritance> {
         let stored = || self.origin().source().and_then(|source| source.snapshot());
         let tier = self.local().and_then(|local| local.compressed.as_ref());
-        let Some(mut memory) = tier.map_or_else(stored, |tier| InheritedPages::now(tier, stored)) else { return };
+        let mut memory = tier.map_or_else(stored, |tier| InheritedPages::now(tier, stored))?;
         if let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) {
             self.in_flight().each_leaving(|page, place, index| {
                 let mut content = vec![0; PAGE];
@@ -104,12 +149,12 @@ impl WindowState {
                 memory.keep(page, content.into());
             });
         }
-        let Some(first) = window.pieces().first() else { return };
+        let first = window.pieces().first()?;
         let span = span_at(first.address - first.offset, self.children().watched_bytes());
         let blocks = blocks_of(0, span.len() as u64 / PAGE_BYTES).map(|(block, _)| (block, self.share().bits(block)));
         let shared = blocks.filter(|(_, pages)| *pages != 0).collect();
         let parents_pages = Some(Arc::clone(self.pagemap()));
-        self.children().serve(Child { window: window.clone(), span, uffd, memory, shared, parents_pages });
+        Some(Inheritance { window: window.clone(), span, memory, shared, parents_pages })
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,
@@ -139,12 +184,10 @@ impl WindowState {
 
     /// Gives up a touch of memory that is registered but not part of the window, because `mremap` extended a range or
     /// left the old one mapped. No byte of the region belongs there.
-    fn refuse(&self, address: u64) {
+    fn refuse(&self, window: &mut Window, address: u64) {
         self.counters().faults_outside.add(1);
         let reason = outside_region(address);
         self.lost().announcer().page_lost(self.pages() * PAGE_BYTES, "none", "out_of_range", &reason);
-        if self.installer().poison(address, PAGE).is_err() {
-            let _ = self.installer().wake(address, PAGE);
-        }
+        self.mark_outside(window, address);
     }
 }

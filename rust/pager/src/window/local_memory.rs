@@ -16,6 +16,7 @@ use weft_sys::memory_left_for_others::{self};
 
 use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
+use crate::eviction_method::EvictionMethod;
 use crate::options::{LocalBudget, Options};
 use crate::residency::footprint::Footprint;
 use crate::residency::free_room::Budget;
@@ -73,10 +74,11 @@ pub(crate) enum Exempt {
 
 impl LocalMemory {
     /// Room for `limit` pages of a window of `pages`, or for all of them; the budget of the `options` decides later changes.
+    /// A writable window has a `method`.
     ///
     /// # Errors
-    /// The kernel's; `EINVAL` if it cannot move pages out of a writable window (before Linux 6.8).
-    pub fn new(pages: u64, limit: Option<u64>, options: &Options, writable: bool) -> io::Result<Self> {
+    /// The kernel's.
+    pub fn new(pages: u64, limit: Option<u64>, options: &Options, method: Option<EvictionMethod>) -> io::Result<Self> {
         Ok(Self {
             budget: Arc::new(Budget::new(limit.unwrap_or(u64::MAX))),
             wanted: Mutex::new(options.local),
@@ -85,8 +87,8 @@ impl LocalMemory {
             footprint: Footprint::new(pages),
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
-            home_checksums: HomeChecksums::new(if writable { pages } else { 0 }),
-            staging: if writable { Some(Arc::new(Staging::new()?)) } else { None },
+            home_checksums: HomeChecksums::new(if method.is_some() { pages } else { 0 }),
+            staging: method.map(Staging::new).transpose()?.map(Arc::new),
             outgrows_machine: options.outgrows_machine,
             forecast: WriteForecast::default(),
             memory: OwnMemory::open()?,

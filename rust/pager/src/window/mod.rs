@@ -5,6 +5,7 @@ pub(crate) mod inbox;
 pub(crate) mod keeper;
 pub(crate) mod kernel_messages;
 pub(crate) mod local_memory;
+mod lost_marks;
 pub(crate) mod restoring;
 pub(crate) mod window_state;
 pub(crate) mod write_back;

@@ -9,6 +9,7 @@
 //! * `in_flight`: which pages of the reads in flight are stale.
 //! * the compressed tier.
 
+use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -25,7 +26,7 @@ use weft_paging::written_ranges::RunSet;
 use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::{Halt, Uffd, Why};
+use weft_sys::uffd::{Features, Uffd, Why};
 
 use crate::FetchError;
 use crate::announcer::{Announcer, Subject};
@@ -34,19 +35,22 @@ use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
 use crate::dialers::Dialers;
 use crate::error_messages::PagerError;
+use crate::eviction_method::EvictionMethod;
 use crate::lost_pages::LostPages;
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{LocalBudget, Options, RegionMode};
+use crate::own_events::EventCollector;
 use crate::page_hash::checksum;
 use crate::page_operations::{Installer, SameProcess};
 use crate::page_source::{PAGE, PageSource};
 use crate::refusing_lenders::RefusingLenders;
 use crate::residency::pinned_page_checksums::PinnedWrites;
 use crate::residency::share_of_free_memory::{Share, limit_of};
-use crate::setup::{check_options, open_pagemap, open_uffd};
+use crate::setup::{check_options, open_uffd};
 use crate::window::inbox::Inbox;
 use crate::window::keeper::Keeper;
 use crate::window::local_memory::LocalMemory;
+use crate::window::lost_marks::Covers;
 
 /// How many times to yield while the address space changes, before sleeping between tries.
 const YIELDS_MAX: u32 = 64;
@@ -99,6 +103,9 @@ struct Kernel {
     installer: SameProcess,
     pagemap: Arc<Pagemap>,
     zeros: Mapping,
+    collector: Arc<EventCollector>,
+    /// `None` where pages can be poisoned.
+    covers: Option<Covers>,
 }
 
 /// What is being fetched, and what should be next.
@@ -112,7 +119,8 @@ struct Fetches {
 /// What is known of the program's writes, besides the kernel's marks.
 #[derive(Default)]
 struct Writes {
-    are_tracked: bool,
+    /// `None` if no written page can leave.
+    method: Option<EvictionMethod>,
     have_ended: AtomicBool,
     unsent: Mutex<RunSet>,
     pinned: Mutex<PinnedWrites>,
@@ -142,18 +150,22 @@ impl WindowState {
         let pages = (span.len() / PAGE) as u64;
         let limit = limit_of(span.len() as u64, options.local)?;
         let leaves = matches!(origin, Origin::Homes(_));
-        // Without write tracking, no page of a private window could be told to be unchanged, and leave.
-        let are_tracked = leaves && mode != RegionMode::Read;
-        let uffd = Arc::new(open_uffd(mode, are_tracked, options)?);
-        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, mode != RegionMode::Read)) {
-            Some(Err(error)) if matches!(options.local, LocalBudget::Bytes(_)) => {
-                return Err(PagerError::System {
-                    what: "set up the staging area for evicted pages (needs Linux 6.8 or newer)",
-                    error,
-                });
+        let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
+        let uffd = Arc::new(open_uffd(mode, method, options)?);
+        let pagemap = Arc::new(Pagemap::open().map_err(PagerError::page_map)?);
+        if method == Some(EvictionMethod::Copy) && limit.is_some() && matches!(options.local, LocalBudget::Bytes(_)) {
+            weft_sys::reclaim::probe().map_err(PagerError::cannot_evict)?;
+        }
+        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, method)) {
+            // Copying needs its checksums, even if nothing is evicted.
+            Some(Err(error))
+                if matches!(options.local, LocalBudget::Bytes(_)) || method == Some(EvictionMethod::Copy) =>
+            {
+                return Err(PagerError::System { what: "set up the staging area for evicted pages", error });
             }
             made => made.and_then(Result::ok),
         };
+        let covers = (!uffd.features().has(Features::POISON)).then(Covers::new).transpose();
         let dialers = Arc::<Dialers>::default();
         let announcer = Arc::new(Announcer::new(subject));
         let children =
@@ -168,7 +180,9 @@ impl WindowState {
                 installer: SameProcess::new(Arc::clone(&uffd)),
                 uffd,
                 keeper: Arc::default(),
-                pagemap: Arc::new(open_pagemap()?),
+                pagemap,
+                collector: Arc::default(),
+                covers: covers.map_err(PagerError::system("create a file for lost pages"))?,
                 zeros: Mapping::missing(WINDOW_PAGES_MAX as usize * PAGE, false)
                     .map_err(PagerError::system("map a page of zeros"))?,
             },
@@ -186,7 +200,7 @@ impl WindowState {
             },
             local,
             share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
-            writes: Writes { are_tracked, ..Writes::default() },
+            writes: Writes { method, ..Writes::default() },
             failures: Failures { lost: LostPages::new(announcer), refusing: RefusingLenders::default() },
             children: Arc::new(children),
             tally: Tally::default(),
@@ -220,8 +234,31 @@ impl WindowState {
     }
 
     /// Reports the window's faults and events.
-    pub fn uffd(&self) -> &Uffd {
+    pub fn uffd(&self) -> &Arc<Uffd> {
         &self.kernel.uffd
+    }
+
+    /// Has the userfaultfd serve a range.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn register(&self, span: Span) -> io::Result<()> {
+        self.uffd().register(span, self.uffd().features().has(Features::WRITE_PROTECT))
+    }
+
+    /// Reads the messages while the pager itself changes the window.
+    pub fn collector(&self) -> &Arc<EventCollector> {
+        &self.kernel.collector
+    }
+
+    /// Whether it ever does.
+    pub fn causes_events(&self) -> bool {
+        self.covers().is_some() || self.method() == Some(EvictionMethod::Copy)
+    }
+
+    /// What marks lost pages; `None` if poison does.
+    pub(super) fn covers(&self) -> Option<&Covers> {
+        self.kernel.covers.as_ref()
     }
 
     /// Keeps the userfaultfd open.
@@ -296,7 +333,17 @@ impl WindowState {
 
     /// Whether the kernel tracks which pages are written.
     pub fn tracks_writes(&self) -> bool {
-        self.writes.are_tracked
+        self.method() == Some(EvictionMethod::Move)
+    }
+
+    /// How written pages are evicted; `None` if there are none, or they stay.
+    pub fn method(&self) -> Option<EvictionMethod> {
+        self.writes.method
+    }
+
+    /// The local memory, if arriving pages get checksums: once some had to leave, or if nothing else shows writes.
+    pub fn with_checksums(&self) -> Option<&LocalMemory> {
+        self.local().filter(|_| self.limit().is_some() || self.method() == Some(EvictionMethod::Copy))
     }
 
     /// Whether a writable window was made read-only.
@@ -424,7 +471,7 @@ impl WindowState {
 
     /// Forgets what the home nodes had of these pages before they were sent, and drops what is being fetched of it.
     pub fn forget_homes(&self, runs: impl IntoIterator<Item = Range<u64>>) {
-        let Some(local) = self.local.as_ref().filter(|_| self.limit().is_some()) else { return };
+        let Some(local) = self.with_checksums() else { return };
         // No page is between being installed and being recorded.
         let _window = self.addresses_mut();
         let mut in_flight = self.in_flight();
@@ -465,28 +512,15 @@ impl WindowState {
             self.lost().announcer().page_lost(page * PAGE_BYTES, &error.node, error.code, &error.detail);
             self.counters().pages_lost.add(1);
         }
-        let mut tries = 0;
-        loop {
-            let window = self.addresses();
-            let Some((address, _)) = window.address_of(page * PAGE_BYTES) else { return };
-            match self.installer().poison(address, PAGE) {
-                Ok(()) => return,
-                Err(Halt { why: Why::Changing, .. }) => {
-                    drop(window);
-                    self.await_change(&mut tries);
-                }
-                Err(Halt { why, .. }) => {
-                    // The page is present after all, or no longer ours, or there is no memory even for the mark. The
-                    // waiting threads try again, and fault anew if it is still missing.
-                    self.lost().remove(page, page + 1);
-                    if let Why::Failed(error) = why {
-                        let reason = format!("cannot be marked ({error})");
-                        self.lost().announcer().page_lost(page * PAGE_BYTES, "here", "internal", &reason);
-                    }
-                    let _ = self.installer().wake(address, PAGE);
-                    return;
-                }
+        if let Some(Err(why)) = self.mark_lost(page) {
+            // The page is present after all, or no longer ours, or there is no memory even for the mark. The waiting threads try
+            // again, and fault anew if it is still missing.
+            self.lost().remove(page, page + 1);
+            if let Why::Failed(error) = why {
+                let reason = format!("cannot be marked ({error})");
+                self.lost().announcer().page_lost(page * PAGE_BYTES, "here", "internal", &reason);
             }
+            self.wake(page);
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use weft_pager::FetchError;
 use weft_pager::page_source::{Completion, PageChannel, PageRead, PageReply, PageSink, PageSource, RUN_PAGES_MAX};
-use weft_pager::{Options, Pager, PagerError, Reactor, RegionMode};
+use weft_pager::{EvictionMethod, Options, Pager, PagerError, Reactor, RegionMode};
 use weft_sys::memory::Span;
 
 pub const PAGE: usize = 4096;
@@ -234,6 +234,11 @@ pub fn available(made: Result<Pager, PagerError>) -> Option<Pager> {
         }
         Err(error) => panic!("{error}"),
     }
+}
+
+/// Whether pages are moved here, and the kernel tracks writes. Otherwise they are copied, and compared by checksum.
+pub fn moves_pages() -> bool {
+    EvictionMethod::of_this_machine() == EvictionMethod::Move
 }
 
 /// Pages that leave go straight to their home node.

@@ -12,6 +12,7 @@ const IORING_OFF_CQ_RING: i64 = 0x800_0000;
 const IORING_OFF_SQES: i64 = 0x1000_0000;
 const IORING_ENTER_GETEVENTS: u32 = 1;
 const IORING_REGISTER_BUFFERS: u32 = 0;
+const IORING_UNREGISTER_BUFFERS: u32 = 1;
 const IORING_OP_READ_FIXED: u8 = 4;
 const RING_BYTES: usize = 4096;
 
@@ -44,16 +45,43 @@ impl Pinned {
         };
         let (submissions, completions, entry) =
             (map(IORING_OFF_SQ_RING), map(IORING_OFF_CQ_RING), map(IORING_OFF_SQES));
-        let vector = libc::iovec { iov_base: buffer.base().cast(), iov_len: buffer.len() };
-        // SAFETY: one vector over memory that outlives the ring.
-        checked(unsafe {
-            libc::syscall(libc::SYS_io_uring_register, ring.as_raw_fd(), IORING_REGISTER_BUFFERS, &raw const vector, 1)
-        })?;
-        Ok(Self { ring, parameters, submissions, completions, entry })
+        let pinned = Self { ring, parameters, submissions, completions, entry };
+        pinned.register(buffer).map(|()| pinned)
+    }
+
+    /// Pins another buffer, after [`unregister`](Self::unregister).
+    pub fn register(&self, buffer: Span) -> io::Result<()> {
+        let (ring, vector) =
+            (self.ring.as_raw_fd(), libc::iovec { iov_base: buffer.base().cast(), iov_len: buffer.len() });
+        loop {
+            // SAFETY: one vector over memory that outlives the ring.
+            let result = unsafe {
+                libc::syscall(libc::SYS_io_uring_register, ring, IORING_REGISTER_BUFFERS, &raw const vector, 1)
+            };
+            match checked(result) {
+                // Older kernels do not wait for a missing page here.
+                Err(error) if error.raw_os_error() == Some(libc::EFAULT) => buffer.fault_in()?,
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    /// Unpins the buffer.
+    pub fn unregister(&self) {
+        // SAFETY: this takes no argument.
+        let result = unsafe {
+            libc::syscall(libc::SYS_io_uring_register, self.ring.as_raw_fd(), IORING_UNREGISTER_BUFFERS, 0, 0)
+        };
+        checked(result).expect("a buffer is registered");
     }
 
     /// Reads the beginning of `file` into `into`, a part of the buffer.
     pub fn read(&mut self, file: &File, into: Span) {
+        self.read_at(file, 0, into);
+    }
+
+    /// As [`read`](Self::read), from `offset` on.
+    pub fn read_at(&mut self, file: &File, offset: u64, into: Span) {
         let [tail, array, completed] = [self.parameters[11], self.parameters[16], self.parameters[20]];
         // SAFETY: the offsets come from the kernel, and the rings stay mapped. The entry is 64 bytes with the fields of
         // `struct io_uring_sqe`, and nothing else uses the ring.
@@ -61,6 +89,7 @@ impl Pinned {
             std::ptr::write_bytes(self.entry, 0, 64);
             self.entry.write(IORING_OP_READ_FIXED);
             self.entry.add(4).cast::<i32>().write(file.as_raw_fd());
+            self.entry.add(8).cast::<u64>().write(offset);
             self.entry.add(16).cast::<u64>().write(into.base() as u64);
             self.entry.add(24).cast::<u32>().write(into.len() as u32);
             self.submissions.add(array as usize).cast::<u32>().write(0);

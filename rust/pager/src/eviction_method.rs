@@ -1,0 +1,49 @@
+//! Chooses how pages are taken out of writable memory, by what this kernel does.
+
+use weft_sys::pagemap::Pagemap;
+use weft_sys::uffd::{Features, Uffd};
+
+/// What moving needs: writes are found by the kernel's marks, and a child's lost pages are marked from outside.
+const FOR_MOVING: Features =
+    Features::MOVE.with(Features::WRITE_PROTECT).with(Features::WRITE_PROTECT_ASYNC).with(Features::POISON);
+/// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped. That is a race, so no probe can find it.
+const MOVES_WITH_SWAP_SINCE: (u32, u32) = (6, 14);
+
+/// How pages are evicted. Neither method loses a write, by a thread or through a pin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvictionMethod {
+    /// `UFFDIO_MOVE` takes the pages themselves, and the kernel tracks writes.
+    Move,
+    /// Pages are copied and then reclaimed, and checksums find writes.
+    Copy,
+}
+
+impl EvictionMethod {
+    /// The fastest one that is safe here and now. [`weft_sys::reclaim::probe`] tells whether copying works.
+    pub fn of_this_machine() -> Self {
+        let can_move = Uffd::supported().is_ok_and(|features| features.has(FOR_MOVING))
+            && Pagemap::open().is_ok_and(|pagemap| pagemap.can_scan());
+        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+        let is_safe = || moves_safely(&read("/proc/sys/kernel/osrelease"), &read("/proc/swaps"));
+        if can_move && is_safe() { Self::Move } else { Self::Copy }
+    }
+}
+
+fn moves_safely(release: &str, swaps: &str) -> bool {
+    let mut numbers = release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    // The first line names the columns.
+    swaps.lines().count() <= 1 || version >= MOVES_WITH_SWAP_SINCE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_are_not_moved_while_an_affected_kernel_swaps() {
+        let (none, one) = ("Filename Type Size\n", "Filename Type Size\n/swap.img file 4194300\n");
+        assert!(moves_safely("6.8.0-45-generic", none) && moves_safely("6.14.0", one) && moves_safely("7.0", one));
+        assert!(!moves_safely("6.8.0-45-generic", one) && !moves_safely("6.13.12", one));
+    }
+}

@@ -1,0 +1,153 @@
+//! Lets the pager change the memory that it serves, although the kernel reports that as it does the program's changes.
+//!
+//! `madvise` and `mmap` wait until their event is read. The caller holds the locks that a fault loop would need for that, so a
+//! thread without any lock collects the messages meanwhile, and the caller handles them afterwards.
+//!
+//! An event does not say which thread caused it. But each of the pager's calls reports each of its pages exactly once, so a
+//! second report of a page is the program's.
+
+use std::ops::Range;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use weft_sys::lock::MutexExt;
+use weft_sys::readiness::{Interest, wait_for};
+use weft_sys::uffd::{Halt, Message, Uffd, Why};
+
+use crate::error_messages::PagerError;
+use crate::threads::spawn;
+
+/// How long the thread waits for a message before it checks whether it is still needed.
+const TICK: Duration = Duration::from_millis(10);
+/// Most messages that one system call reads.
+const MESSAGES_MAX: usize = 64;
+
+/// Talks to the thread that collects messages.
+#[derive(Debug, Default)]
+pub(crate) struct EventCollector {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// `Some` while messages are collected. Each thread of the program adds one fault, or events that are as many as its calls.
+    messages: Option<Vec<Message>>,
+    is_stopped: bool,
+    thread: i32,
+}
+
+impl EventCollector {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// The kernel's.
+    pub fn start(self: &Arc<Self>, uffd: Arc<Uffd>) -> Result<JoinHandle<()>, PagerError> {
+        let collector = Arc::clone(self);
+        spawn("weft-events", move || {
+            collector.state.lock_unpoisoned().thread = rustix::thread::gettid().as_raw_pid();
+            while collector.await_need() {
+                let _ = wait_for(uffd.as_fd(), Interest::READ, TICK);
+                if let Some(messages) = &mut collector.state.lock_unpoisoned().messages {
+                    let _ = uffd.read::<MESSAGES_MAX>(|message| messages.push(message));
+                }
+            }
+        })
+    }
+
+    /// Calls `change`, and returns the messages that were read meanwhile. No other thread may read the userfaultfd until they
+    /// are handled.
+    pub fn during<T>(&self, change: impl FnOnce() -> T) -> (T, Vec<Message>) {
+        self.state.lock_unpoisoned().messages = Some(Vec::new());
+        self.changed.notify_one();
+        let result = change();
+        (result, self.state.lock_unpoisoned().messages.take().unwrap_or_default())
+    }
+
+    /// During a change: whether the program has moved or unmapped memory in this range since it began.
+    pub fn has_seen_move(&self, uffd: &Uffd, range: Range<u64>) -> bool {
+        // The thread is about to read the event.
+        while matches!(uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
+            std::thread::yield_now();
+        }
+        let overlaps = |start: u64, end: u64| start < range.end && range.start < end;
+        self.state.lock_unpoisoned().messages.iter().flatten().any(|message| match *message {
+            Message::Unmap { start, end } => overlaps(start, end),
+            Message::Remap { from, len, .. } => overlaps(from, from + len),
+            _ => false,
+        })
+    }
+
+    /// The kernel's id of the thread; 0 before it has begun.
+    pub fn thread(&self) -> i32 {
+        self.state.lock_unpoisoned().thread
+    }
+
+    /// Ends the thread.
+    pub fn stop(&self) {
+        self.state.lock_unpoisoned().is_stopped = true;
+        self.changed.notify_one();
+    }
+
+    /// Returns `false` if the thread is to end.
+    fn await_need(&self) -> bool {
+        let is_idle = |state: &mut State| state.messages.is_none() && !state.is_stopped;
+        let state = self.changed.wait_while(self.state.lock_unpoisoned(), is_idle);
+        state.unwrap_or_else(PoisonError::into_inner).messages.is_some()
+    }
+}
+
+/// The ranges of addresses that the pager's own calls have reported.
+#[derive(Debug, Default)]
+pub(crate) struct OwnEvents {
+    pub removed: Vec<Range<u64>>,
+    pub unmapped: Vec<Range<u64>>,
+}
+
+impl OwnEvents {
+    /// The messages without these reports, in order.
+    pub fn subtract_from(mut self, messages: Vec<Message>) -> Vec<Message> {
+        let mut rest = Vec::new();
+        for message in messages {
+            match message {
+                Message::Remove { start, end } => rest.extend(
+                    cancel(&mut self.removed, start..end).map(|Range { start, end }| Message::Remove { start, end }),
+                ),
+                Message::Unmap { start, end } => rest.extend(
+                    cancel(&mut self.unmapped, start..end).map(|Range { start, end }| Message::Unmap { start, end }),
+                ),
+                other => rest.push(other),
+            }
+        }
+        rest
+    }
+}
+
+/// Removes from `own` what it has in common with `reported`, and returns the rest of that.
+fn cancel(own: &mut Vec<Range<u64>>, reported: Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
+    let without = |ranges: &[Range<u64>], gap: &Range<u64>| -> Vec<Range<u64>> {
+        let sides = ranges.iter().flat_map(|one| [one.start..one.end.min(gap.start), one.start.max(gap.end)..one.end]);
+        sides.filter(|side| !side.is_empty()).collect()
+    };
+    let rest = own.iter().fold(vec![reported.clone()], |rest, gap| without(&rest, gap));
+    *own = without(own, &reported);
+    rest.into_iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_report_of_a_page_is_the_pagers() {
+        let remove = |start, end| Message::Remove { start, end };
+        let (own, unmap) =
+            (|| OwnEvents { removed: vec![2..6, 8..9], unmapped: Vec::new() }, Message::Unmap { start: 2, end: 3 });
+        // A range that spans two mappings is reported in two parts.
+        assert_eq!(own().subtract_from(vec![remove(2, 4), unmap, remove(4, 6), remove(8, 9)]), [unmap]);
+        let programs_first = own().subtract_from(vec![remove(0, 3), remove(2, 6), remove(8, 9)]);
+        assert_eq!(programs_first, [remove(0, 2), remove(2, 3)]);
+    }
+}

@@ -1,0 +1,77 @@
+//! The one step of eviction that depends on the kernel: taking pages out of the program's memory without losing a write.
+
+use std::io;
+use std::ops::Range;
+
+use weft_paging::PAGE_BYTES;
+use weft_sys::memory::Span;
+use weft_sys::pagemap::Pagemap;
+use weft_sys::uffd::Uffd;
+
+use crate::page_bits::runs_of;
+use crate::page_operations::span_at;
+
+/// Up to 64 pages of the program's memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Pages {
+    /// The address that bit 0 stands for. It need not be mapped.
+    pub base: u64,
+    pub bits: u64,
+}
+
+impl Pages {
+    /// The same block, with other pages.
+    pub fn with(self, bits: u64) -> Self {
+        Self { bits, ..self }
+    }
+
+    /// The memory of `count` pages from `index` on.
+    pub fn span(self, index: u32, count: u32) -> Span {
+        span_at(self.base.wrapping_add(u64::from(index) * PAGE_BYTES), u64::from(count) * PAGE_BYTES)
+    }
+
+    /// The memory of each run.
+    pub fn spans(self) -> impl Iterator<Item = Span> {
+        runs_of(self.bits).map(move |(index, count)| self.span(index, count))
+    }
+
+    /// The addresses of each run.
+    pub fn ranges(self) -> Vec<Range<u64>> {
+        self.spans().map(|span| span.base() as u64..span.base() as u64 + span.len() as u64).collect()
+    }
+}
+
+/// The result of [`Remover::take`], as bits.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Taken {
+    /// The pages whose content is in the place now, and that the program misses from now on.
+    pub pages: u64,
+    /// Those for which the kernel has reported a removal; see [`crate::own_events`].
+    pub reported: u64,
+}
+
+/// The memory that pages are taken from.
+#[derive(Clone, Copy)]
+pub(crate) struct Source<'a> {
+    /// Its messages are read meanwhile, but not handled.
+    pub uffd: &'a Uffd,
+    pub pagemap: &'a Pagemap,
+    /// Whether one of them says that the program has moved or unmapped some of the pages.
+    pub has_moved: &'a dyn Fn() -> bool,
+}
+
+/// Takes pages out of memory, for one thread at a time.
+pub(crate) trait Remover: Send + Sync {
+    /// Comes before each [`take`](Self::take) of these pages. It may fault, so call it without any lock that a fault needs.
+    fn prepare(&self, _pages: Pages, _pagemap: &Pagemap) {}
+
+    /// Takes pages to their positions in `place`, an empty block. Those that are missing, pinned, locked,
+    /// not writable or shared with a child stay. No page may be installed meanwhile.
+    ///
+    /// # Errors
+    /// No page can be taken; none was.
+    fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken>;
+
+    /// Whether the shared page of zeros can be taken too.
+    fn takes_zeros(&self) -> bool;
+}

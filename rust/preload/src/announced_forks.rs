@@ -1,0 +1,133 @@
+//! Forks of a process whose pager the kernel does not tell of them: without `CAP_SYS_PTRACE`, or on an older kernel.
+//!
+//! A child's missing pages read as zeros until it has registered a userfaultfd of its own, which [`crate::child_threads`] does in
+//! the first fork handler. Three things make that safe:
+//!
+//! * Evicted memory is kept from children, except between the handlers here. The child of a raw `clone` gets SIGSEGV.
+//! * What the C library touches before that handler is [made resident](crate::fork_footprint), and no page goes missing meanwhile.
+//! * The child checks that it has no page that its parent lacks. If it has, the C library has read zeros, and it exits.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use weft_pager::{Change, FORKS};
+use weft_sys::granted_files::USERFAULTFD;
+use weft_sys::memory::Span;
+use weft_sys::uffd::{Features, Uffd};
+
+use crate::obstacles::warn;
+use crate::resident_record::ResidentRecord;
+use crate::{child_threads, fork_footprint, growth, page_properties, reserved_range, threads};
+
+/// How long a fork waits for the changes in progress. Each takes microseconds, unless a signal handler has jumped out of it.
+const GATE_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Whether this process or an ancestor has a pager that needs announcements.
+static ARE_NEEDED: AtomicBool = AtomicBool::new(false);
+/// How much of the room, from its beginning on, this process's parent has kept from children.
+static INHERITED_KEPT: AtomicU64 = AtomicU64::new(0);
+
+/// A fork in progress.
+#[derive(Clone, Copy)]
+struct Fork {
+    kept: u64,
+    signals: libc::sigset_t,
+    record: Option<ResidentRecord>,
+}
+
+thread_local! {
+    static FORK: Cell<Option<Fork>> = const { Cell::new(None) };
+}
+
+/// This process has such a pager from now on.
+pub fn begin() {
+    ARE_NEEDED.store(true, Ordering::SeqCst);
+}
+
+/// Keeps other threads from forking while the caller changes which pages of the room a child would get.
+pub fn exclude() -> Option<Change<'static>> {
+    ARE_NEEDED.load(Ordering::SeqCst).then(|| FORKS.enter())
+}
+
+/// How much of the room, from its beginning on, is kept from children that are not announced.
+pub fn kept_bytes() -> u64 {
+    if FORKS.is_keeping() { growth::handed_over_bytes() } else { INHERITED_KEPT.load(Ordering::Relaxed) }
+}
+
+/// Checks that a child could register its memory.
+///
+/// # Errors
+/// Why not, for people.
+pub fn admit() -> Result<(), &'static str> {
+    if kept_bytes() == 0 {
+        return Ok(());
+    }
+    if !growth::announced_pages().is_none_or(child_threads::add_ancestor) {
+        return Err("too many of its ancestors have paged memory of their own; raise --local");
+    }
+    let is_allowed = || match Uffd::open(Features::NONE) {
+        Ok(uffd) => uffd.kernel_faults(),
+        Err(error) => error.kind() != std::io::ErrorKind::PermissionDenied,
+    };
+    if USERFAULTFD.was_granted() || is_allowed() {
+        return Ok(());
+    }
+    Err(
+        "part of its memory is compressed or remote, and it has dropped the permission to use userfaultfd, which a child needs; \
+        set vm.unprivileged_userfaultfd=1, or raise --local",
+    )
+}
+
+/// Called before each fork, after the handlers of the program and its libraries.
+pub fn prepare() {
+    let is_quiet = FORKS.close(GATE_PATIENCE);
+    let kept = kept_bytes();
+    if kept == 0 {
+        return;
+    }
+    if !is_quiet || !growth::announced_pages().is_none_or(child_threads::add_ancestor) {
+        return warn("a forked child does not get the paged memory of its parent, and crashes if it touches that");
+    }
+    // A handler that ran in the child before it has registered its memory would read zeros.
+    let signals = threads::block_signals();
+    fork_footprint::make_resident();
+    child_threads::announce_fork();
+    own_parts(kept).into_iter().for_each(|part| drop(part.pass_to_children()));
+    // SAFETY: the program has given this advice for these pages, which are mapped.
+    page_properties::for_each_gap(|at, len| drop(unsafe { Span::from_raw(at.cast(), len) }.keep_from_children()));
+    FORK.set(Some(Fork { kept, signals, record: ResidentRecord::map(kept) }));
+}
+
+/// Called first in the parent after each fork, also after one that has failed.
+pub fn end_in_parent() {
+    let fork = FORK.take();
+    if let Some(Fork { kept, record, .. }) = fork {
+        let parts = own_parts(kept);
+        record.into_iter().for_each(|record| record.write(&parts));
+        parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+    }
+    FORKS.open();
+    fork.inspect(|fork| threads::restore_signals(&fork.signals));
+}
+
+/// Called in each child once its memory is registered, or has turned out to be lost. It runs no signal handler until then.
+pub fn end_in_child(is_lost: bool) {
+    let Some(Fork { kept, signals, record }) = FORK.take() else { return };
+    let parts = own_parts(kept);
+    if let Some(address) = record.and_then(|record| record.first_extra_page(if is_lost { &[] } else { &parts })) {
+        warn(&format!(
+            "a forked child is killed: the C library has touched its evicted memory at {address:#x} before that could be served. \
+             Run `weft run` as root on Linux 6.8 or newer, or raise --local"
+        ));
+        let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    }
+    parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+    INHERITED_KEPT.store(kept, Ordering::Relaxed);
+    threads::restore_signals(&signals);
+}
+
+fn own_parts(until: u64) -> Vec<Span> {
+    // SAFETY: the room is never unmapped.
+    reserved_range::own_parts(unsafe { Span::from_raw(reserved_range::at(0), until as usize) })
+}
