@@ -9,7 +9,6 @@ from click.testing import CliRunner, Result
 
 from weft.cli.__main__ import weft
 from weft.cli.connection import end_without_nodes
-from weft.cli.doctor.finding import missing
 from weft.cli.doctor.userfaultfd import check_userfaultfd
 from weft.cli.failure import show_warning
 from weft.cli.join import instructions
@@ -90,28 +89,28 @@ def test_missing_userfaultfd_blocks_with_remedy() -> None:
     assert "vm.unprivileged_userfaultfd=1" in finding.remedy
 
 
-def test_user_mode_faults_are_limited_but_sufficient() -> None:
-    features = ("event_remap", "event_remove", "event_unmap", "poison", "write_protect", "write_protect_async", "move")
-    report = {"userfaultfd": True, "kernel_faults": False, "pagemap_scan": True, **dict.fromkeys(features, True)}
+OLDER_KERNEL = dict.fromkeys(("userfaultfd", "kernel_faults", "event_remap", "event_remove", "event_unmap"), True)
 
-    findings = check_userfaultfd(report)
 
-    assert [finding.state for finding in findings] == ["limited", *["ok"] * 8]
+def test_user_mode_faults_on_an_older_kernel_are_limited_but_sufficient() -> None:
+    findings = check_userfaultfd(OLDER_KERNEL | {"kernel_faults": False})
+
+    assert [finding.state for finding in findings] == ["limited", "ok", "ok"]
     assert "EFAULT" in findings[0].meaning
 
 
+def test_kernel_that_cannot_evict_still_attaches() -> None:
+    _, attaching, eviction = check_userfaultfd(OLDER_KERNEL | {"eviction_error": "it reclaims pinned pages"})
+
+    assert (attaching.state, eviction.state, eviction.found) == ("ok", "missing", "it reclaims pinned pages")
+    assert not eviction.blocks
+
+
 def test_missing_kernel_feature_is_named() -> None:
-    report = {"userfaultfd": True, "kernel_faults": True, "pagemap_scan": True, "poison": False}
+    _, attaching, _ = check_userfaultfd(OLDER_KERNEL | {"event_remap": False})
 
-    [poison] = [finding for finding in check_userfaultfd(report) if finding.name == "userfaultfd poison"]
-
-    assert poison == missing(
-        "userfaultfd poison",
-        "not in this kernel (requires Linux 6.6)",
-        meaning="a lost page would be indistinguishable from zeros, so regions cannot be attached",
-        remedy="use Linux 6.8 or newer",
-        needed=True,
-    )
+    assert attaching.blocks
+    assert "event_remap" in attaching.found
 
 
 def test_join_prints_command_and_secret_file() -> None:

@@ -2,7 +2,6 @@
 missing.
 """
 
-import platform
 import resource
 import socket
 from contextlib import suppress
@@ -19,8 +18,6 @@ from weft.cli.doctor.machine import (
     check_memory,
     check_page_size,
     check_processors,
-    check_swap,
-    read_text,
     usable_processors,
 )
 from weft.cli.doctor.network import check_congestion, check_ports
@@ -73,7 +70,6 @@ def examine(coordinator: str | None) -> list[Finding]:
         *check_userfaultfd(report),
         check_page_size(resource.getpagesize()),
         check_memory(measure_memory()),
-        check_swap(platform.release(), read_text(_ROOT / "proc/swaps")),
         check_processors(usable_processors()),
         check_ports(PORT_FIRST, PORT_LAST),
         check_congestion(_ROOT),

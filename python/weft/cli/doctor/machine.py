@@ -1,19 +1,12 @@
 """Checks processors and memory."""
 
 import os
-import re
 from pathlib import Path
-from typing import Final
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.dataplane import MachineMemory
 from weft.model.constants import PAGE_BYTES
 from weft.model.sizes import format_size
-
-_MOVES_PAGES: Final = (6, 8)
-"""The first kernel in which pages leave regions that are attached to write."""
-_SWAP_SOUND: Final = (6, 14)
-"""The first kernel that does so correctly while it swaps."""
 
 
 def check_processors(count: int) -> Finding:
@@ -52,20 +45,6 @@ def check_page_size(size_bytes: int) -> Finding:
         remedy="boot a kernel with 4 KiB pages; on a Raspberry Pi 5, put kernel=kernel8.img in config.txt",
         needed=True,
     )
-
-
-def check_swap(release: str, swaps: str) -> Finding:
-    """Check whether this kernel may mix up pages that leave a region while it swaps them out."""
-    numbers = re.match(r"(\d+)\.(\d+)", release)
-    version = (int(numbers[1]), int(numbers[2])) if numbers else _SWAP_SOUND
-    if len(swaps.splitlines()) > 1 and _MOVES_PAGES <= version < _SWAP_SOUND:
-        return limited(
-            "swap",
-            f"in use, with Linux {release}",
-            meaning="a page evicted while the kernel swaps it out may be mixed up with another",
-            remedy="use Linux 6.14 or newer, or turn swap off: swapoff -a",
-        )
-    return ok("swap", "sound")
 
 
 def usable_processors() -> int:

@@ -16,7 +16,9 @@ _PROGRAM: Final = Path("/bin/sh")
 def check_programs() -> list[Finding]:
     """Check whether programs that know nothing of Weft can use it here."""
     return [
-        _finding("weft run", find_obstacle(_PROGRAM), "unmodified programs cannot use remote memory"),
+        _finding(
+            "weft run", find_obstacle(_PROGRAM), "unmodified programs cannot use remote memory", "works here, with fork"
+        ),
         _finding(
             "weft run --swap",
             find_swap_obstacle(),
@@ -31,8 +33,8 @@ def check_guests() -> Finding:
     return _finding("weft guest", find_guest_obstacle(), "VMs on this machine cannot use remote memory")
 
 
-def _finding(command: str, obstacle: str | None, meaning: str) -> Finding:
+def _finding(command: str, obstacle: str | None, meaning: str, works: str = "works here") -> Finding:
     if obstacle is None:
-        return ok(command, "works here")
+        return ok(command, works)
     found, _, remedy = obstacle.partition("; ")
     return missing(command, found, meaning=meaning, remedy=remedy)

@@ -1,36 +1,16 @@
-"""Checks userfaultfd, the kernel feature on which remote memory depends."""
+"""Checks which tasks this kernel and this user's access to userfaultfd allow."""
 
 from collections.abc import Mapping
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
 from weft.model.remedy import ALLOW_PAGE_FAULTS
 
-_NEWER_KERNEL = "use Linux 6.8 or newer"
-
-# Feature, whether attaching needs it, the first kernel with it, and the consequence of its absence.
-_FEATURES = (
-    (
-        "event_remap",
-        True,
-        "4.11",
-        "moving a mapping with mremap would silently read zeros, so regions cannot be attached",
-    ),
-    ("event_remove", True, "4.11", "discarding a mapping's pages would go unnoticed, so regions cannot be attached"),
-    ("event_unmap", True, "4.11", "unmapping a mapping would go unnoticed, so regions cannot be attached"),
-    ("poison", True, "6.6", "a lost page would be indistinguishable from zeros, so regions cannot be attached"),
-    ("write_protect", True, "5.7", "dirty pages would look clean, so regions cannot be attached for writing"),
-    (
-        "write_protect_async",
-        True,
-        "6.7",
-        "every first write to a page would block a thread, so regions cannot be attached for writing",
-    ),
-    ("move", False, "6.8", "regions attached for writing stay fully resident"),
-)
+_NEWER_KERNEL = "use Linux 5.10 or newer, with its updates"
+_EVENTS = ("event_remap", "event_remove", "event_unmap")
 
 
 def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
-    """Check which userfaultfd features this process can use."""
+    """Check what this process can do with remote memory."""
     if not report.get("userfaultfd"):
         return [
             missing(
@@ -38,13 +18,13 @@ def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
                 str(report.get("userfaultfd_error") or "unknown reason"),
                 meaning="this machine cannot attach regions or start a pager; lending still works",
                 remedy=(
-                    f"{ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable by this user, or run with "
-                    "CAP_SYS_PTRACE; in a container also allow the userfaultfd system call"
+                    f"{ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd (Linux 6.1) readable and writable by this user, or "
+                    "run with CAP_SYS_PTRACE; in a container also allow the userfaultfd system call"
                 ),
                 needed=True,
             )
         ]
-    return [_check_privilege(report), *(_check_feature(report, *feature) for feature in _FEATURES), _check_scan(report)]
+    return [_check_privilege(report), _check_attaching(report), _check_eviction(report)]
 
 
 def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
@@ -55,30 +35,29 @@ def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
         "available for user-mode faults only",
         meaning="a system call such as read(2) into a non-resident page fails with EFAULT; direct access works",
         remedy=(
-            f"prefetch such ranges first; or {ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd readable and writable by "
-            "this user"
+            f"prefetch such ranges first; or {ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd (Linux 6.1) readable and "
+            "writable by this user"
         ),
     )
 
 
-def _check_feature(
-    report: Mapping[str, str | int | bool], feature: str, needed: bool, since: str, without: str
-) -> Finding:
-    name = f"userfaultfd {feature}"
-    if report.get(feature):
-        return ok(name, "available", needed=needed)
-    return missing(
-        name, f"not in this kernel (requires Linux {since})", meaning=without, remedy=_NEWER_KERNEL, needed=needed
-    )
+def _check_attaching(report: Mapping[str, str | int | bool]) -> Finding:
+    name = "attach regions"
+    if lacking := [event for event in _EVENTS if not report.get(event)]:
+        found = f"this kernel's userfaultfd lacks {', '.join(lacking)}"
+        return missing(name, found, meaning="lending still works", remedy=_NEWER_KERNEL, needed=True)
+    if report.get("moves_pages"):
+        return ok(name, "works here", needed=True)
+    return ok(name, "works here; a flush compares all resident pages by checksum", needed=True)
 
 
-def _check_scan(report: Mapping[str, str | int | bool]) -> Finding:
-    if report.get("pagemap_scan"):
-        return ok("pagemap scan", "available", needed=True)
-    return missing(
-        "pagemap scan",
-        "not in this kernel (requires Linux 6.7)",
-        meaning="dirty pages cannot be listed, so regions cannot be attached for writing",
-        remedy=_NEWER_KERNEL,
-        needed=True,
-    )
+def _check_eviction(report: Mapping[str, str | int | bool]) -> Finding:
+    name = "evict written pages"
+    if cause := report.get("eviction_error"):
+        meaning = "writable attachments stay resident, and `weft run` cannot page"
+        return missing(name, str(cause), meaning=meaning, remedy=_NEWER_KERNEL)
+    if report.get("moves_pages"):
+        return ok(name, "works here, by moving them")
+    if report.get("protects_pinned_pages"):
+        return ok(name, "works here, by copying them")
+    return ok(name, "works here, by copying them, unless the program registers short-lived io_uring buffers")
