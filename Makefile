@@ -192,6 +192,8 @@ check: lint  ## format, lint, types, import rules
 $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 	@$(PYTHON) $(INSTALL) --no-deps --requirement constraints-gpu.txt && touch $@ || echo "weft: the compiler for the GPU's text is not to be had; its tests skip"
 
+OLDER := WEFT_HIDE_KERNEL_FEATURES=after-5.10
+
 test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## everything: Rust, then Python, then a part of it with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
@@ -199,6 +201,9 @@ test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(B
 	  test $$status != 124 || echo "weft: a Rust test did not end; each has deadlines, so this is a defect"; exit $$status; }
 	@echo "weft: Python tests"
 	@$(PYTHON) -m pytest --numprocesses $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder --ignore tests/house  # `check` ran these.
+	@echo "weft: paging as on Linux 5.10"
+	@$(OLDER) timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) $(addprefix --test ,flush lost_pages pinned_writes address_space)
+	@$(OLDER) $(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),3) $(addprefix tests/process/test_,$(addsuffix .py,forked_children random_forks far_memory))
 	@$(MAKE) --no-print-directory test-lowest
 
 coverage: build $(BUILD)/tools  ## how much of the Python code the tests in one process run; browse .build/coverage/index.html
@@ -346,6 +351,8 @@ $(BUILD)/stress:
 sim: build $(BUILD)/tools $(BUILD)/stress  ## SEEDS=200 clusters of 50 machines in virtual time, each judged after every step; SEED=7 begins there
 	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,200)) SEED=$(SEED) cargo test --quiet --package weft-paging --test fault_simulation
 	@SEEDS=$$(( 100 * $(or $(SEEDS),$(if $(SEED),1,200)) )) SEED=$(SEED) cargo test --quiet --package weft-transport --test connections fuzzing
+	@for hidden in none after-6.1 after-5.10; do \
+	  EVICTIONS=100000 WEFT_HIDE_KERNEL_FEATURES=$$hidden cargo test --quiet --package weft-pager --test pinned_writes; done
 	@$(PYTHON) -m pytest -q -m long --numprocesses $(or $(WORKERS),3)
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions

@@ -10,10 +10,9 @@ import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.test_preload import CAN_CHECK_ACCESS, CHECKED, WHOLE_S, start
-from tests.process.test_preload import pytestmark as of_preload
+from tests.process.test_preload import pytestmark as pytestmark
 from tests.waiting import wait_until
 
-pytestmark = [*of_preload, pytest.mark.skipif(os.geteuid() != 0, reason="only root can fork with evicted pages")]
 can_check = pytest.mark.skipif(not CAN_CHECK_ACCESS, reason="this CPU has no memory protection keys")
 
 WORKERS = """
@@ -45,12 +44,12 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     return lines_of_program(job)
 
 
-@pytest.mark.parametrize("what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file"])
+@pytest.mark.parametrize("what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file", "c-library"])
 def test_program_sees_what_it_would_natively(pool, program, what):
     assert output_of(pool, *CHECKED, program, what, str(Path(program).with_name("library"))) == ["right"]
 
 
-@pytest.mark.parametrize("what", ["signals", "paged-stack"])
+@pytest.mark.parametrize("what", ["signals", "paged-stack", "early-paged-stack", "paged-forker"])
 def test_thread_may_fault_inside_the_library(pool, program, what):
     assert output_of(pool, program, what) == ["right"]
 
@@ -67,6 +66,17 @@ def test_child_gets_sigbus_when_weft_run_is_killed_with_its_parent(pool, program
     assert job.wait(WHOLE_S) == -signal.SIGKILL
     wait_until(output.read_text)
     assert output.read_text() == "bus\n"
+
+
+def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
+    assert output_of(pool, program, "raw-clone") == ["right"]
+
+
+def test_child_is_killed_if_the_c_library_has_touched_an_evicted_page(pool, program):
+    hidden = f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}"
+    job = start(pool, "env", hidden, program, "unknown-thread")
+    assert job.wait(WHOLE_S) == 1, job.lines
+    assert "the C library has touched its evicted memory" in lines_of_program(job)[0]
 
 
 def test_children_are_not_limited_by_the_soft_limit_of_files(pool, program):

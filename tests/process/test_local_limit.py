@@ -20,7 +20,7 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
 ]
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="forks need root")
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to drop capabilities, enter namespaces or inspect other processes")
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def run(pool, *arguments):
         "populates-later",
         "bursts",
         "forks-first",
-        *(pytest.param(f"child-{what}", marks=needs_root) for what in ("reads", "writes", "frees", "has-hole")),
+        *(f"child-{what}" for what in ("reads", "writes", "frees", "has-hole")),
     ],
 )
 def test_limit_holds_without_a_warning(large_pool, spender, habit):
@@ -176,8 +176,9 @@ def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spe
 
 def test_full_cluster_is_named_as_the_cause(pool, spender):
     mibs = str((pool.cluster.capacity().free_bytes >> 20) + 96)
-    warning, _ = run(pool, "--local", "16MiB", "--remote", "2GiB", "--", spender, "holds", mibs)
-    assert "the local memory limit is exceeded: the other machines are full" in warning
+    lines = run(pool, "--local", "16MiB", "--remote", "2GiB", "--", spender, "holds", mibs)
+    assert len(lines) == 2, lines
+    assert "the local memory limit is exceeded: the other machines are full" in lines[0]
 
 
 def test_limit_above_the_memory_of_the_machine_is_lowered(pool):

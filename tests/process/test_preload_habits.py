@@ -12,7 +12,7 @@ from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.test_preload import CHECKED, WHOLE_S, start
 from tests.process.test_preload import pytestmark as pytestmark
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges, and fork with evicted pages")
+as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges")
 
 
 def build(folder: Path, *options: str) -> str:
@@ -33,7 +33,7 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     "habits",
     [
         "locale fork-thread advise dlopen fixed",
-        pytest.param("grow shrink fork-exec check", marks=as_root),
+        "grow shrink fork-exec check",
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),
@@ -43,7 +43,6 @@ def test_habit_works_as_without_weft(pool: Pool, tmp_path: Path, habits: str) ->
     assert output_of(pool, build(tmp_path), *habits.split()) == ["right"]
 
 
-@as_root
 def test_daemon_keeps_the_memory_of_its_parent(pool: Pool, tmp_path: Path) -> None:
     assert output_of(pool, "sh", "-c", f"{build(tmp_path)} grow shrink daemon check | cat") == ["right"]
 

@@ -1,6 +1,5 @@
 """`weft run` with 96 threads whose faults race each other, `madvise`, `mprotect`, signals, `fork` and `exit`."""
 
-import os
 import subprocess
 from pathlib import Path
 
@@ -10,10 +9,8 @@ from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.test_preload import WHOLE_S, start
 from tests.process.test_preload import pytestmark as pytestmark
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can fork with evicted pages")
 
-
-@pytest.mark.parametrize("races", ["scan write", "change signal", pytest.param("fork", marks=as_root)])
+@pytest.mark.parametrize("races", ["scan write", "change signal", "fork"])
 def test_every_word_survives(pool: Pool, tmp_path: Path, races: str) -> None:
     subprocess.run(["cc", "-O1", "-pthread", PROGRAMS / "racing_threads.c", "-o", tmp_path / "races"], check=True)
     child = start(pool, str(tmp_path / "races"), *races.split(), before=("--remote", "96MiB"))

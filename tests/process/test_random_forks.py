@@ -10,9 +10,7 @@ import pytest
 
 from tests.process.conftest import PROGRAMS, Pool
 from tests.process.test_preload import CHECKED
-from tests.process.test_preload import pytestmark as of_preload
-
-pytestmark = [*of_preload, pytest.mark.skipif(os.geteuid() != 0, reason="only root can fork with evicted pages")]
+from tests.process.test_preload import pytestmark as pytestmark
 
 LONG_SEEDS = int(os.environ.get("FORK_SEEDS", "2000"))
 BATCH_SEEDS = 100

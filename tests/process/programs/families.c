@@ -20,6 +20,11 @@
 #define PAGE 4096L
 #define MIB (1L << 20)
 #define BYTES (40 * MIB)
+#ifdef __x86_64__
+#define FIRST_VERSION "GLIBC_2.2.5"
+#else
+#define FIRST_VERSION "GLIBC_2.17"
+#endif
 
 static unsigned *first, *data;
 static int is_compressible, is_written_early;
@@ -136,6 +141,62 @@ static void paged_stack(void) {
     advised(MADV_NORMAL);
 }
 
+/* The main thread's record is linked to that of the first thread, which the C library changes in a child. */
+static char *start_first_thread(int (*create)(pthread_t *, const pthread_attr_t *, void *(*)(void *), void *), void *(*body)(void *)) {
+    pthread_t thread;
+    pthread_attr_t attributes;
+    CHECK(pthread_attr_init(&attributes) == 0 && pthread_attr_setstack(&attributes, filled(MIB), MIB) == 0);
+    CHECK(create(&thread, &attributes, body, NULL) == 0);
+    return (char *)(thread / PAGE * PAGE);
+}
+
+/* Pages that were touched last are evicted only when others are touched. */
+static void evict(void *at) {
+    for (unsigned char is_resident = 1; is_resident & 1; CHECK(mincore((void *)((long)at / PAGE * PAGE), PAGE, &is_resident) == 0))
+        CHECK(zero_pages(data, BYTES) == 0);
+}
+
+static int is_filled[2];
+
+static void *fork_later(void *unused) {
+    char none;
+    CHECK(read(is_filled[0], &none, 1) == 0);
+    advised(MADV_NORMAL);
+    _exit(dprintf(1, "right\n") < 0 && !unused);
+}
+
+static pthread_key_t late_key;
+static long *neighbours[2];
+
+static void *set_late_key(void *unused) {
+    neighbours[0] = malloc(512), pthread_setspecific(late_key, &late_key), neighbours[1] = malloc(512);
+    *neighbours[0] = *neighbours[1] = 7;
+    close(is_filled[1]);
+    return stay(unused);
+}
+
+/* Before any fork handler, a child resets each stream, and the thread-specific values of the threads that it does not have. */
+static void c_library(void) {
+    pthread_t thread;
+    char line[8];
+    FILE *stream = tmpfile();
+    CHECK(stream && fputs("kept", stream) >= 0 && fflush(stream) == 0);
+    while (late_key < 40) CHECK(pthread_key_create(&late_key, NULL) == 0);
+    CHECK(pthread_create(&thread, NULL, set_late_key, NULL) == 0 && read(is_filled[0], line, 1) == 0);
+    /* The newest memory is not paged yet. */
+    filled(4 * MIB), evict(neighbours[0]), evict(stream);
+    if (fork()) return await_children();
+    rewind(stream);
+    _exit(!fgets(line, sizeof line, stream) || strcmp(line, "kept") || *neighbours[0] != 7 || *neighbours[1] != 7);
+}
+
+/* No fork handler runs, so the child either is served or has no such memory. */
+static void raw_clone(void) {
+    int status;
+    if (syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0) == 0) syscall(SYS_exit_group, zero_pages(data, BYTES) != 0);
+    CHECK(wait(&status) > 0 && (status == 0 || WTERMSIG(status) == SIGSEGV));
+}
+
 /* As a tracer does, this keeps its records on the heap. */
 static long *calls;
 int ioctl(int file, unsigned long request, void *argument) {
@@ -168,8 +229,18 @@ int main(int count, char **words) {
     signal(SIGBUS, on_bus_error);
     ON("traced-errors") traces_errors = 1;
     ON("many") is_compressible = 1;
+    char *record = NULL;
+    CHECK(pipe(is_filled) == 0);
+    ON("early-paged-stack") record = start_first_thread(pthread_create, stay);
+    ON("unknown-thread") record = start_first_thread(dlvsym(dlopen("libc.so.6", RTLD_NOW), "pthread_create", FIRST_VERSION), stay);
+    ON("paged-forker") record = start_first_thread(pthread_create, fork_later);
     first = filled(MIB), data = filled(BYTES);
     await_eviction(first);
+    if (record) evict(record);
+    ON("paged-forker") close(is_filled[1]), pause();
+    if (record) advised(MADV_NORMAL);
+    ON("c-library") c_library();
+    ON("raw-clone") raw_clone();
     ON("killed") orphan(getpid(), 0);
     ON("killed-at-once") orphan(getpid(), 1);
     ON("supervisor-killed") orphan(getppid(), 0);
