@@ -20,7 +20,9 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
 ]
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to drop capabilities, enter namespaces or inspect other processes")
+needs_root = pytest.mark.skipif(
+    os.geteuid() != 0, reason="needs root to drop capabilities, enter namespaces or inspect other processes"
+)
 
 
 @pytest.fixture(scope="module")
