@@ -1,6 +1,7 @@
 //! Chooses how pages are taken out of writable memory, by what this kernel does.
 
 use weft_sys::pagemap::Pagemap;
+use weft_sys::swap;
 use weft_sys::uffd::{Features, Uffd};
 
 /// What moving needs: writes are found by the kernel's marks, and a child's lost pages are marked from outside.
@@ -23,17 +24,14 @@ impl EvictionMethod {
     pub fn of_this_machine() -> Self {
         let can_move = Uffd::supported().is_ok_and(|features| features.has(FOR_MOVING))
             && Pagemap::open().is_ok_and(|pagemap| pagemap.can_scan());
-        let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-        let is_safe = || moves_safely(&read("/proc/sys/kernel/osrelease"), &read("/proc/swaps"));
-        if can_move && is_safe() { Self::Move } else { Self::Copy }
+        if can_move && moves_safely(&swap::kernel_release(), swap::is_on()) { Self::Move } else { Self::Copy }
     }
 }
 
-fn moves_safely(release: &str, swaps: &str) -> bool {
+fn moves_safely(release: &str, has_swap: bool) -> bool {
     let mut numbers = release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    // The first line names the columns.
-    swaps.lines().count() <= 1 || version >= MOVES_WITH_SWAP_SINCE
+    !has_swap || version >= MOVES_WITH_SWAP_SINCE
 }
 
 #[cfg(test)]
@@ -42,8 +40,7 @@ mod tests {
 
     #[test]
     fn pages_are_not_moved_while_an_affected_kernel_swaps() {
-        let (none, one) = ("Filename Type Size\n", "Filename Type Size\n/swap.img file 4194300\n");
-        assert!(moves_safely("6.8.0-45-generic", none) && moves_safely("6.14.0", one) && moves_safely("7.0", one));
-        assert!(!moves_safely("6.8.0-45-generic", one) && !moves_safely("6.13.12", one));
+        assert!(moves_safely("6.8.0-45-generic", false) && moves_safely("6.14.0", true) && moves_safely("7.0", true));
+        assert!(!moves_safely("6.8.0-45-generic", true) && !moves_safely("6.13.12", true));
     }
 }

@@ -8,12 +8,14 @@
 //! A lost page becomes an ordinary page again when its home node returns it after all (by read-ahead, or because the
 //! node answers again and is asked once more), when `madvise(MADV_DONTNEED)` drops it, or when it is overwritten whole.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use weft_paging::PAGE_BYTES;
 use weft_sys::lock::MutexExt;
+use weft_sys::lost_memory::EmptyFile;
 
 use crate::FetchError;
 use crate::announcer::Announcer;
@@ -139,5 +141,18 @@ impl LostPages {
             reason: error.detail.clone(),
             temporary: error.temporary,
         }
+    }
+}
+
+/// What stands in for poison.
+pub(crate) struct Covers {
+    pub file: EmptyFile,
+    /// The pages that it is mapped over.
+    pub pages: Mutex<BTreeSet<u64>>,
+}
+
+impl Covers {
+    pub fn new() -> io::Result<Self> {
+        Ok(Self { file: EmptyFile::new()?, pages: Mutex::default() })
     }
 }

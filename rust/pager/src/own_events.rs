@@ -7,11 +7,12 @@
 //! second report of a page is the program's.
 
 use std::ops::Range;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
@@ -40,15 +41,18 @@ struct State {
 }
 
 impl EventCollector {
-    /// Starts the thread.
+    /// Starts the thread. If another process reads `uffd`, the thread does so only once that has closed its `connection`.
     ///
     /// # Errors
     /// The kernel's.
-    pub fn start(self: &Arc<Self>, uffd: Arc<Uffd>) -> Result<JoinHandle<()>, PagerError> {
+    pub fn start(self: &Arc<Self>, uffd: Arc<Uffd>, connection: Option<OwnedFd>) -> Result<JoinHandle<()>, PagerError> {
         let collector = Arc::clone(self);
         spawn("weft-events", move || {
             collector.state.lock_unpoisoned().thread = rustix::thread::gettid().as_raw_pid();
             while collector.await_need() {
+                if connection.as_ref().is_some_and(|connection| !is_closed_soon(connection)) {
+                    continue;
+                }
                 let _ = wait_for(uffd.as_fd(), Interest::READ, TICK);
                 if let Some(messages) = &mut collector.state.lock_unpoisoned().messages {
                     let _ = uffd.read::<MESSAGES_MAX>(|message| messages.push(message));
@@ -97,6 +101,12 @@ impl EventCollector {
         let state = self.changed.wait_while(self.state.lock_unpoisoned(), is_idle);
         state.unwrap_or_else(PoisonError::into_inner).messages.is_some()
     }
+}
+
+/// Whether the other end has closed a connection, or does so within a tick.
+fn is_closed_soon(connection: &OwnedFd) -> bool {
+    let tick = Timespec::try_from(TICK).expect("less than a second");
+    poll(&mut [PollFd::new(connection, PollFlags::RDHUP)], Some(&tick)) == Ok(1)
 }
 
 /// The ranges of addresses that the pager's own calls have reported.

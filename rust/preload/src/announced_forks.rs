@@ -38,6 +38,8 @@ struct Fork {
 
 thread_local! {
     static FORK: Cell<Option<Fork>> = const { Cell::new(None) };
+    /// The record of the last fork, until [`await_child`].
+    static LAST_RECORD: Cell<Option<ResidentRecord>> = const { Cell::new(None) };
 }
 
 /// This process has such a pager from now on.
@@ -105,17 +107,33 @@ pub fn end_in_parent() {
     if let Some(Fork { kept, record, .. }) = fork {
         let parts = own_parts(kept);
         record.into_iter().for_each(|record| record.write(&parts));
+        LAST_RECORD.replace(record).into_iter().for_each(ResidentRecord::unmap);
         parts.into_iter().for_each(|part| drop(part.keep_from_children()));
     }
     FORKS.open();
     fork.inspect(|fork| threads::restore_signals(&fork.signals));
 }
 
-/// Called in each child once its memory is registered, or has turned out to be lost. It runs no signal handler until then.
-pub fn end_in_child(is_lost: bool) {
-    let Some(Fork { kept, signals, record }) = FORK.take() else { return };
+/// Called when `fork` has returned in the parent. Returns once the child is served, because the program may stop it next, and the
+/// pager would not wait for it for ever.
+pub fn await_child(is_born: bool) {
+    if let Some(record) = LAST_RECORD.take() {
+        if is_born {
+            record.await_served();
+        }
+        record.unmap();
+    }
+}
+
+/// Called in each child, around `connect`, which registers its memory. It runs no signal handler until then.
+pub fn end_in_child(connect: impl FnOnce()) {
+    let Some(Fork { kept, signals, record }) = FORK.take() else { return connect() };
     let parts = own_parts(kept);
-    if let Some(address) = record.and_then(|record| record.first_extra_page(if is_lost { &[] } else { &parts })) {
+    // First, because a pager may install pages at any time. The child connects all the same, or the pager would wait for it.
+    let extra = record.and_then(|record| record.first_extra_page(&parts));
+    connect();
+    record.inspect(|record| record.note_served()).into_iter().for_each(ResidentRecord::unmap);
+    if let Some(address) = extra {
         warn(&format!(
             "a forked child is killed: the C library has touched its evicted memory at {address:#x} before that could be served. \
              Run `weft run` as root on Linux 6.8 or newer, or raise --local"

@@ -46,8 +46,7 @@ static ANCESTORS: [Ancestor; ANCESTORS_MAX] = [const {
     }
 }; ANCESTORS_MAX];
 static ARE_TO_END: AtomicBool = AtomicBool::new(false);
-/// Whether this child has lost its inherited memory as a whole, and the cause, unless that is the death of its parent.
-static IS_LOST: AtomicBool = AtomicBool::new(false);
+/// Why this child has lost its inherited memory, unless that is the death of its parent.
 static FAILURE: Lock<Option<std::io::Error>> = Lock::new(None);
 /// The process that has the threads. A child of `vfork` or `clone` sees their records too.
 static PROCESS: AtomicI32 = AtomicI32::new(0);
@@ -86,11 +85,10 @@ pub fn announce_fork() {
 }
 
 /// Called in each forked child. Returns when the threads have connected: next, the child may drop its privileges, or its
-/// parent may be killed. Returns whether its inherited memory is lost.
-pub fn begin() -> bool {
-    let Some(&key) = EXIT_KEY.get() else { return false };
+/// parent may be killed.
+pub fn begin() {
+    let Some(&key) = EXIT_KEY.get() else { return };
     ARE_TO_END.store(false, Ordering::Release);
-    IS_LOST.store(false, Ordering::Relaxed);
     PROCESS.store(rustix::process::getpid().as_raw_pid(), Ordering::Relaxed);
     for ancestor in &ANCESTORS {
         ancestor.thread.store(0, Ordering::Relaxed);
@@ -115,7 +113,6 @@ pub fn begin() -> bool {
         let cause = obstacles::explain(&error);
         obstacles::warn(&format!("a forked child cannot reach its parent's pager, and gets SIGBUS: {cause}"));
     }
-    IS_LOST.load(Ordering::Relaxed)
 }
 
 extern "C-unwind" fn serve(ancestor: *mut c_void) -> *mut c_void {
@@ -157,7 +154,6 @@ fn give_up(ancestor: &Ancestor, pages: MeetingPages, why: Unlinked) {
 /// Makes every touch of inherited memory raise SIGBUS, by mapping an empty file over it. The parent was killed during the fork, or
 /// cannot be reached. The C library may have read evicted pages as zeros since, so the pages that are present cannot be trusted either.
 fn lose_inherited_memory() {
-    IS_LOST.store(true, Ordering::Relaxed);
     let (at, len) = (reserved_range::span().0.cast(), growth::inherited_bytes() as usize);
     let (protection, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_SHARED | libc::MAP_FIXED);
     // SAFETY: the content is lost.

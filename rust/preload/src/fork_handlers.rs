@@ -57,8 +57,7 @@ unsafe extern "C" fn begin_anew() {
     program_threads::begin_anew();
     growth::begin_anew();
     weft_pager::FORKS.begin_anew();
-    let is_lost = threads::as_ours(child_threads::begin);
-    announced_forks::end_in_child(is_lost);
+    announced_forks::end_in_child(|| threads::as_ours(child_threads::begin));
     page_properties::open_gaps();
     page_properties::wipe_evicted_pages();
 }

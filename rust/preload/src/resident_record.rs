@@ -1,4 +1,5 @@
-//! The pages that a parent has right after a fork, in memory that it shares with that child.
+//! The pages that a parent has right after a fork, in memory that it shares with that child. The child answers there
+//! once it is served.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,12 +11,13 @@ use weft_sys::memory::{PAGE_BYTES, Span};
 
 use crate::{own_mappings, reserved_range};
 
-/// How long a child waits for the record. The parent takes a millisecond for each GiB, unless it is stopped or killed.
+/// How long each side waits for the other. That takes milliseconds, unless it is stopped or killed.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 const PENDING: u32 = 0;
 const COMPLETE: u32 = 1;
 const FAILED: u32 = 2;
+const SERVED: u32 = 3;
 
 /// A word with its state, and then one bit for each page of the room.
 #[derive(Clone, Copy)]
@@ -34,29 +36,52 @@ impl ResidentRecord {
         (at != MAP_FAILED).then_some(Self { at: at.cast(), word_count })
     }
 
-    /// In the parent: records the pages of these parts of the room, and unmaps the record.
+    /// In the parent: records the pages of these parts of the room.
     pub fn write(self, parts: &[Span]) {
         let written = self
             .for_each_present(parts, |word, bit, _| word.store(word.load(Ordering::Relaxed) | bit, Ordering::Relaxed));
-        self.state().store(if written { COMPLETE } else { FAILED }, Ordering::Release);
+        // A child that has stopped waiting may have answered already.
+        let _ = self.state().compare_exchange(
+            PENDING,
+            if written { COMPLETE } else { FAILED },
+            Ordering::AcqRel,
+            Ordering::Relaxed,
+        );
         let _ = futex::wake(self.state(), futex::Flags::empty(), 1);
-        self.unmap();
     }
 
-    /// In the child: the address of a page of these parts that the parent lacks, if that can be told. Unmaps the record.
+    /// In the parent: waits for [`note_served`](Self::note_served).
+    pub fn await_served(self) {
+        self.await_state(|state| state == SERVED);
+    }
+
+    /// In the child: tells the parent that it has reached its pagers, or has given up.
+    pub fn note_served(self) {
+        self.state().store(SERVED, Ordering::Release);
+        let _ = futex::wake(self.state(), futex::Flags::empty(), 1);
+    }
+
+    /// In the child: the address of a page of these parts that the parent lacks, if that can be told.
     pub fn first_extra_page(self, parts: &[Span]) -> Option<usize> {
-        let (began, limit) = (clock::now(), rustix::time::Timespec::try_from(PATIENCE).expect("a few seconds"));
-        while !parts.is_empty() && self.state().load(Ordering::Acquire) == PENDING && clock::since(began) < PATIENCE {
-            let _ = futex::wait(self.state(), futex::Flags::empty(), PENDING, Some(&limit));
-        }
+        self.await_state(|state| state != PENDING);
         let mut extra = None;
         if self.state().load(Ordering::Acquire) == COMPLETE {
             self.for_each_present(parts, |word, bit, at| {
                 extra = extra.or((word.load(Ordering::Relaxed) & bit == 0).then_some(at))
             });
         }
-        self.unmap();
         extra
+    }
+
+    fn await_state(self, is_awaited: impl Fn(u32) -> bool) {
+        let (began, limit) = (clock::now(), rustix::time::Timespec::try_from(PATIENCE).expect("a few seconds"));
+        loop {
+            let state = self.state().load(Ordering::Acquire);
+            if is_awaited(state) || clock::since(began) >= PATIENCE {
+                return;
+            }
+            let _ = futex::wait(self.state(), futex::Flags::empty(), state, Some(&limit));
+        }
     }
 
     /// Calls `visit` with the word, the bit and the address of each page that is present. Returns whether the kernel has told all.
@@ -81,7 +106,8 @@ impl ResidentRecord {
         unsafe { &*self.at.cast() }
     }
 
-    fn unmap(self) {
+    /// Ends its use in this process.
+    pub fn unmap(self) {
         own_mappings::unmap(self.at.cast(), self.word_count * size_of::<u64>());
     }
 }

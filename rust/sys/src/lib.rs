@@ -40,6 +40,7 @@ pub mod skipped_tests;
 pub mod socket;
 mod spilled_checksums;
 pub mod spin;
+pub mod swap;
 pub mod uffd;
 pub mod view;
 pub mod watched;

@@ -7,6 +7,8 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, mmap_anonymous};
 
 use crate::memory::{PAGE_BYTES, Span};
+use crate::pagemap::Pagemap;
+use crate::swap;
 
 /// Each covered range splits a mapping in two more, and a process may have 65,530.
 const RUNS_MAX: usize = 16_384;
@@ -63,12 +65,22 @@ impl Span {
         Ok(())
     }
 
-    /// Calls `found` with the index of each of these pages that is in memory. It needs no file, but misses pages that are swapped
-    /// out.
+    /// Calls `found` with the index of each of these pages that is in memory or swapped out.
     ///
     /// # Errors
-    /// A page is not mapped.
+    /// A page is not mapped; or swap is on, and the page map cannot be opened.
     pub fn each_present_page(self, mut found: impl FnMut(usize)) -> io::Result<()> {
+        if !swap::is_on() {
+            return self.each_page_in_memory(found);
+        }
+        let (start, index_of) =
+            (self.base() as u64, |address: u64| (address as usize - self.base() as usize) / PAGE_BYTES);
+        Pagemap::open_directly()?
+            .resident(start, start + self.len() as u64, |from, to| (index_of(from)..index_of(to)).for_each(&mut found))
+    }
+
+    /// This is faster, and needs no file.
+    fn each_page_in_memory(self, mut found: impl FnMut(usize)) -> io::Result<()> {
         let (pages, mut states) = (self.len() / PAGE_BYTES, [0; ASKED_PAGES]);
         for first in (0..pages).step_by(ASKED_PAGES) {
             let (at, count) = (self.base().wrapping_add(first * PAGE_BYTES), ASKED_PAGES.min(pages - first));
@@ -81,10 +93,10 @@ impl Span {
         Ok(())
     }
 
-    /// The runs of these pages that are not in memory.
+    /// The runs of these pages that are neither in memory nor swapped out.
     ///
     /// # Errors
-    /// A page is not mapped.
+    /// As [`each_present_page`](Self::each_present_page).
     pub fn missing_parts(self) -> io::Result<Vec<Self>> {
         let (mut parts, mut next) = (Vec::new(), 0);
         let mut end_at = |page: usize| {

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use crate::hidden_features::Feature;
 use crate::memory::PAGE_BYTES;
 
+const PATH: &str = "/proc/self/pagemap";
 /// Most runs of pages reported by one call; the list takes sixteen kilobytes of stack.
 const REGIONS_MAX: usize = 512;
 /// Most entries that one call reads from the file, which take as much.
@@ -69,11 +70,19 @@ impl Pagemap {
     /// # Errors
     /// `/proc` is not mounted.
     pub fn open() -> io::Result<Self> {
-        let file = crate::granted_files::PAGEMAP.or(|| File::open("/proc/self/pagemap"))?;
+        Ok(Self::of(crate::granted_files::PAGEMAP.or(|| File::open(PATH))?))
+    }
+
+    /// As [`open`](Self::open), for a thread that has no [granted files](crate::granted_files).
+    pub(crate) fn open_directly() -> io::Result<Self> {
+        File::open(PATH).map(Self::of)
+    }
+
+    fn of(file: File) -> Self {
         let mut argument = ScanArgument { size: size_of::<ScanArgument>() as u64, ..ScanArgument::default() };
         // SAFETY: an empty range without a result vector; the kernel only writes `walk_end` of a live struct.
         let is_supported = unsafe { libc::ioctl(file.as_raw_fd(), PAGEMAP_SCAN, &raw mut argument) == 0 };
-        Ok(Self { file, can_scan: is_supported && !Feature::Scan.is_hidden() })
+        Self { file, can_scan: is_supported && !Feature::Scan.is_hidden() }
     }
 
     /// Which of the 64 pages from `start` on are present, in memory that a userfaultfd watches for writes, as bits.

@@ -236,7 +236,7 @@ impl Pager {
         threads.push(self.target.keeper().start(self.target.uffd())?);
         self.target.dialers().start(threads)?;
         if self.target.causes_events() {
-            let thread = self.target.collector().start(Arc::clone(self.target.uffd()))?;
+            let thread = self.target.collector().start(Arc::clone(self.target.uffd()), None)?;
             *self.collecting.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(thread);
         }
         if options.serves_children {

@@ -15,7 +15,6 @@ use weft_sys::neighbour::Connection;
 use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Message, Uffd};
 
-use crate::children::newborn::Contact;
 use crate::children::orders::{Action, Greeting, Order};
 use crate::own_events::OwnEvents;
 use crate::page_bits::runs_of;
@@ -28,6 +27,14 @@ const PING_PATIENCE: Duration = Duration::from_millis(50);
 const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 /// How long an announced child may take to register its memory, once it has connected. Without the pager, it loses that memory.
 const REGISTER_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How the pager reaches a child.
+pub(super) struct Contact {
+    pub uffd: Arc<Uffd>,
+    pub link: ChildLink,
+    /// Its id, if it has announced itself.
+    pub process: Option<i32>,
+}
 
 #[derive(Default)]
 pub(super) enum ChildLink {

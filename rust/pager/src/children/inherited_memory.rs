@@ -1,5 +1,5 @@
-//! What a forked child must do for its inherited memory itself: register it after an announced fork, and mark its lost pages on a
-//! kernel without `UFFDIO_POISON`.
+//! What a forked child must do for its inherited memory itself: register it after an announced fork, and on older kernels
+//! stand in for a pager that is gone.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -49,22 +49,23 @@ fn register_possible(uffd: &Uffd, span: Span, is_protectable: bool) -> io::Resul
     }
 }
 
-/// What marking needs, made early: later, starting a thread could wait for a lock whose holder waits for a lost page.
-pub(super) struct SelfMarking {
+/// Reads the child's events once its pager is gone, because the child would wait for that: in an eviction by copying, and while it
+/// marks its lost pages. It is made early. Later, starting a thread could wait for a lock whose holder waits for a lost page.
+pub(super) struct StandIn {
     file: EmptyFile,
     own_parts: OwnParts,
-    collector: Arc<EventCollector>,
+    pub collector: Arc<EventCollector>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl SelfMarking {
-    pub fn start(uffd: &Arc<Uffd>, own_parts: OwnParts) -> io::Result<Self> {
+impl StandIn {
+    pub fn start(uffd: &Arc<Uffd>, pager: OwnedFd, own_parts: OwnParts) -> io::Result<Self> {
         let (file, collector) = (EmptyFile::new()?, Arc::<EventCollector>::default());
-        let thread = Some(collector.start(Arc::clone(uffd)).map_err(io::Error::other)?);
+        let thread = Some(collector.start(Arc::clone(uffd), Some(pager)).map_err(io::Error::other)?);
         Ok(Self { file, own_parts, collector, thread })
     }
 
-    /// Makes all missing pages raise SIGBUS, and ends the registration, which the other holders of `uffd` wait for.
+    /// Makes all missing pages raise SIGBUS without poison, and ends the registration, which the other holders of `uffd` wait for.
     pub fn mark(&self, uffd: &Uffd, inherited: Span, pages: MeetingPages) {
         let parts = (self.own_parts)(inherited);
         self.collector.during(|| {
@@ -81,7 +82,7 @@ impl SelfMarking {
     }
 }
 
-impl Drop for SelfMarking {
+impl Drop for StandIn {
     /// Returns when the thread is gone: the child may be about to do what only a single thread may.
     fn drop(&mut self) {
         self.collector.stop();

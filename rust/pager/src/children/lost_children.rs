@@ -36,7 +36,13 @@ pub struct HeldChild {
 /// Marks the missing pages of a child, also in the children that it forks meanwhile. The arguments are what
 /// [`ChildWatch::began`](crate::ChildWatch::began) was given. Returns whether the child still existed.
 pub fn end_child(descriptor: OwnedFd, child: HeldChild) -> bool {
-    child.end(&Uffd::held(descriptor), Uffd::supported().is_ok_and(|features| features.has(Features::POISON)))
+    let (uffd, can_poison) = (Uffd::held(descriptor), Uffd::supported().is_ok_and(|all| all.has(Features::POISON)));
+    let existed = child.end(&uffd, can_poison);
+    if !can_poison && uffd.check_registered(child.greeting_address).is_ok() {
+        // It could not be killed, or is not dead yet. While this is open, its faults wait instead of reading zeros.
+        std::mem::forget(uffd);
+    }
+    existed
 }
 
 impl HeldChild {

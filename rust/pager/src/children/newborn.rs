@@ -14,7 +14,7 @@ use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::Uffd;
 
-use crate::children::child_link::{ChildLink, listen};
+use crate::children::child_link::{ChildLink, Contact, listen};
 use crate::children::orders::Greeting;
 use crate::page_source::{ForkedPages, PAGE};
 
@@ -40,14 +40,6 @@ pub(crate) struct Newborn {
 pub(super) enum Arrival {
     Reported(Uffd),
     Announced(UnixListener, Greeting),
-}
-
-/// How the pager reaches a child.
-pub(super) struct Contact {
-    pub uffd: Arc<Uffd>,
-    pub link: ChildLink,
-    /// Its id, if it has announced itself.
-    pub process: Option<i32>,
 }
 
 impl Newborn {

@@ -16,9 +16,10 @@ use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Features, Uffd};
 
 use crate::children::evicting_thread::ChildEvictor;
-use crate::children::inherited_memory::{OwnParts, SelfMarking, register};
+use crate::children::inherited_memory::{OwnParts, StandIn, register};
 use crate::children::lost_children::LostChild;
-use crate::children::orders::{Greeting, MeetingPages, Order};
+use crate::children::orders::{Action, Greeting, MeetingPages, Order};
+use crate::eviction_method::EvictionMethod;
 use crate::page_operations::span_at;
 
 /// How often the thread checks whether it is to end.
@@ -47,8 +48,8 @@ pub struct ParentLink {
     /// This process's userfaultfd, and what it inherited.
     uffd: Arc<Uffd>,
     inherited: Span,
-    /// `None` where pages can be poisoned.
-    marking: Option<SelfMarking>,
+    /// `None` where pages are moved.
+    stand_in: Option<StandIn>,
 }
 
 impl ParentLink {
@@ -84,11 +85,13 @@ impl ParentLink {
         let mut parent = UnixStream::connect_addr(&greeting.address()?)?;
         parent.write_all(&[&greeting.secret[..], &[evictor.is_some().into()]].concat())?;
         let (connection, mut words) = (Connection::from(OwnedFd::from(parent.try_clone()?)), [[0; 8]; 2]);
+        // An announced child would lose its memory, so it waits as long as the pager exists, which may be stopped.
         let began = clock::now();
+        let waits = || pages.needs_announcement() || clock::since(began) < ACCEPT_PATIENCE;
         let (len, descriptor) = loop {
             wait_for(parent.as_fd(), Interest::READ, ACCEPT_PATIENCE)?;
             match connection.receive(words.as_flattened_mut()) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && clock::since(began) < ACCEPT_PATIENCE => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && waits() => {}
                 received => break received?,
             }
         };
@@ -99,13 +102,13 @@ impl ParentLink {
             Some(descriptor) if len == 16 => Uffd::held(descriptor),
             _ => return Err(io::ErrorKind::UnexpectedEof.into()),
         });
-        let marking =
-            (!pages.features.has(Features::POISON)).then(|| SelfMarking::start(&uffd, own_parts)).transpose()?;
+        let start = || StandIn::start(&uffd, parent.try_clone()?.into(), own_parts);
+        let stand_in = (pages.method == EvictionMethod::Copy).then(start).transpose()?;
         if pages.needs_announcement() {
             connection.send(&[0], Some(uffd.as_fd()))?;
         }
         parent.set_read_timeout(Some(CHECKED))?;
-        Ok(Self { parent, pages, evictor, uffd, inherited, marking })
+        Ok(Self { parent, pages, evictor, uffd, inherited, stand_in })
     }
 
     /// Has the kernel tell the pager when a placeholder is unmapped, which stands for memory that this child did not inherit.
@@ -121,9 +124,13 @@ impl ParentLink {
     /// Obeys the pager until the thread `is_to_end`. Returns whether the pager still serves this process.
     pub fn serve(mut self, is_to_end: impl Fn() -> bool) -> bool {
         while !is_to_end() {
-            let obeyed = Order::read(&mut self.parent).and_then(|order| match &self.evictor {
-                Some(evictor) => evictor.obey(order, &self.uffd, &mut self.parent),
-                None => Err(io::ErrorKind::Unsupported.into()),
+            let obeyed = Order::read(&mut self.parent).and_then(|order| {
+                let evictor = self.evictor.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                let mut obey = || evictor.obey(order, &self.uffd, &mut self.parent);
+                match self.stand_in.as_ref().filter(|_| order.action == Action::Evict) {
+                    Some(stand_in) => stand_in.collector.during(obey).0,
+                    None => obey(),
+                }
             });
             match obeyed {
                 Err(error) if is_end(&error) => {
@@ -140,10 +147,12 @@ impl ParentLink {
     /// The pager has gone. Unless it has released this child, the pages that are missing are lost.
     fn mark_lost_pages(&self) {
         let mut child = LostChild::new(&self.uffd, self.inherited.base() as u64, self.inherited.len() as u64);
-        match &self.marking {
+        match &self.stand_in {
             _ if child.has_page(self.pages.release_address()) => {}
-            Some(marking) => marking.mark(&self.uffd, self.inherited, self.pages),
-            None => _ = child.end(),
+            Some(stand_in) if !self.pages.features.has(Features::POISON) => {
+                stand_in.mark(&self.uffd, self.inherited, self.pages)
+            }
+            _ => _ = child.end(),
         }
     }
 }

@@ -185,6 +185,10 @@ impl WindowState {
     /// Gives up a touch of memory that is registered but not part of the window, because `mremap` extended a range or
     /// left the old one mapped. No byte of the region belongs there.
     fn refuse(&self, window: &mut Window, address: u64) {
+        // The kernel reports faults before events, so the address may have got another meaning since.
+        if window.offset_at(address).is_some() || self.uffd().check_registered(address).is_err() {
+            return drop(self.installer().wake(address, PAGE));
+        }
         self.counters().faults_outside.add(1);
         let reason = outside_region(address);
         self.lost().announcer().page_lost(self.pages() * PAGE_BYTES, "none", "out_of_range", &reason);

@@ -3,34 +3,20 @@
 //! Without `UFFDIO_POISON`, an empty file is mapped over the page. That mapping is registered too: it never faults, but the
 //! kernel then reports when the program drops or unmaps it.
 
-use std::collections::BTreeSet;
 use std::io;
-use std::sync::Mutex;
 
 use weft_paging::PAGE_BYTES;
 use weft_paging::mapped_addresses::Window;
 use weft_sys::lock::MutexExt;
-use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
+use crate::lost_pages::Covers;
 use crate::options::RegionMode;
 use crate::own_events::OwnEvents;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::window::window_state::WindowState;
-
-/// What stands in for poison.
-pub(crate) struct Covers {
-    file: EmptyFile,
-    pages: Mutex<BTreeSet<u64>>,
-}
-
-impl Covers {
-    pub fn new() -> io::Result<Self> {
-        Ok(Self { file: EmptyFile::new()?, pages: Mutex::default() })
-    }
-}
 
 impl WindowState {
     /// Marks a page, and wakes the threads that wait for it. Returns `None` if the program has unmapped it.

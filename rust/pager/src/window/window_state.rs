@@ -36,7 +36,7 @@ use crate::counters::{Counters, Tally};
 use crate::dialers::Dialers;
 use crate::error_messages::PagerError;
 use crate::eviction_method::EvictionMethod;
-use crate::lost_pages::LostPages;
+use crate::lost_pages::{Covers, LostPages};
 use crate::mapped_lender_memory::SharedParts;
 use crate::options::{LocalBudget, Options, RegionMode};
 use crate::own_events::EventCollector;
@@ -50,7 +50,6 @@ use crate::setup::{check_options, open_uffd};
 use crate::window::inbox::Inbox;
 use crate::window::keeper::Keeper;
 use crate::window::local_memory::LocalMemory;
-use crate::window::lost_marks::Covers;
 
 /// How many times to yield while the address space changes, before sleeping between tries.
 const YIELDS_MAX: u32 = 64;
