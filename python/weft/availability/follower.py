@@ -100,7 +100,8 @@ class Follower:
         if is_behind and now.lag_max == math.inf and self.failure_count == 0:
             self._state.update(lag_max=now.lag)
         batches = await self._shipping.read(cursor, count)
-        await self._state.during(self._is_wanted, gather_all([self._put(sealed, is_behind) for sealed in batches]))
+        # A generator, because `gather_all` may be cancelled before it starts, and would then await none of them.
+        await self._state.during(self._is_wanted, gather_all(self._put(sealed, is_behind) for sealed in batches))
         self.failure_count, self.last_error = 0, None
         self._cursors.advance(self._layer.role, batches)
         if is_behind:

@@ -13,7 +13,7 @@ _GETS_AT_ONCE: Final = 8
 """Blobs fetched at the same time: enough to use the link fully, and at most 16 MiB in memory."""
 
 
-async def gather_all(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:
+async def gather_all(work: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Return the results in order. The first failure cancels the others, and is raised when they have ended."""
     tasks = [asyncio.ensure_future(one) for one in work]
     try:
