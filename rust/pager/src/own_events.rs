@@ -3,8 +3,9 @@
 //! `madvise` and `mmap` wait until their event is read. The caller holds the locks that a fault loop would need for that, so a
 //! thread without any lock collects the messages meanwhile, and the caller handles them afterwards.
 //!
-//! An event does not say which thread caused it. But each of the pager's calls reports each of its pages exactly once, so a
-//! second report of a page is the program's.
+//! An event does not say which thread caused it. So the first report of each of the pager's pages counts as its own, and a
+//! second one as the program's. The kernel also repeats a removal if the mapping is split during the call, so a page with a second
+//! report must stay where it is: then the program's call drops it, or nothing does.
 
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
@@ -82,6 +83,11 @@ impl EventCollector {
             Message::Remap { from, len, .. } => overlaps(from, from + len),
             _ => false,
         })
+    }
+
+    /// During a change: the messages so far.
+    pub fn seen(&self) -> Vec<Message> {
+        self.state.lock_unpoisoned().messages.clone().unwrap_or_default()
     }
 
     /// The kernel's id of the thread; 0 before it has begun.

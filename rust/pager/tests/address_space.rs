@@ -281,3 +281,28 @@ fn drop_in_forked_child_does_nothing() {
     }
     assert_eq!(touch(&pager, 3), 3);
 }
+
+/// If a mapping is split while `madvise` waits for its event, the kernel reports the rest of the range a second time.
+#[test]
+fn splitting_a_mapping_during_an_eviction_drops_no_page() {
+    const PAGES: u64 = 64;
+    let Some(pager) = window(&Home::fresh(PAGES), RegionMode::Exclusive, &options()) else { return };
+    let half = pager.span().part(PAGES as usize / 2 * PAGE, PAGES as usize / 2 * PAGE).expect("inside");
+    for round in 1..=200_u8 {
+        pager.span().discard().expect("discard");
+        pager.write(0, &vec![round; PAGES as usize * PAGE], soon()).expect("write");
+        std::thread::scope(|scope| {
+            let evicting = scope.spawn(|| pager.forget(0, PAGES * PAGE as u64).expect("forget"));
+            while !evicting.is_finished() {
+                half.allow_writing().expect("it is ours");
+                std::thread::yield_now();
+                half.make_read_only().expect("it is ours");
+                std::thread::yield_now();
+            }
+        });
+        // As the kernel does when it is short of memory.
+        let _ = pager.span().reclaim();
+        half.allow_writing().expect("it is ours");
+        assert!((0..PAGES).all(|page| touch(&pager, page) as u8 == round), "round {round}");
+    }
+}

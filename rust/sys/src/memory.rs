@@ -79,6 +79,17 @@ impl OwnMemory {
     pub fn read(&self, address: u64, into: &mut [u8]) -> io::Result<()> {
         self.0.read_exact_at(into, address)
     }
+
+    /// Marks a page as dirty although it is not writable, by writing its first byte again. That is not atomic, so prefer
+    /// [`Span::mark_dirty`].
+    ///
+    /// # Errors
+    /// The page is missing, or this process may not write to its memory in this way.
+    pub fn force_dirty(&self, address: u64) -> io::Result<()> {
+        let (writable, mut first) = (File::options().write(true).open("/proc/self/mem")?, [0]);
+        self.read(address, &mut first)?;
+        writable.write_all_at(&first, address)
+    }
 }
 
 /// The size of a CPU's cache line.

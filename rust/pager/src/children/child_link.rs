@@ -1,7 +1,7 @@
 //! The parent's end of the connection to a child's evicting thread; see [`super::orders`].
 
 use std::fs::OpenOptions;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Message, Uffd};
 
 use crate::children::orders::{Action, Greeting, Order};
-use crate::own_events::OwnEvents;
 use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
 use crate::residency::removal::Pages;
@@ -132,22 +131,24 @@ impl ChildLink {
         let (mut messages, mut reported) = (Vec::new(), 0);
         let mut exchange = || -> io::Result<u64> {
             Order { action: Action::Evict, address: pages.base, pages: pages.bits }.write(child)?;
+            child.set_read_timeout(None)?;
+            let mut word = [0; 8];
             if let Some(uffd) = copying {
                 collect_until_readable(uffd, child, &mut messages)?;
+                child.read_exact(&mut word)?;
+                reported = u64::from_ne_bytes(word) & pages.bits;
+                child.write_all(&pages.with(reported).repeated_in(messages.clone()).to_ne_bytes())?;
+                collect_until_readable(uffd, child, &mut messages)?;
             }
-            let mut answer = [[0; 8]; 2];
-            child.set_read_timeout(None)?;
-            child.read_exact(answer.as_flattened_mut())?;
-            let evicted;
-            [evicted, reported] = answer.map(|word| u64::from_ne_bytes(word) & pages.bits);
+            child.read_exact(&mut word)?;
+            let evicted = u64::from_ne_bytes(word) & pages.bits;
             for (index, count) in runs_of(evicted) {
                 child.read_exact(&mut content[index as usize * PAGE..][..count as usize * PAGE])?;
             }
             Ok(evicted)
         };
         let evicted = exchange();
-        let own = OwnEvents { removed: pages.with(reported).ranges(), ..OwnEvents::default() };
-        deferred.extend(own.subtract_from(messages));
+        deferred.extend(pages.with(reported).subtract_from(messages));
         self.note_end(evicted).unwrap_or(0)
     }
 

@@ -1,6 +1,7 @@
 //! Runs in a forked child: gives up inherited pages when the parent's pager says so. It decides nothing by itself.
 
-use std::io::{self, Write};
+use std::cell::Cell;
+use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 
 use weft_sys::pagemap::Pagemap;
@@ -12,7 +13,7 @@ use crate::fork_gate::FORKS;
 use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
 use crate::residency::pages_in_transit::Staging;
-use crate::residency::removal::{Pages, Source, Taken};
+use crate::residency::removal::{Pages, Source};
 
 /// The child's side of its eviction.
 pub(super) struct ChildEvictor {
@@ -66,16 +67,37 @@ impl ChildEvictor {
         // A fork in progress waits for the parent, so this must not wait for the fork.
         let change = FORKS.try_enter();
         let pages = if change.is_none() && self.pager.needs_announcement() { pages.with(0) } else { pages };
+        // Only the parent sees the messages. If it is gone, all pages stay.
+        let was_asked = Cell::new(false);
+        let repeated = &|pages: Pages| {
+            was_asked.set(true);
+            let (mut parent, mut answer) = (&*parent, [0; 8]);
+            let asked = parent.write_all(&pages.bits.to_ne_bytes()).and_then(|()| read_answer(parent, &mut answer));
+            asked.map_or(pages.bits, |()| u64::from_ne_bytes(answer))
+        };
         // The library never moves or unmaps paged memory.
-        let source = Source { uffd, pagemap: &self.pagemap, has_moved: &|| false };
+        let source = Source { uffd, pagemap: &self.pagemap, has_moved: &|| false, repeated };
         // If none can be taken, the parent reports the excess.
-        let Taken { pages, reported } = self.staging.take(pages, place, source).unwrap_or_default();
+        let pages = self.staging.take(pages, place, source).unwrap_or_default().pages;
+        if self.pager.method == EvictionMethod::Copy && !was_asked.get() {
+            repeated(Pages::default());
+        }
         drop(change);
-        parent.write_all([pages, reported].map(u64::to_ne_bytes).as_flattened())?;
+        parent.write_all(&pages.to_ne_bytes())?;
         for (index, count) in runs_of(pages) {
             let content = self.staging.pages(place, index, count);
             self.staging.read(content, |bytes| parent.write_all(&bytes[..count as usize * PAGE]))?;
         }
         self.staging.free(1 << place)
+    }
+}
+
+/// Waits as long as the parent exists, which may be stopped: a late answer would be taken for an order.
+fn read_answer(mut parent: &UnixStream, answer: &mut [u8; 8]) -> io::Result<()> {
+    loop {
+        match parent.read_exact(answer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            read => return read,
+        }
     }
 }

@@ -139,8 +139,8 @@ pub(super) enum Action {
     FindExclusive,
     /// Tell which of them are present.
     FindPresent,
-    /// Take them out of its memory, and tell which it could. A second word tells for which the kernel has reported a removal, and
-    /// their content follows.
+    /// Take them out of its memory, and tell which it could. Their content follows. A child that copies first tells for which pages
+    /// it has caused a removal, and learns which of them were reported twice.
     Evict,
     /// Make them its own, so that they can be moved. This may fault, so there is no answer to wait for.
     Unshare,

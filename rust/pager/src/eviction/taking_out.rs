@@ -10,7 +10,6 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
 use crate::eviction_method::EvictionMethod;
-use crate::own_events::OwnEvents;
 use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
@@ -135,16 +134,16 @@ impl Evictor {
         let mut in_flight = target.in_flight();
         let (uffd, ranges) = (target.uffd(), part.ranges());
         let has_moved = &|| target.collector().has_seen_move(uffd, ranges[0].start..ranges[ranges.len() - 1].end);
-        let take =
-            || staging.take(now.unwrap_or(part.with(0)), place, Source { uffd, pagemap: target.pagemap(), has_moved });
+        let repeated = &|pages: Pages| pages.repeated_in(target.collector().seen());
+        let source = Source { uffd, pagemap: target.pagemap(), has_moved, repeated };
+        let take = || staging.take(now.unwrap_or(part.with(0)), place, source);
         let is_reported = target.method() == Some(EvictionMethod::Copy);
         let (taken, messages) = if is_reported { target.collector().during(take) } else { (take(), Vec::new()) };
         let Taken { pages, reported } = taken.as_ref().copied().unwrap_or_default();
         in_flight.leave(first_of(block), pages, place);
         target.share().remove(block, pages);
         drop(in_flight);
-        let own = OwnEvents { removed: part.with(reported).ranges(), ..OwnEvents::default() };
-        target.handle_messages(&mut window, own.subtract_from(messages));
+        target.handle_messages(&mut window, part.with(reported).subtract_from(messages));
         taken.map(|_| pages)
     }
 

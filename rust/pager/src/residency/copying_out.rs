@@ -14,6 +14,7 @@
 //!   [`super::ring_buffers`].
 //! * What if step 5 fails, because the program has protected or moved the page meanwhile? It counts as evicted. Either it is
 //!   clean and equals its copy, or it is dirty and stays for ever.
+//! * What if the program drops a page meanwhile? It [stays](crate::own_events), and so it must become dirty even if it is protected.
 //! * What if the program maps other memory in their place? That is marked as dirty again, and none of it is reclaimed.
 //! * What if the process forks meanwhile? The child would get clean pages, so callers exclude that ([`crate::fork_gate`]).
 
@@ -100,6 +101,7 @@ impl Remover for Copier {
         let (held, clean) = (std::mem::take(held), guarded.unpinned());
         // Even a call that fails may have marked some.
         clean.spans().for_each(|span| drop(span.mark_clean()));
+        let leaving = clean.with(clean.bits & !(source.repeated)(clean));
 
         #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
         // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
@@ -109,16 +111,20 @@ impl Remover for Copier {
         // From here on there is no way back: a clean page may be gone at any time.
         released.expect("the held pages are in the pipe: did the program close files that it did not open?");
         let mut gone = 0;
-        if self.copy_mapped(clean, content, mapped, source) {
-            clean.spans().for_each(|span| drop(span.reclaim()));
+        if self.copy_mapped(leaving, content, mapped, source) {
+            leaving.spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
-            gone = clean.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
+            gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
         }
         drop(guarded);
         for index in bits_of(clean.bits & !gone) {
-            gone |= u64::from(clean.span(index, 1).mark_dirty().is_err()) << index;
+            match clean.span(index, 1) {
+                page if page.mark_dirty().is_ok() => {}
+                _ if leaving.bits >> index & 1 == 1 => gone |= 1 << index,
+                page => drop(self.memory.force_dirty(page.base() as u64)),
+            }
         }
-        Ok(Taken { pages: if (source.has_moved)() { clean.bits } else { gone }, reported: clean.bits })
+        Ok(Taken { pages: if (source.has_moved)() { leaving.bits } else { gone }, reported: clean.bits })
     }
 
     fn takes_zeros(&self) -> bool {

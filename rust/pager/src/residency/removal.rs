@@ -6,9 +6,10 @@ use std::ops::Range;
 use weft_paging::PAGE_BYTES;
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::Uffd;
+use weft_sys::uffd::{Message, Uffd};
 
-use crate::page_bits::runs_of;
+use crate::own_events::OwnEvents;
+use crate::page_bits::{bits_between, runs_of};
 use crate::page_operations::span_at;
 
 /// Up to 64 pages of the program's memory.
@@ -35,6 +36,25 @@ impl Pages {
         runs_of(self.bits).map(move |(index, count)| self.span(index, count))
     }
 
+    /// Those of them that overlap a range of addresses, as bits.
+    pub fn within(self, range: &Range<u64>) -> u64 {
+        let offset_of = |address: u64| address.saturating_sub(self.base);
+        self.bits & bits_between(offset_of(range.start) / PAGE_BYTES, offset_of(range.end).div_ceil(PAGE_BYTES))
+    }
+
+    /// The messages without one report of a removal for each of these pages.
+    pub fn subtract_from(self, messages: Vec<Message>) -> Vec<Message> {
+        OwnEvents { removed: self.ranges(), ..OwnEvents::default() }.subtract_from(messages)
+    }
+
+    /// Those of them whose removal is reported more than once, as bits.
+    pub fn repeated_in(self, messages: Vec<Message>) -> u64 {
+        self.subtract_from(messages).into_iter().fold(0, |bits, message| match message {
+            Message::Remove { start, end } => bits | self.within(&(start..end)),
+            _ => bits,
+        })
+    }
+
     /// The addresses of each run.
     pub fn ranges(self) -> Vec<Range<u64>> {
         self.spans().map(|span| span.base() as u64..span.base() as u64 + span.len() as u64).collect()
@@ -58,6 +78,8 @@ pub(crate) struct Source<'a> {
     pub pagemap: &'a Pagemap,
     /// Whether one of them says that the program has moved or unmapped some of the pages.
     pub has_moved: &'a dyn Fn() -> bool,
+    /// [`Pages::repeated_in`] them. It is called at most once.
+    pub repeated: &'a dyn Fn(Pages) -> u64,
 }
 
 /// Takes pages out of memory, for one thread at a time.

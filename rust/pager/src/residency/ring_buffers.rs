@@ -12,13 +12,12 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use weft_paging::PAGE_BYTES;
 use weft_sys::clock;
 use weft_sys::io_rings::IoRings;
 use weft_sys::reclaim::protection_keeps_pins;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
-use crate::page_bits::{bits_between, where_possible};
+use crate::page_bits::where_possible;
 use crate::residency::removal::Pages;
 
 /// Evicting a block takes a fraction of a millisecond, or some time slices on a busy machine.
@@ -63,10 +62,7 @@ impl RingBuffers {
             guarded.unpinned.bits = 0;
             return Ok(guarded);
         };
-        let index_of = |address: u64| address.saturating_sub(pages.base) / PAGE_BYTES;
-        for buffer in &buffers {
-            guarded.unpinned.bits &= !bits_between(index_of(buffer.start), index_of(buffer.end + PAGE_BYTES - 1));
-        }
+        buffers.iter().for_each(|buffer| guarded.unpinned.bits &= !pages.within(buffer));
         if !self.can_protect {
             let (now, mut before) = (clock::now(), std::mem::take(&mut self.known));
             for buffer in buffers.into_iter().filter(|buffer| !buffer.is_empty()) {
