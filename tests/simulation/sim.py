@@ -294,6 +294,9 @@ class Simulation:
             if region.copies or not all(_is_away(state, replica) for extent in surplus for replica in extent.replicas):
                 return f"extents of region {region.name} are being moved"
         coordinator = self.cluster.host.coordinator
+        # Extents may move to such a node as soon as that ends, as it does for a coordinator that starts anew.
+        if coordinator and (unusable := coordinator._extents._reachability.unusable() & set(self.cluster.online())):
+            return f"{min(unusable)} still counts as silent or cut off"
         return "extents have too few replicas" if coordinator and not coordinator._extents.is_idle else None
 
     def _availability_unrest(self, state: State) -> str | None:
