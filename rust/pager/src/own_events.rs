@@ -71,12 +71,17 @@ impl EventCollector {
         (result, self.state.lock_unpoisoned().messages.take().unwrap_or_default())
     }
 
-    /// During a change: whether the program has moved or unmapped memory in this range since it began.
-    pub fn has_seen_move(&self, uffd: &Uffd, range: Range<u64>) -> bool {
+    /// During a change: returns when no thread waits for an event to be read.
+    pub fn await_reported(&self, uffd: &Uffd) {
         // The thread is about to read the event.
         while matches!(uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
             std::thread::yield_now();
         }
+    }
+
+    /// During a change: whether the program has moved or unmapped memory in this range since it began.
+    pub fn has_seen_move(&self, uffd: &Uffd, range: Range<u64>) -> bool {
+        self.await_reported(uffd);
         let overlaps = |start: u64, end: u64| start < range.end && range.start < end;
         self.state.lock_unpoisoned().messages.iter().flatten().any(|message| match *message {
             Message::Unmap { start, end } => overlaps(start, end),

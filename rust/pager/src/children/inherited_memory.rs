@@ -78,6 +78,8 @@ impl StandIn {
                 let _ = uffd.unregister(span.base() as u64, span.len());
                 let _ = uffd.wake(span.base() as u64, span.len());
             }
+            // No further event can begin, and one that stayed unread would block its thread.
+            self.collector.await_reported(uffd);
         });
     }
 }
