@@ -41,8 +41,13 @@ static long zero_pages(volatile unsigned *at, long bytes) {
     return count;
 }
 
+/* An eviction may pass over a page, and tries again only when room runs short again. */
 static void await_eviction(void *at) {
-    for (unsigned char is_resident = 1; is_resident & 1; usleep(5000)) CHECK(mincore(at, PAGE, &is_resident) == 0);
+    unsigned char is_resident;
+    for (int look = 1; CHECK(mincore((void *)((long)at / PAGE * PAGE), PAGE, &is_resident) == 0), is_resident & 1; look++) {
+        if (look % 20 == 0) CHECK(zero_pages(data, BYTES) == 0);
+        usleep(5000);
+    }
 }
 
 static void await_children(void) {
@@ -150,12 +155,6 @@ static char *start_first_thread(int (*create)(pthread_t *, const pthread_attr_t 
     return (char *)(thread / PAGE * PAGE);
 }
 
-/* Pages that were touched last are evicted only when others are touched. */
-static void evict(void *at) {
-    for (unsigned char is_resident = 1; is_resident & 1; CHECK(mincore((void *)((long)at / PAGE * PAGE), PAGE, &is_resident) == 0))
-        CHECK(zero_pages(data, BYTES) == 0);
-}
-
 static int is_filled[2];
 
 static void *fork_later(void *unused) {
@@ -184,7 +183,7 @@ static void c_library(void) {
     while (late_key < 40) CHECK(pthread_key_create(&late_key, NULL) == 0);
     CHECK(pthread_create(&thread, NULL, set_late_key, NULL) == 0 && read(is_filled[0], line, 1) == 0);
     /* The newest memory is not paged yet. */
-    filled(4 * MIB), evict(neighbours[0]), evict(stream);
+    filled(4 * MIB), await_eviction(neighbours[0]), await_eviction(stream);
     if (fork()) return await_children();
     rewind(stream);
     _exit(!fgets(line, sizeof line, stream) || strcmp(line, "kept") || *neighbours[0] != 7 || *neighbours[1] != 7);
@@ -236,7 +235,7 @@ int main(int count, char **words) {
     ON("paged-forker") record = start_first_thread(pthread_create, fork_later);
     first = filled(MIB), data = filled(BYTES);
     await_eviction(first);
-    if (record) evict(record);
+    if (record) await_eviction(record);
     ON("paged-forker") close(is_filled[1]), pause();
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();

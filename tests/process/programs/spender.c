@@ -156,14 +156,25 @@ static void rewrite_and_free(void) {
     for (long page = 0; page < pages; page++)
         if (*page_at(page) != !is_freed[page]) fail("a freed page");
 }
-/* Four children write to the newer half of the data at once, and then wait until the file named by UNTIL exists. */
+/* Four children write to the resident pages of the data at once, and then wait until the file named by UNTIL exists. */
 static void copy_in_children(void) {
+    int start[2];
+    char none;
+    if (pipe(start)) fail("pipe");
     for (int child = 0; child < 4; child++) {
         if (fork() != 0) continue;
-        for (long index = mibs * WORDS - 1; index > mibs * WORDS / 2; index -= PAGE_WORDS) data[index]++;
+        /* One after the other, their copies could be evicted in time. */
+        if (close(start[1]) || read(start[0], &none, 1) != 0) fail("the start");
+        /* A fault would hold the child back until there is room. */
+        for (long index = mibs * WORDS - 1; index >= 0; index -= PAGE_WORDS) {
+            unsigned char is_resident;
+            if (mincore((void *)((uintptr_t)&data[index] & -4096), 4096, &is_resident)) fail("mincore");
+            if (is_resident & 1) data[index]++;
+        }
         while (access(getenv("UNTIL"), F_OK)) usleep(10000);
         _exit(0);
     }
+    close(start[1]);
     while (wait(NULL) > 0) continue;
 }
 static void enter_namespace(void) {
