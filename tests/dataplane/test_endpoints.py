@@ -276,8 +276,7 @@ def test_closed_event_loop_leaks_no_descriptor(pair: Pair) -> None:
     before = descriptors()
     for _ in range(10):
         asyncio.run(scenario())
-    # A leak adds at least one for each loop. On a busy machine, the endpoints may open a connection meanwhile.
-    assert descriptors() <= before + 5
+    assert descriptors() <= before + 1
 
 
 def test_wait_timeout_does_not_end_transfer(pair: Pair) -> None:
