@@ -15,6 +15,8 @@ from tests.waiting import wait_until
 
 can_check = pytest.mark.skipif(not CAN_CHECK_ACCESS, reason="this CPU has no memory protection keys")
 
+ANNOUNCED = ("env", f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}")
+"""Precedes a program whose forks the kernel is not to report, as for an ordinary user."""
 WORKERS = """
 import multiprocessing
 def work(text):
@@ -72,9 +74,16 @@ def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
     assert output_of(pool, program, "raw-clone") == ["right"]
 
 
+def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program):
+    lines = output_of(pool, *ANNOUNCED, program, "other-network")
+    if "no namespace" in lines:
+        pytest.skip("this user may not create namespaces")
+    assert "from another network namespace" in lines[0]
+    assert (lines.count("refused"), lines.count("bus"), lines[-1]) == (1, 0, "right")
+
+
 def test_child_is_killed_if_the_c_library_has_touched_an_evicted_page(pool, program):
-    hidden = f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}"
-    job = start(pool, "env", hidden, program, "unknown-thread")
+    job = start(pool, *ANNOUNCED, program, "unknown-thread")
     assert job.wait(WHOLE_S) == 1, job.lines
     assert "the C library has touched its evicted memory" in lines_of_program(job)[0]
 

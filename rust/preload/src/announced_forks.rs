@@ -27,6 +27,8 @@ const GATE_PATIENCE: Duration = Duration::from_secs(30);
 static ARE_NEEDED: AtomicBool = AtomicBool::new(false);
 /// How much of the room, from its beginning on, this process's parent has kept from children.
 static INHERITED_KEPT: AtomicU64 = AtomicU64::new(0);
+/// The network namespace in which the first such pager listens for children; 0 if that is unknown.
+static NETWORK: AtomicU64 = AtomicU64::new(0);
 
 /// A fork in progress.
 #[derive(Clone, Copy)]
@@ -44,7 +46,13 @@ thread_local! {
 
 /// This process has such a pager from now on.
 pub fn begin() {
-    ARE_NEEDED.store(true, Ordering::SeqCst);
+    if !ARE_NEEDED.swap(true, Ordering::SeqCst) {
+        NETWORK.store(network_namespace().unwrap_or(0), Ordering::Relaxed);
+    }
+}
+
+fn network_namespace() -> Option<u64> {
+    rustix::fs::stat(c"/proc/thread-self/ns/net").ok().map(|found| found.st_ino)
 }
 
 /// Keeps other threads from forking while the caller changes which pages of the room a child would get.
@@ -67,6 +75,12 @@ pub fn admit() -> Result<(), &'static str> {
     }
     if !growth::announced_pages().is_none_or(child_threads::add_ancestor) {
         return Err("too many of its ancestors have paged memory of their own; raise --local");
+    }
+    if network_namespace().is_some_and(|now| ![0, now].contains(&NETWORK.load(Ordering::Relaxed))) {
+        return Err(
+            "part of its memory is compressed or remote, and a child cannot reach that from another network namespace; \
+            fork before entering the namespace, or raise --local",
+        );
     }
     let is_allowed = || match Uffd::open(Features::NONE) {
         Ok(uffd) => uffd.kernel_faults(),

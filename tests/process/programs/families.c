@@ -6,6 +6,7 @@
 #include <fcntl.h>
 #include <locale.h>
 #include <pthread.h>
+#include <sched.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -196,6 +197,16 @@ static void raw_clone(void) {
     CHECK(wait(&status) > 0 && (status == 0 || WTERMSIG(status) == SIGSEGV));
 }
 
+/* As a sandbox does. Only a single thread may create a user namespace, so a child does it. */
+static void other_network(void) {
+    if (fork()) return await_children();
+    if (unshare(CLONE_NEWUSER | CLONE_NEWNET)) _exit(dprintf(1, "no namespace\n") < 0);
+    pid_t child = fork();
+    if (child < 0) CHECK(errno == EPERM && dprintf(1, "refused\n"));
+    await_children();
+    _exit(zero_pages(data, BYTES) != 0);
+}
+
 /* As a tracer does, this keeps its records on the heap. */
 static long *calls;
 int ioctl(int file, unsigned long request, void *argument) {
@@ -240,6 +251,7 @@ int main(int count, char **words) {
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
     ON("raw-clone") raw_clone();
+    ON("other-network") other_network();
     ON("killed") orphan(getpid(), 0);
     ON("killed-at-once") orphan(getpid(), 1);
     ON("supervisor-killed") orphan(getppid(), 0);
