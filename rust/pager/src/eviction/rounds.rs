@@ -222,7 +222,7 @@ impl Evictor {
             }
         }
         // A place that cannot be emptied is not used again, and eviction fails once none is left.
-        let _ = round.staging.free(places);
+        let _ = round.staging.recycle(places, round.local.budget.limit());
         round.local.budget.give_back(pages);
         round.evicted += pages - blocks.iter().map(|(_, refused)| u64::from(refused.count_ones())).sum::<u64>();
     }

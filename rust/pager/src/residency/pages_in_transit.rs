@@ -4,7 +4,7 @@
 //!
 //! Pages whose content has arrived at their home nodes stay here for a while, to receive other pages into. These can
 //! then be moved into the window, which takes a tenth of the time of copying them there: the kernel need not allocate a
-//! page for each.
+//! page for each. Where pages are copied out, the next ones are copied into them instead, for the same reason.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -29,10 +29,13 @@ const LANDINGS_MAX: usize = STAGED_BLOCKS;
 /// One batch is being written while the next is taken out.
 const PLACES: usize = 2 * STAGED_BLOCKS + LANDINGS_MAX;
 const _: () = assert!(PLACES <= u64::BITS as usize, "sets of places are bits");
+/// Spare places take at most this part of a window's budget, on top of it.
+const SPARE_PART: u64 = 32;
 const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 
 /// Memory for pages that are leaving, in places of one block each.
 pub(crate) struct Staging {
+    method: EvictionMethod,
     remover: Box<dyn Remover>,
     memory: Mapping,
     places: Mutex<Places>,
@@ -44,6 +47,8 @@ pub(crate) struct Staging {
 struct Places {
     /// As bits. The lowest is taken first, so that a batch gets neighbours.
     empty: u64,
+    /// As bits: those that still have pages, to copy others into.
+    spare: u64,
     /// Those that have all their pages.
     full: Vec<usize>,
     /// How many are used as landings.
@@ -85,19 +90,21 @@ impl Staging {
             EvictionMethod::Move => Box::new(Mover::new(memory.span())?),
             EvictionMethod::Copy => Box::new(Copier::new()?),
         };
-        let places = Places { empty: low_bits(PLACES as u32), full: Vec::with_capacity(LANDINGS_MAX), landings: 0 };
-        Ok(Self { remover, memory, places: Mutex::new(places), zeros_checksum: checksum(&[0; PAGE]) })
+        let (empty, full) = (low_bits(PLACES as u32), Vec::with_capacity(LANDINGS_MAX));
+        let places = Places { empty, spare: 0, full, landings: 0 };
+        Ok(Self { method, remover, memory, places: Mutex::new(places), zeros_checksum: checksum(&[0; PAGE]) })
     }
 
-    /// Takes an empty place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
+    /// Takes a place for pages that leave. There are enough for twice [`STAGED_BLOCKS`].
     ///
     /// # Errors
     /// The kernel's.
     pub fn place(&self) -> io::Result<usize> {
         let full = {
             let places = &mut *self.places.lock_unpoisoned();
-            if let Some(place) = bits_of(places.empty).next() {
-                places.empty &= !(1 << place);
+            let unused = if places.spare == 0 { &mut places.empty } else { &mut places.spare };
+            if let Some(place) = bits_of(*unused).next() {
+                *unused &= !(1 << place);
                 return Ok(place as usize);
             }
             places.full.pop()
@@ -113,6 +120,22 @@ impl Staging {
         let is_kept = full.len() < LANDINGS_MAX;
         full.extend(is_kept.then_some(place));
         is_kept
+    }
+
+    /// As [`free`](Self::free), but where pages are copied, as many places stay spare as a budget of `limit_pages` allows.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn recycle(&self, places: u64, limit_pages: u64) -> io::Result<()> {
+        if self.method == EvictionMethod::Move {
+            return self.free(places);
+        }
+        let mut all = self.places.lock_unpoisoned();
+        let (unused, count) = (all.spare | places, limit_pages / SPARE_PART / BLOCK_PAGES);
+        all.spare = bits_of(unused).take(count as usize).fold(0, |bits, place| bits | 1 << place);
+        let rest = unused & !all.spare;
+        drop(all);
+        self.free(rest)
     }
 
     /// Ends the use of `places`, given as bits, whose pages have left. Neighbours are freed by one call, because each call
@@ -205,6 +228,21 @@ mod tests {
             assert_eq!(landings.len(), LANDINGS_MAX);
             staging.free(take_all().into_iter().map(|place| 1 << place).sum()).expect("freed");
         }
+    }
+
+    #[test]
+    fn recycled_places_keep_their_pages_within_a_part_of_the_budget() {
+        let Some(staging) = or_skip(Staging::new(EvictionMethod::Copy)) else { return };
+        let places = [(); 3].map(|()| staging.place().expect("a place"));
+        let (memory, pagemap) =
+            (|place| staging.pages(place, 0, BLOCK_PAGES as u32), Pagemap::open().expect("page map"));
+        let is_resident = |place| pagemap.resident_bits(memory(place).base() as u64).expect("scan") != 0;
+        places.into_iter().for_each(|place| memory(place).unshare().expect("writable"));
+        staging.recycle(places.iter().map(|place| 1 << place).sum(), 2 * SPARE_PART * BLOCK_PAGES).expect("freed");
+        assert_eq!(places.map(is_resident), [true, true, false]);
+        assert_eq!(staging.place().expect("a place"), places[0]);
+        staging.recycle(0, 0).expect("freed");
+        assert_eq!(places.map(is_resident), [true, false, false], "only the one in use keeps its pages");
     }
 
     #[test]

@@ -87,7 +87,7 @@ pub(crate) trait Remover: Send + Sync {
     /// Comes before each [`take`](Self::take) of these pages. It may fault, so call it without any lock that a fault needs.
     fn prepare(&self, _pages: Pages, _pagemap: &Pagemap) {}
 
-    /// Takes pages to their positions in `place`, an empty block. Those that are missing, pinned, locked,
+    /// Takes pages to their positions in `place`, a block that is empty if they are moved. Those that are missing, pinned, locked,
     /// not writable or shared with a child stay. No page may be installed meanwhile.
     ///
     /// # Errors
