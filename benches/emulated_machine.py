@@ -97,14 +97,14 @@ def start_guest(
     )
 
 
-def follow_guest(guest: "subprocess.Popen[str]", deadline_s: float) -> int:
+def follow_guest(guest: "subprocess.Popen[str]", deadline_s: float, prefix: str = "") -> int:
     """Print the guest's console until it switches off, and return its script's status. Kill it at the deadline."""
     status, ends_s = None, time.monotonic() + deadline_s
     deadline = threading.Timer(deadline_s, guest.kill)
     deadline.start()
     try:
         for line in guest.stdout or ():
-            print(without_escapes(line), flush=True)
+            print(f"{prefix}{without_escapes(line)}\n", end="", flush=True)
             if found := re.search(rf"{ENDED}(\d+)", line):
                 status = int(found[1])
     finally:
@@ -112,7 +112,7 @@ def follow_guest(guest: "subprocess.Popen[str]", deadline_s: float) -> int:
         guest.kill()
     if status is None:
         reason = f"was killed after {deadline_s:.0f} s" if time.monotonic() >= ends_s else "stopped"
-        print(f"weft: the guest {reason}, before its command had finished", flush=True)
+        print(f"{prefix}weft: the guest {reason}, before its command had finished", flush=True)
     return 1 if status is None else status
 
 

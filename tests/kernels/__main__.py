@@ -9,7 +9,7 @@ import sys
 
 from benches.debian_kernels import SUITES
 
-from tests.kernels.guest import USER, Guest
+from tests.kernels.guest import USER, Guest, compile_bytecode
 
 
 def main() -> int:
@@ -34,6 +34,7 @@ def main() -> int:
         memory_mib=options.memory_mib,
         deadline_s=options.deadline_s,
     )
+    compile_bytecode()
     return guest.run(options.command)
 
 

@@ -50,9 +50,8 @@ class Guest:
     memory_mib: int = 4096
     deadline_s: float = 1800
 
-    def run(self, command: Sequence[str]) -> int:
-        """Boot the guest, print what the command prints, and return its status."""
-        _compile_bytecode()
+    def run(self, command: Sequence[str], prefix: str = "") -> int:
+        """Boot the guest, print the command's lines after `prefix`, and return its status."""
         with tempfile.TemporaryDirectory() as name:
             disk = _make_disk(Path(name, "disk"))
             flags = ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe"]
@@ -67,7 +66,7 @@ class Guest:
                 series=self.series,
                 emulated=not self.kvm,
             ) as guest:
-                return follow_guest(guest, self.deadline_s)
+                return follow_guest(guest, self.deadline_s, prefix)
 
     def _script(self, command: Sequence[str]) -> str:
         settings = [f"{name}={value}" for name, value in os.environ.items() if name.startswith("WEFT_")]
@@ -80,8 +79,11 @@ class Guest:
         return f"{_SETUP}echo {int(self.with_sysctl)} >/proc/sys/vm/unprivileged_userfaultfd\n{shlex.join(started)}"
 
 
-def _compile_bytecode() -> None:
-    """The guest cannot write to the checkout, so each of its processes would compile every module again."""
+def compile_bytecode() -> None:
+    """Call this before guests run.
+
+    A guest cannot write to the checkout, so each of its processes would compile every module again.
+    """
     for folder in ("python", "tests", "benches", sysconfig.get_path("purelib")):
         compileall.compile_dir(folder, quiet=2)
 

@@ -16,8 +16,11 @@ _NEED_TWO_CPUS = ("shares_cpu_detects_the_sender", "spinning_continues_if_peer_h
 
 
 def build(packages: Sequence[str]) -> list[str]:
-    """Build the tests of these packages, and return the paths of the test programs."""
-    command = ["cargo", "test", "--quiet", "--no-run", "--message-format=json-render-diagnostics"]
+    """Build the tests of these packages, and return the paths of the test programs.
+
+    They are optimized like the library, because an emulated CPU would otherwise need an hour for them.
+    """
+    command = ["cargo", "test", "--profile=dev", "--quiet", "--no-run", "--message-format=json-render-diagnostics"]
     command += [f"--package={package}" for package in packages]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=_BUILD_S).stdout
     artifacts = [json.loads(line) for line in printed.splitlines()]

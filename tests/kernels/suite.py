@@ -5,19 +5,23 @@ so `--kernel 6.12` shows whether a failure is due to an older kernel or to the g
 """
 
 import argparse
+import os
 import subprocess
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import product
 
-from benches.debian_kernels import SUITES
+from benches.debian_kernels import SUITES, unpacked_kernel
 
 from tests.kernels import rust_tests, short_sweep
-from tests.kernels.guest import Guest
+from tests.kernels.guest import Guest, compile_bytecode
 
 OLDER_KERNELS = ("5.10", "6.1")
-_PART_S = 3600
+_PART_S = 3 * 3600
+"""In real time, of which a busy machine gives a guest little. Tests have their own deadlines in the guest's time."""
 _COLLECT_S = 300
 
 
@@ -51,13 +55,13 @@ def _sweep() -> list[str]:
 
 
 PARTS: dict[str, Callable[[], list[str]]] = {
-    "readme": _readme,
-    "rust": _rust,
-    "pager": _pager,
     "forks": partial(_pytest, "test_forked_children.py", "test_random_forks.py", "test_region_forks.py"),
+    "rust": _rust,
     "sweep": _sweep,
+    "readme": _readme,
+    "pager": _pager,
 }
-"""Each prepares a part, and returns its command."""
+"""Each prepares a part, and returns its command. The longest come first."""
 
 
 def main() -> int:
@@ -65,22 +69,27 @@ def main() -> int:
     parser.add_argument("--kernel", choices=SUITES, action="append", help=f"default: {' and '.join(OLDER_KERNELS)}")
     parser.add_argument("--root", action="store_true", help="run as root")
     parser.add_argument("--kvm", action="store_true", help="use KVM instead of emulating the CPU")
+    parser.add_argument("--jobs", type=int, default=min(os.cpu_count() or 1, 4), help="guests at a time, of 4 GiB each")
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"there is no part {min(unknown)}; choose from {', '.join(PARTS)}")
     commands = {part: PARTS[part]() for part in options.parts or PARTS}
-    rows, has_failed = [], False
-    for series in options.kernel or OLDER_KERNELS:
-        for part, command in commands.items():
-            print(f"weft: {part} on Linux {series}", flush=True)
-            began_s = time.monotonic()
-            status = Guest(series, as_root=options.root, kvm=options.kvm, deadline_s=_PART_S).run(command)
-            has_failed |= status != 0
-            verdict = "FAILED" if status else "passed"
-            rows.append(f"weft: {part} on Linux {series} {verdict} in {time.monotonic() - began_s:.0f} s")
-    print(*rows, sep="\n")
-    return int(has_failed)
+    kernels = options.kernel or OLDER_KERNELS
+    for series in kernels:
+        unpacked_kernel(series)
+    compile_bytecode()
+
+    def run(part: str, series: str) -> tuple[int, str]:
+        began_s, guest = time.monotonic(), Guest(series, as_root=options.root, kvm=options.kvm, deadline_s=_PART_S)
+        status = guest.run(commands[part], prefix=f"{series} {part}: ")
+        verdict = "FAILED" if status else "passed"
+        return status, f"weft: {part} on Linux {series} {verdict} in {time.monotonic() - began_s:.0f} s"
+
+    with ThreadPoolExecutor(options.jobs) as guests:
+        results = list(guests.map(lambda pair: run(*pair), product(commands, kernels)))
+    print(*(row for _, row in results), sep="\n")
+    return int(any(status for status, _ in results))
 
 
 if __name__ == "__main__":
