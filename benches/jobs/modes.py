@@ -20,6 +20,7 @@ _CLOUD_IOPS, _CLOUD_BYTES_PER_S = 3_000, 125_000_000
 _ZSWAP_PERCENT = 20
 """The kernel's default size of the pool, here as a share of the local memory."""
 _NO_TIER, _ENCRYPTED = {"WEFT_COMPRESSED_TIER": "off"}, {"WEFT_ENCRYPTION": "on"}
+_OLDER_KERNEL = {"WEFT_HIDE_KERNEL_FEATURES": "after-5.10"}
 
 
 @dataclass(frozen=True)
@@ -96,6 +97,7 @@ Mode = Callable[[Setup], AbstractContextManager[Launch]]
 WEFT_MODES: dict[str, Mode] = {
     "loopback": _weft,
     "loopback-tls": partial(_weft, settings=_ENCRYPTED),
+    "loopback-tls-5.10": partial(_weft, settings=_ENCRYPTED | _OLDER_KERNEL),
     "loopback-no-tier": partial(_weft, settings=_NO_TIER),
     "loopback-capped": partial(_weft, is_capped=True),
     "link": partial(_weft, has_delay=True),
