@@ -25,9 +25,9 @@ def program(tmp_path_factory):
     return built
 
 
-def lines_by_process(output: Path) -> dict[str, list[str]]:
+def lines_by_process(output: str) -> dict[str, list[str]]:
     found = defaultdict(list)
-    for line in output.read_text().splitlines():
+    for line in output.splitlines():
         process, _, text = line.partition(" ")
         found[process].append(text)
     return found
@@ -66,7 +66,7 @@ def compare(pool: Pool, program: Path, folder: Path, seeds: range) -> None:
     options = ("--library", "--local", "16MiB", "--remote", "900MiB")
     job = pool.run_module("weft.cli", "run", *options, "--", *CHECKED, *loop, str(folder / "paged"))
     assert job.wait(10 * len(seeds)) == 0, job.lines
-    native, paged = lines_by_process(folder / "native"), lines_by_process(folder / "paged")
+    native, paged = (lines_by_process((folder / name).read_text()) for name in ("native", "paged"))
     assert {lines[-1] for lines in native.values()} == {"exits", "killed"}
     assert differences(native, paged) == []
     assert "stays local" not in "".join(job.lines)

@@ -10,6 +10,7 @@ import pytest
 from tests.process.conftest import PROGRAMS
 from tests.process.ordinary_user import HOME, as_ordinary_user
 from tests.process.test_preload import pytestmark as of_preload
+from tests.process.test_random_forks import differences, lines_by_process
 from weft.cli.demo.cluster import OWN_SETTINGS
 
 pytestmark = [
@@ -18,13 +19,13 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user"),
 ]
 
-# Runs a command natively, and then with half of its peak memory local. The user has a cluster of their own.
+# Runs a command natively, and then with LOCAL_MIB or half of its peak memory local. The user has their own cluster.
 BOTH = """
 import os, resource, subprocess, sys
 import weft.cli.demo.cluster as demo
 from weft.cli.demo.crew import Crew
 native = subprocess.run(sys.argv[1:], stdout=subprocess.PIPE, check=True).stdout
-local = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 11
+local = os.environ.get("LOCAL_MIB") or resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 11
 with Crew({"WEFT_SECRET": "s" * 32}) as crew:
     os.environ.update(WEFT_SECRET="s" * 32, WEFT_COORDINATOR=demo.start_coordinator(crew))
     demo.start_node(crew, "a", os.environ["WEFT_COORDINATOR"], 1 << 30)
@@ -47,8 +48,9 @@ cat(unlist(parallel::mclapply(parts, function(x) sum(sort(x) * seq_along(x)), mc
 """
 
 
-def compare(*command: str) -> str:
-    environment = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
+def run_both(*command: str, **settings: str) -> tuple[str, str, str]:
+    """Return the native output, the paged output, and the messages."""
+    environment = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS} | settings
     done = subprocess.run(
         [*as_ordinary_user(may_serve_faults=True), sys.executable, "-c", BOTH, *command],
         env=environment | {"WEFT_DATA_DIR": HOME},
@@ -58,15 +60,30 @@ def compare(*command: str) -> str:
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    native, paged = done.stdout.split("\0")
-    assert paged == native != ""
     assert "pages were evicted" in done.stderr
-    assert "SIGBUS" not in done.stderr
+    native, paged = done.stdout.split("\0")
+    return native, paged, done.stderr
+
+
+def compare(*command: str) -> str:
+    native, paged, messages = run_both(*command)
+    assert paged == native != ""
+    assert "SIGBUS" not in messages
     return native
 
 
 def test_multiprocessing_pool():
     compare(sys.executable, "-c", POOL)
+
+
+@pytest.mark.parametrize("seeds", [4, pytest.param(100, marks=pytest.mark.long)])
+def test_random_forks(seeds):
+    """Each seed maps at least 42 MiB, so less than half of it is local."""
+    loop = f'cc -O2 -pthread "$0" -o forks && for seed in $(seq {seeds}); do ./forks $seed 3 | cat; done'
+    native, paged, messages = run_both("sh", "-c", loop, str(PROGRAMS / "random_forks.c"), LOCAL_MIB="20")
+    assert {line.split()[0].partition(".")[0] for line in native.splitlines()} == set(map(str, range(1, seeds + 1)))
+    assert differences(lines_by_process(native), lines_by_process(paged)) == []
+    assert "stays local" not in messages
 
 
 @pytest.mark.long

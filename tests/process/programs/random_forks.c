@@ -1,7 +1,8 @@
-/* random_forks SEED: a tree of processes that map, protect, advise, move, write and read memory at random, and exit or are killed.
+/* random_forks SEED [SCALE]: a tree of processes that map, protect, advise, move, write and read memory at random, and exit or are killed.
  *
  * Each process prints lines that begin with its path in the tree, such as "7.0.2". They depend on the seed alone, not on timing
- * or addresses, so two runs can be compared. "bus" means that a process got SIGBUS, and "killed" that it is about to be killed. */
+ * or addresses, so two runs can be compared. "bus" means that a process got SIGBUS, and "killed" that it is about to be killed.
+ * The first process maps at least SCALE times 14 MiB. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <pthread.h>
@@ -282,14 +283,14 @@ static void run(long steps) {
 }
 
 int main(int count, char **words) {
-    if (count != 2) return 2;
-    long seed = atol(words[1]);
+    if (count < 2) return 2;
+    long seed = atol(words[1]), scale = count > 2 ? atol(words[2]) : 1;
     snprintf(path, sizeof path, "%ld", seed);
     state = mix(seed), named_process = getpid();
     for (int index = 0; index < 3; index++) signal((int[]){SIGBUS, SIGSEGV, SIGALRM}[index], on_signal);
     signal(SIGPIPE, SIG_IGN);
     for (int index = 0; index < BLOCKS; index++) reallocate();
     /* Children evict inherited pages only above 48 MiB. */
-    for (int index = 0; index < 7; index++) add((seed % 25 ? 1 : 4) * (2 * MIB_PAGES + below(2 * MIB_PAGES)));
+    for (int index = 0; index < 7; index++) add((seed % 25 ? scale : 4) * (2 * MIB_PAGES + below(2 * MIB_PAGES)));
     run(10 + below(20));
 }
