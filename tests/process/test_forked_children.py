@@ -74,6 +74,10 @@ def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
     assert output_of(pool, program, "raw-clone") == ["right"]
 
 
+def test_failed_forks_leave_no_threads_behind(pool, program):
+    assert output_of(pool, *ANNOUNCED, program, "failed-forks") == ["right"]
+
+
 def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program):
     lines = output_of(pool, *ANNOUNCED, program, "other-network")
     if "no namespace" in lines:

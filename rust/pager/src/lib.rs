@@ -54,7 +54,7 @@ pub use calls::pager::{Compressed, Pager};
 pub use children::forked_child::{ChildWatch, NotInherited};
 pub use children::inherited_memory::OwnParts;
 pub use children::lost_children::{HeldChild, end_child};
-pub use children::orders::MeetingPages;
+pub use children::orders::{Announcement, MeetingPages};
 pub use children::parent_link::{ParentLink, Unlinked};
 pub use counters::{Counter, Counters};
 pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};

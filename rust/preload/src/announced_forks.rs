@@ -16,9 +16,10 @@ use weft_sys::granted_files::USERFAULTFD;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Features, Uffd};
 
+use crate::child_threads::Announcements;
 use crate::obstacles::warn;
 use crate::resident_record::ResidentRecord;
-use crate::{child_threads, fork_footprint, growth, page_properties, reserved_range, threads};
+use crate::{child_threads, fork_footprint, growth, page_properties, reserved_range, set_errno, threads};
 
 /// How long a fork waits for the changes in progress. Each takes microseconds, unless a signal handler has jumped out of it.
 const GATE_PATIENCE: Duration = Duration::from_secs(30);
@@ -36,12 +37,13 @@ struct Fork {
     kept: u64,
     signals: libc::sigset_t,
     record: Option<ResidentRecord>,
+    announcements: Announcements,
 }
 
 thread_local! {
     static FORK: Cell<Option<Fork>> = const { Cell::new(None) };
-    /// The record of the last fork, until [`await_child`].
-    static LAST_RECORD: Cell<Option<ResidentRecord>> = const { Cell::new(None) };
+    /// In the parent: the last fork, until [`conclude`].
+    static LAST_FORK: Cell<Option<Fork>> = const { Cell::new(None) };
 }
 
 /// This process has such a pager from now on.
@@ -108,11 +110,11 @@ pub fn prepare() {
     // A handler that ran in the child before it has registered its memory would read zeros.
     let signals = threads::block_signals();
     fork_footprint::make_resident();
-    child_threads::announce_fork();
+    let announcements = child_threads::announce_fork();
     own_parts(kept).into_iter().for_each(|part| drop(part.pass_to_children()));
     // SAFETY: the program has given this advice for these pages, which are mapped.
     page_properties::for_each_gap(|at, len| drop(unsafe { Span::from_raw(at.cast(), len) }.keep_from_children()));
-    FORK.set(Some(Fork { kept, signals, record: ResidentRecord::map(kept) }));
+    FORK.set(Some(Fork { kept, signals, record: ResidentRecord::map(kept), announcements }));
 }
 
 /// Called first in the parent after each fork, also after one that has failed.
@@ -121,27 +123,30 @@ pub fn end_in_parent() {
     if let Some(Fork { kept, record, .. }) = fork {
         let parts = own_parts(kept);
         record.into_iter().for_each(|record| record.write(&parts));
-        LAST_RECORD.replace(record).into_iter().for_each(ResidentRecord::unmap);
+        LAST_FORK.replace(fork).and_then(|earlier| earlier.record).into_iter().for_each(ResidentRecord::unmap);
         parts.into_iter().for_each(|part| drop(part.keep_from_children()));
     }
     FORKS.open();
     fork.inspect(|fork| threads::restore_signals(&fork.signals));
 }
 
-/// Called when `fork` has returned in the parent. Returns once the child is served, because the program may stop it next, and the
-/// pager would not wait for it for ever.
-pub fn await_child(is_born: bool) {
-    if let Some(record) = LAST_RECORD.take() {
-        if is_born {
-            record.await_served();
-        }
-        record.unmap();
+/// Called with the result of `fork`. In the parent, it returns once the child is served, because the program may stop it next, and
+/// the pager would not wait for it for ever.
+pub fn conclude(result: libc::pid_t) {
+    let Some(Fork { record, announcements, .. }) = LAST_FORK.take() else { return };
+    if result > 0 {
+        record.into_iter().for_each(ResidentRecord::await_served);
+    } else if result < 0 {
+        let cause = std::io::Error::last_os_error().raw_os_error();
+        announcements.into_iter().flatten().for_each(|announcement| drop(announcement.withdraw()));
+        cause.into_iter().for_each(set_errno);
     }
+    record.into_iter().for_each(ResidentRecord::unmap);
 }
 
 /// Called in each child, around `connect`, which registers its memory. It runs no signal handler until then.
 pub fn end_in_child(connect: impl FnOnce()) {
-    let Some(Fork { kept, signals, record }) = FORK.take() else { return connect() };
+    let Some(Fork { kept, signals, record, .. }) = FORK.take() else { return connect() };
     let parts = own_parts(kept);
     // First, because a pager may install pages at any time. The child connects all the same, or the pager would wait for it.
     let extra = record.and_then(|record| record.first_extra_page(&parts));

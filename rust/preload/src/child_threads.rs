@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::futex;
-use weft_pager::{MeetingPages, ParentLink, Unlinked};
+use weft_pager::{Announcement, MeetingPages, ParentLink, Unlinked};
 use weft_sys::{clock, files};
 
 use crate::lock::Lock;
@@ -78,10 +78,12 @@ pub fn add_ancestor(pages: &'static MeetingPages) -> bool {
     ANCESTORS.iter().any(|each| each.pages.load(Ordering::Acquire) == pages) || ANCESTORS.iter().any(take)
 }
 
+/// One for each pager that expects a child.
+pub type Announcements = [Option<Announcement>; ANCESTORS_MAX];
+
 /// Tells the pagers that need it of the fork that this thread is about to make.
-pub fn announce_fork() {
-    let all = ANCESTORS.iter().filter_map(Ancestor::pages);
-    all.filter(|pages| pages.needs_announcement()).for_each(MeetingPages::announce_fork);
+pub fn announce_fork() -> Announcements {
+    ANCESTORS.each_ref().map(|ancestor| ancestor.pages().filter(|pages| pages.needs_announcement())?.announce_fork())
 }
 
 /// Called in each forked child. Returns when the threads have connected: next, the child may drop its privileges, or its

@@ -98,7 +98,7 @@ fn fork_if_served(fork: impl FnOnce() -> c_int) -> c_int {
     let child = fork();
     // SAFETY: this thread has it. The C library resets it in the child only if the parent had several threads.
     unsafe { if child == 0 { _IO_list_resetlock() } else { _IO_list_unlock() } };
-    announced_forks::await_child(child > 0);
+    announced_forks::conclude(child);
     child
 }
 

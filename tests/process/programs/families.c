@@ -4,14 +4,19 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
 #include <locale.h>
 #include <pthread.h>
 #include <sched.h>
 #include <signal.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
 #include <sys/wait.h>
@@ -207,6 +212,27 @@ static void other_network(void) {
     _exit(zero_pages(data, BYTES) != 0);
 }
 
+static int thread_count(void) {
+    struct stat tasks;
+    CHECK(stat("/proc/self/task", &tasks) == 0);
+    return tasks.st_nlink - 2;
+}
+
+/* The kernel refuses each fork of this thread, as it does at a limit of processes or of committed memory. */
+static void failed_forks(void) {
+    struct sock_filter rules[] = {
+        BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_clone, 0, 1),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | ENOMEM),
+        BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ALLOW),
+    };
+    CHECK(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0);
+    CHECK(prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){4, rules}) == 0);
+    int before = thread_count();
+    for (int round = 0; round < 50; round++) CHECK(fork() < 0 && errno == ENOMEM);
+    CHECK(thread_count() < before + 25);
+}
+
 /* As a tracer does, this keeps its records on the heap. */
 static long *calls;
 int ioctl(int file, unsigned long request, void *argument) {
@@ -251,6 +277,7 @@ int main(int count, char **words) {
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
     ON("raw-clone") raw_clone();
+    ON("failed-forks") failed_forks();
     ON("other-network") other_network();
     ON("killed") orphan(getpid(), 0);
     ON("killed-at-once") orphan(getpid(), 1);

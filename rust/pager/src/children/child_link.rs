@@ -15,7 +15,7 @@ use weft_sys::neighbour::Connection;
 use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Message, Uffd};
 
-use crate::children::orders::{Action, Greeting, Order};
+use crate::children::orders::{Action, Greeting, NO_CHILD, Order};
 use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
 use crate::residency::removal::Pages;
@@ -79,9 +79,11 @@ impl ChildLink {
         while !is_overdue() {
             wait_for(listener.as_fd(), Interest::READ, PING_PATIENCE)?;
             let Ok((mut child, _)) = listener.accept() else { continue };
-            // Any user can connect.
-            let Ok(can_evict) = introduce(&mut child, greeting, span, device.as_ref().map(AsFd::as_fd)) else {
-                continue;
+            let can_evict = match introduce(&mut child, greeting, span, device.as_ref().map(AsFd::as_fd)) {
+                Ok(Some(can_evict)) => can_evict,
+                Ok(None) => break,
+                // Any user can connect.
+                Err(_) => continue,
             };
             let (connection, began) = (Connection::from(OwnedFd::from(child.try_clone()?)), clock::now());
             let descriptor = loop {
@@ -194,14 +196,20 @@ impl ChildLink {
             }
             return;
         };
-        if let Ok(can_evict) = introduce(&mut child, *greeting, span, Some(uffd.as_fd())) {
+        if let Ok(Some(can_evict)) = introduce(&mut child, *greeting, span, Some(uffd.as_fd())) {
             *self = Self::of(child, can_evict);
         }
     }
 }
 
-/// Checks that this is the child that was greeted, and sends it `span` and a descriptor. Returns whether it can evict.
-fn introduce(child: &mut UnixStream, greeting: Greeting, span: Span, file: Option<BorrowedFd<'_>>) -> io::Result<bool> {
+/// Checks that this is the child that was greeted, and sends it `span` and a descriptor. Returns whether it can evict, or
+/// `None` if its parent tells that there is no child.
+fn introduce(
+    child: &mut UnixStream,
+    greeting: Greeting,
+    span: Span,
+    file: Option<BorrowedFd<'_>>,
+) -> io::Result<Option<bool>> {
     let mut heard = [0; 17];
     child.set_read_timeout(Some(CONNECT_PATIENCE))?;
     child.set_write_timeout(Some(PING_PATIENCE))?;
@@ -210,9 +218,12 @@ fn introduce(child: &mut UnixStream, greeting: Greeting, span: Span, file: Optio
     if secret != greeting.secret {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
+    if can_evict == NO_CHILD {
+        return Ok(None);
+    }
     let words = [span.base() as u64, span.len() as u64].map(u64::to_ne_bytes);
     Connection::from(OwnedFd::from(child.try_clone()?)).send(words.as_flattened(), file)?;
-    Ok(can_evict != 0)
+    Ok(Some(can_evict != 0))
 }
 
 /// Reads messages until the child answers or exits.

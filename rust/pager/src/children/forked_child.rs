@@ -57,8 +57,8 @@ const LOOKED: Duration = Duration::from_millis(2);
 const ALLOWED_PAGES_MIN: u64 = 2048;
 /// How long a fork waits for the descriptors of children that have exited.
 const ADMISSION_PATIENCE: Duration = Duration::from_millis(200);
-/// How long an announced child may take to connect, which includes the fork itself. None comes if that fails, so a process that
-/// is about to exit waits less long.
+/// How long an announced child may take to connect, which includes the fork itself. None comes if it is killed first, so a
+/// process that is about to exit waits less long.
 const ANNOUNCED_PATIENCE: Duration = Duration::from_secs(60);
 const ANNOUNCED_PATIENCE_AT_EXIT: Duration = Duration::from_secs(10);
 

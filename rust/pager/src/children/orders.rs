@@ -7,6 +7,7 @@
 //!
 //! Where forks are [announced](super::newborn), the parent has fetched the greeting, and the child finds it in its copy of the
 //! page. It receives `/dev/userfaultfd` instead, if the pager has that, and answers with the userfaultfd that it has opened.
+//! If the fork fails, the parent sends the secret instead, with [`NO_CHILD`].
 //!
 //! A greeting of zeros means that nobody serves the child. The *release page* then tells whether that is in order: a pager fills
 //! it once the child has all its pages, and the child's children inherit it.
@@ -14,8 +15,10 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::SocketAddr;
+use std::os::unix::net::{SocketAddr, UnixStream};
+use std::time::Duration;
 
+use rustix::net::{SendFlags, send};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::uffd::Features;
 
@@ -24,6 +27,10 @@ use crate::page_source::PAGE;
 
 /// The content of a release page.
 pub(super) static RELEASE: [u8; PAGE] = [1; PAGE];
+/// Follows the secret in place of whether the child can evict.
+pub(super) const NO_CHILD: u8 = 2;
+/// How long a failed fork waits for the pager to take note.
+const WITHDRAWAL_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The greeting page and the release page after it, and what a child must know of the pager behind them.
 #[derive(Clone, Copy, Debug)]
@@ -54,10 +61,8 @@ impl MeetingPages {
 
     /// Has the pager expect a child with the memory that this process has now. The [gate](crate::FORKS) must be closed until the
     /// fork has happened. If this fails, the child finds no pager.
-    pub fn announce_fork(self) {
-        if self.forget_greeting().is_ok() {
-            self.greeting();
-        }
+    pub fn announce_fork(self) -> Option<Announcement> {
+        self.forget_greeting().ok().and_then(|()| self.greeting()).map(Announcement)
     }
 
     pub(crate) fn span(self) -> Span {
@@ -94,6 +99,24 @@ impl MeetingPages {
 
     fn page(self, index: usize) -> Span {
         self.span.part(index * PAGE, PAGE).expect("two pages")
+    }
+}
+
+/// A pager expects a child.
+#[derive(Clone, Copy)]
+pub struct Announcement(Greeting);
+
+impl Announcement {
+    /// Tells the pager that the fork has failed. It would otherwise keep a thread and a snapshot for a minute, and delay the exit.
+    ///
+    /// # Errors
+    /// The pager is gone or stopped, or this process has too many files.
+    pub fn withdraw(self) -> io::Result<()> {
+        let mut pager = UnixStream::connect_addr(&self.0.address()?)?;
+        send(&pager, &[&self.0.secret[..], &[NO_CHILD]].concat(), SendFlags::NOSIGNAL)?;
+        // It closes the connection. Without this wait, a program that retries could outrun it.
+        pager.set_read_timeout(Some(WITHDRAWAL_PATIENCE))?;
+        pager.read(&mut [0]).map(drop)
     }
 }
 
