@@ -74,6 +74,12 @@ def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
     assert output_of(pool, program, "raw-clone") == ["right"]
 
 
+def test_memory_that_is_taken_over_during_a_fork_has_one_pager_in_the_child(pool, program):
+    pool.lend("large", 512)
+    job = start(pool, program, "late-event", before=("--remote", "400MiB"))
+    assert (job.wait(WHOLE_S), job.lines[-1]) == (0, "right"), job.lines
+
+
 def test_failed_forks_leave_no_threads_behind(pool, program):
     assert output_of(pool, *ANNOUNCED, program, "failed-forks") == ["right"]
 

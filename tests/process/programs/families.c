@@ -4,6 +4,7 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <glob.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <locale.h>
@@ -16,6 +17,8 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/ptrace.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -233,6 +236,46 @@ static void failed_forks(void) {
     CHECK(thread_count() < before + 25);
 }
 
+/* In a helper process: stops the parent's fault threads for longer than its newest memory stays unpaged. */
+static void stall_parent(int channel) {
+    char name[32];
+    glob_t found;
+    snprintf(name, sizeof name, "/proc/%d/task/*/comm", getppid());
+    CHECK(glob(name, 0, NULL, &found) == 0);
+    long threads[64], count = 0;
+    for (char **path = found.gl_pathv; *path; path++)
+        if (read(open(*path, O_RDONLY), name, 10) == 10 && !memcmp(name, "weft-fault", 10)) sscanf(*path, "/proc/%*d/task/%ld", &threads[count++]);
+    CHECK(count > 0 && write(channel, "", 1) == 1 && read(channel, name, 1) == 1);
+    while (count--) CHECK(ptrace(PTRACE_SEIZE, threads[count], 0, 0) == 0 && ptrace(PTRACE_INTERRUPT, threads[count], 0, 0) == 0);
+    CHECK(write(channel, "", 1) == 1);
+    usleep(700000);
+    syscall(SYS_exit_group, 0);
+}
+
+/* The pager takes over more memory between a fork and reading its event. In the child, that part belongs to another pager. */
+static void late_event(void) {
+    int ends[2];
+    char byte;
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0);
+    prctl(PR_SET_PTRACER, PR_SET_PTRACER_ANY);
+    if (fork() == 0) stall_parent(ends[1]);
+    CHECK(read(ends[0], &byte, 1) == 1);
+    /* A busy evictor would read the event early, and the test would show nothing. */
+    usleep(400000);
+    unsigned *newest = filled(MIB);
+    usleep(50000);
+    CHECK(write(ends[0], "", 1) == 1 && read(ends[0], &byte, 1) == 1);
+    if (fork()) return await_children();
+    data = filled(BYTES);
+    await_eviction((char *)newest + MIB - PAGE);
+    /* The parent's pager answers a fault with the pages after it too. Faults in the child's own part come later. */
+    for (char *at = (char *)newest - PAGE; at < (char *)newest + MIB - 8 * PAGE; at += 8 * PAGE) {
+        CHECK(madvise(at, PAGE, MADV_DONTNEED) == 0 && zero_pages((unsigned *)at, PAGE) == 1);
+        CHECK(zero_pages((unsigned *)(at + PAGE), 7 * PAGE) == 0);
+    }
+    _exit(0);
+}
+
 /* As a tracer does, this keeps its records on the heap. */
 static long *calls;
 int ioctl(int file, unsigned long request, void *argument) {
@@ -277,6 +320,7 @@ int main(int count, char **words) {
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
     ON("raw-clone") raw_clone();
+    ON("late-event") late_event();
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
     ON("killed") orphan(getpid(), 0);

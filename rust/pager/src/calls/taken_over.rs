@@ -76,7 +76,9 @@ impl Pager {
             // From here on nothing becomes a page of zeros by itself, so what is here now was touched before.
             self.target.register(span)?;
         }
-        let mut window = self.target.addresses_mut();
+        // A child that was forked before this call treats these parts as its own. Its event must be handled before they count as
+        // watched, or two pagers would serve them there. Registering has waited for such a fork, so its event is pending.
+        let mut window = self.target.settled(|| self.target.addresses_mut());
         if FORKS.is_keeping() {
             spans.iter().try_for_each(|span| span.keep_from_children())?;
         }
