@@ -45,6 +45,7 @@ ENVIRONMENT = {
     "OMP_NUM_THREADS": "4",
     "OMP_WAIT_POLICY": "passive",
     "WEFT_SECRET": SECRET,
+    "WEFT_HIDE_KERNEL_FEATURES": os.environ.get("WEFT_HIDE_KERNEL_FEATURES", ""),
 }
 
 
