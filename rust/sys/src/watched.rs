@@ -49,8 +49,8 @@ mod tests {
     fn only_registered_memory_is_reported() {
         let mapping = Mapping::anonymous(4 << 12, true).unwrap();
         assert!(!by_userfaultfd(mapping.span()).unwrap());
-        let span = mapping.span();
-        drop(mapping);
-        assert!(by_userfaultfd(span).is_err());
+        // SAFETY: it is never accessed. Memory that was just unmapped would not do: another test may map it again.
+        let unmapped = unsafe { Span::from_raw(std::ptr::without_provenance_mut(1 << 12), 1 << 12) };
+        assert!(by_userfaultfd(unmapped).is_err());
     }
 }
