@@ -77,7 +77,7 @@ pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 /// What this machine's kernel offers for transfers.
 ///
 /// `userfaultfd` says whether one can be opened at all, and `userfaultfd_error` why not; `kernel_faults` whether system
-/// calls on missing pages wait for them; `pagemap_scan` whether written pages can be listed.
+/// calls on missing pages wait for them, and `gate_error` why they cannot be intercepted instead; `pagemap_scan` whether written pages can be listed.
 /// Each userfaultfd feature is listed by its name. `moves_pages` says whether written pages are evicted by moving or by copying them,
 /// and `eviction_error` why neither works.
 #[pyfunction]
@@ -89,6 +89,7 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     report.set_item("userfaultfd", supported.is_ok())?;
     report.set_item("userfaultfd_error", supported.as_ref().err().map_or_else(String::new, ToString::to_string))?;
     report.set_item("kernel_faults", Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()))?;
+    report.set_item("gate_error", weft_sys::call_pins::probe().err().unwrap_or_default())?;
     let features = supported.unwrap_or(Features::NONE);
     for (name, feature) in [
         ("event_remap", Features::EVENT_REMAP),

@@ -53,7 +53,7 @@ impl ForkGate {
     }
 
     /// Whether a thread forks, or is about to.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.state.load(Ordering::SeqCst) & CLOSED != 0
     }
 

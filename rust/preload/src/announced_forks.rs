@@ -88,7 +88,7 @@ pub fn admit() -> Result<(), &'static str> {
         Ok(uffd) => uffd.kernel_faults(),
         Err(error) => error.kind() != std::io::ErrorKind::PermissionDenied,
     };
-    if USERFAULTFD.was_granted() || is_allowed() {
+    if weft_sys::call_pins::are_in_use() || USERFAULTFD.was_granted() || is_allowed() {
         return Ok(());
     }
     Err(

@@ -26,7 +26,7 @@ use weft_pager::{
 };
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
-use weft_sys::{clock, cpu};
+use weft_sys::{call_pins, clock, cpu};
 
 use crate::messages::{Heard, Said, Use};
 use crate::obstacles::{self, warn};
@@ -36,7 +36,8 @@ use crate::supervisor::Supervisor;
 use crate::temporary_regions::Places;
 use crate::use_report::{self, LastReport};
 use crate::{
-    announced_forks, child_threads, program_heap, program_threads, replaced, reserved_range, threads, throttle,
+    announced_forks, child_threads, gate, gate_stress, program_heap, program_threads, replaced, reserved_range,
+    threads, throttle,
 };
 
 /// A process asks for its share when it uses this part of the whole.
@@ -88,6 +89,7 @@ pub fn begin(supervisor: String, token: String, local_bytes: u64) {
     ASKS_AT.store(local_bytes / ASKS_AT_PART, Ordering::Release);
     throttle::allow(local_bytes);
     reserved_range::tell(used);
+    gate::tell(gate::Paging { absent_bytes, wake_follower });
 }
 
 /// The program uses the room up to `until` now. Called while its heap is locked.
@@ -98,11 +100,16 @@ fn used(until: u64) {
     let asks_at = ASKS_AT.load(Ordering::Relaxed);
     if until > asks_at
         && ASKS_AT.compare_exchange(asks_at, u64::MAX, Ordering::AcqRel, Ordering::Relaxed).is_ok()
-        && let Err(error) = threads::as_ours(|| threads::start(follow))
+        && let Err(error) = threads::as_ours(start_follower)
     {
         give_up(&io::Error::other(format!("cannot start a thread: {error}")));
     }
     hold_back(until);
+}
+
+fn start_follower() -> io::Result<()> {
+    gate::arm();
+    threads::start(follow)
 }
 
 /// Returns when the room may be used up to `until`, by as many threads as the program has.
@@ -154,6 +161,13 @@ pub fn inherited_bytes() -> u64 {
 /// How much of the room, from its beginning on, this process's pager and those of its ancestors serve.
 pub fn handed_over_bytes() -> u64 {
     heap().map_or_else(inherited_bytes, |heap| heap.handed_over.load(Ordering::Acquire))
+}
+
+/// At least how much of the room has content that is not resident.
+fn absent_bytes() -> u64 {
+    let pager = heap().and_then(|heap| heap.served.get()).map(|served| &served.pager);
+    let resident_bytes = |pager: &Pager| pager.own_bytes().saturating_sub(pager.compressed().memory_bytes);
+    inherited_bytes() + pager.map_or(0, |pager| pager.content_bytes().0.saturating_sub(resident_bytes(pager)))
 }
 
 /// The meeting pages of this process's pager, if the next fork must be announced to it.
@@ -301,6 +315,9 @@ impl Heap {
                 (known_until, grew) = (until, clock::now());
             }
             let may_outgrow = until - self.own_from > share - fresh / 2;
+            if may_outgrow || self.has_handed_over() {
+                self.check_gate()?;
+            }
             let served = if may_outgrow { Some(self.served()?) } else { self.served.get() };
             let began = clock::now();
             let is_report_wanted = self.last_report.is_requested();
@@ -323,7 +340,7 @@ impl Heap {
             let (allowed, pause) = match served {
                 Some(served) if self.has_handed_over() || is_near => {
                     // A program that has stopped growing needs no ordinary memory, and the pager can use its room.
-                    let kept = if clock::since(grew) < SETTLED { fresh } else { 0 };
+                    let kept = if clock::since(grew) < SETTLED && !gate_stress::is_on() { fresh } else { 0 };
                     let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
                     let allowed = until + fresh / 4;
                     self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;
@@ -358,6 +375,15 @@ impl Heap {
         }
     }
 
+    /// Fails if the gate keeps this process from being paged. The pager must then admit all pages.
+    fn check_gate(&self) -> io::Result<()> {
+        let Some(cause) = gate::obstacle() else { return Ok(()) };
+        if let Some(Served { pager, .. }) = self.served.get() {
+            pager.set_local(LocalBudget::Bytes(pager.span().len() as u64)).map_err(io::Error::other)?;
+        }
+        Err(io::Error::other(cause))
+    }
+
     /// Finds what is here of the memory that the pager does not serve. Returns how much it is.
     fn look(&self, pagemap: &Pagemap, runs: &mut Vec<(u64, u64)>) -> io::Result<u64> {
         let (base, mut here) = (reserved_range::span().0 as u64, 0);
@@ -376,6 +402,9 @@ impl Heap {
     /// Has the pager serve the room up to `until`. Waits until it has made room for ordinary memory up to `allowed`.
     fn hand_over(&self, served: &'static Served, until: u64, allowed: u64) -> io::Result<()> {
         if until > self.handed_over.load(Ordering::Relaxed) {
+            // In this order: a thread that ends paging either fetches these pages too, or keeps them ordinary.
+            call_pins::watch_until(reserved_range::at(until) as u64);
+            self.check_gate()?;
             if !self.has_handed_over() {
                 let pages = served.pager.meeting_pages()?;
                 match served.meeting_pages.get_or_init(|| pages) {
@@ -422,13 +451,16 @@ impl Heap {
         let options = Options { local, serves_children: true, outgrows_machine: true, ..Options::default() };
         let watch = Some(Arc::new(Watch(self)) as Arc<dyn ChildWatch>);
         let (pager, pages) = Pager::over(span, watch, &options).map_err(io::Error::other)?;
-        if !pager.serves_system_calls() {
+        if !pager.serves_system_calls() && !call_pins::are_in_use() {
             let what = "this process has no permission to handle page faults in system calls: run it as root, or make \
                  /dev/userfaultfd readable and writable by it";
             return Err(io::Error::other(what));
         }
         spawn("weft-places", move || self.ask_for_places()).map_err(io::Error::other)?;
         spawn("weft-purge", program_heap::purge_for_ever).map_err(io::Error::other)?;
+        if gate_stress::is_on() {
+            spawn("weft-stress", move || gate_stress::serve(|| self.evict_all())).map_err(io::Error::other)?;
+        }
         Ok(self.served.get_or_init(|| Served {
             pager,
             pages,
@@ -436,6 +468,17 @@ impl Heap {
             meeting_pages: OnceLock::new(),
             budget_bytes: AtomicU64::new(0),
         }))
+    }
+
+    /// Evicts every page that can leave. Returns `false` while the follower has not handed all of them over.
+    fn evict_all(&self) -> bool {
+        let until = self.handed_over.load(Ordering::Acquire);
+        if self.has_handed_over() && until < reserved_range::used_until() {
+            wake_follower();
+            return false;
+        }
+        let _ = self.served.wait().pager.forget(0, until - self.own_from);
+        true
     }
 
     fn ask_for_places(&self) {

@@ -22,6 +22,8 @@ mod deep_binding;
 mod exec_calls;
 mod fork_footprint;
 mod fork_handlers;
+mod gate;
+mod gate_stress;
 mod growth;
 mod library_search;
 mod loaded_objects;
@@ -103,6 +105,7 @@ extern "C" fn begin() {
     if reserved_range::reserve(address_space_limits::room_bytes(space)) && program_heap::serve_this_thread() {
         address_space_limits::begin();
         program_threads::begin();
+        gate::begin();
         growth::begin(supervisor.to_owned(), token.to_owned(), local);
         fork_handlers::begin();
     }

@@ -7,6 +7,7 @@ use std::ffi::{c_int, c_void};
 
 use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, off_t, size_t};
 use weft_sys::memory::PAGE_BYTES;
+use weft_sys::{access_check, call_pins};
 
 use crate::page_properties::{self, Properties};
 use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno, threads};
@@ -128,7 +129,14 @@ unsafe fn empty(at: *mut c_void, len: size_t, protection: c_int) -> bool {
 pub unsafe fn discard(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     let _no_fork = announced_forks::exclude();
     // SAFETY: the caller's promise.
-    unsafe { own_mappings::madvise(at, len, advice) }
+    let failed = unsafe { own_mappings::madvise(at, len, advice) };
+    // Once the gate has ended paging, no page may be missing. It sees to that only in the program's threads.
+    if failed == 0 && call_pins::is_all_pinned() && threads::is_own() && reserved_range::has(at.cast()) {
+        // SAFETY: only the heap is purged by a thread of this library, which serves no faults.
+        let touch = |offset| _ = unsafe { at.cast::<u8>().add(offset).read_volatile() };
+        access_check::with_access(|| (0..len).step_by(PAGE_BYTES).for_each(touch));
+    }
+    failed
 }
 
 #[unsafe(no_mangle)]

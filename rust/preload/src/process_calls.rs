@@ -6,7 +6,7 @@ use std::ffi::{c_char, c_int, c_void};
 use crate::fork_footprint::{self, _IO_list_lock, _IO_list_unlock};
 use crate::threads::{self, Body};
 use crate::{
-    announced_forks, growth, next_function, obstacles, own_stacks, program_heap, program_threads, reserved_range,
+    announced_forks, gate, growth, next_function, obstacles, own_stacks, program_heap, program_threads, reserved_range,
     set_errno,
 };
 
@@ -40,6 +40,7 @@ unsafe extern "C" fn pthread_create(
     argument: *mut c_void,
 ) -> c_int {
     let create = threads::real().create;
+    gate::arm();
     if !reserved_range::is_reserved() {
         // SAFETY: the caller's promise.
         return unsafe { create(id, attributes, body, argument) };

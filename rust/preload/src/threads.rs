@@ -35,6 +35,8 @@ pub fn real() -> Functions {
 
 /// Called first by each thread that this library has started.
 pub fn begin_own() {
+    #[cfg(target_arch = "x86_64")]
+    weft_gate::leave();
     IS_OURS.set(true);
     IS_OWN.set(true);
     own_stacks::begin();

@@ -2,13 +2,13 @@
 //!
 //! A hidden feature is not reported, and its calls fail as they do on a kernel without it.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 
 const VARIABLE: &str = "WEFT_HIDE_KERNEL_FEATURES";
 /// Set once the variable was read. There is no lock, which a fork could leave held.
-const KNOWN: u8 = 1 << 7;
+const KNOWN: u16 = 1 << 15;
 
-static HIDDEN: AtomicU8 = AtomicU8::new(0);
+static HIDDEN: AtomicU16 = AtomicU16::new(0);
 
 /// What can be hidden.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,10 @@ pub enum Feature {
     Fork,
     /// Reclaim that leaves pages with other references alone. Without it and `Move`, no written page can be evicted.
     Reclaim,
+    /// Faults in system calls, which need a privilege.
+    KernelFaults,
+    /// Syscall user dispatch (5.11).
+    Dispatch,
 }
 
 impl Feature {
@@ -38,13 +42,13 @@ impl Feature {
         HIDDEN.load(Ordering::Relaxed) & self.bit() != 0
     }
 
-    fn bit(self) -> u8 {
+    fn bit(self) -> u16 {
         1 << self as u8
     }
 }
 
-fn parse(names: &str) -> u8 {
-    use Feature::{Fork, Move, Poison, Populate, Protect, Reclaim, Scan};
+fn parse(names: &str) -> u16 {
+    use Feature::{Dispatch, Fork, KernelFaults, Move, Poison, Populate, Protect, Reclaim, Scan};
     let features = names.split(',').flat_map(|name| match name.trim() {
         "move" => &[Move][..],
         "scan" => &[Scan],
@@ -53,6 +57,8 @@ fn parse(names: &str) -> u8 {
         "populate" => &[Populate],
         "fork" => &[Fork],
         "reclaim" => &[Reclaim],
+        "privileges" => &[Fork, KernelFaults],
+        "dispatch" => &[Dispatch],
         "after-6.1" => &[Move, Scan, Poison],
         "after-5.10" => &[Move, Scan, Poison, Protect, Populate],
         _ => &[],

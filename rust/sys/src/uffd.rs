@@ -296,6 +296,9 @@ impl Uffd {
 
     fn open_raw() -> io::Result<(OwnedFd, bool)> {
         let flags = libc::O_CLOEXEC | libc::O_NONBLOCK;
+        if Feature::KernelFaults.is_hidden() {
+            return userfaultfd(flags | UFFD_USER_MODE_ONLY).map(|handle| (handle, false));
+        }
         let refused = match userfaultfd(flags) {
             Ok(handle) => return Ok((handle, true)),
             Err(error) => error,

@@ -12,9 +12,10 @@ import click
 
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
+from weft.cli.run.single_copy import single_copy_overrides
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervisor import Supervisor
-from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN
+from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN, needs_gate
 from weft.client import connect
 
 _SPACE_PART: Final = 4
@@ -43,6 +44,7 @@ def run_by_library(
             "WEFT_RUN": f"{supervisor.socket_name} {supervisor.token} {sizes.local_bytes} {space_bytes}",
             # tcmalloc then takes its memory with mmap, which the library serves, instead of brk.
             "TCMALLOC_SKIP_SBRK": "true",
+            **_gate_variables(),
         }
         status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
     if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
@@ -50,6 +52,14 @@ def run_by_library(
             "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True
         )
     return status
+
+
+def _gate_variables() -> dict[str, str]:
+    """Tell the library whether to intercept system calls. Tests ask for its stress mode."""
+    if not needs_gate():
+        return {"WEFT_RUN_GATE": "off"}
+    is_stressed = os.environ.get("WEFT_RUN_GATE") == "stress"
+    return {"WEFT_RUN_GATE": "stress" if is_stressed else "on", **single_copy_overrides(os.environ)}
 
 
 @contextmanager

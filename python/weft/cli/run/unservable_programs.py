@@ -39,10 +39,15 @@ _OWN_HEAPS: Final = {"java": "Java", "node": "Node.js"}
 def find_obstacle(program: Path) -> str | None:
     """What keeps the library from serving the program, with the remedy; None if nothing does."""
     report = report_machine()
-    if not report.get("userfaultfd") or not report.get("kernel_faults"):
+    if not report.get("userfaultfd"):
         return (
-            "this user has no permission to handle page faults in system calls. To grant it permanently: "
-            f"`{ALLOW_PAGE_FAULTS}`. A container also needs `--device /dev/userfaultfd`"
+            f"this user has no permission to handle page faults. Ask an administrator to run `{ALLOW_PAGE_FAULTS}`. "
+            "A container needs `--device /dev/userfaultfd`, or a seccomp profile that allows the userfaultfd call"
+        )
+    if not report.get("kernel_faults") and (cause := report.get("gate_error")):
+        return (
+            "this user has no permission to handle page faults in system calls, and Weft cannot intercept the calls "
+            f"instead: {cause}. Ask an administrator to run `{ALLOW_PAGE_FAULTS}`"
         )
     if cause := report.get("eviction_error"):
         return f"{cause}; use Linux 5.10 or newer, with its updates"
@@ -53,6 +58,11 @@ def find_obstacle(program: Path) -> str | None:
     if (limit := _find_address_limit()) is not None:
         return f"this process cannot reserve {SPACE_BYTES_MIN >> 30} GiB of address space; {limit} allows it"
     return find_obstacle_in_file(program)
+
+
+def needs_gate() -> bool:
+    """Whether the library must pin the memory of each system call, because those cannot wait for evicted pages."""
+    return not report_machine().get("kernel_faults")
 
 
 def find_obstacle_in_file(program: Path) -> str | None:

@@ -8,11 +8,11 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
-use weft_sys::clock;
 use weft_sys::granted_files::USERFAULTFD;
 use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::Span;
 use weft_sys::uffd::{Features, Uffd};
+use weft_sys::{call_pins, clock};
 
 use crate::children::orders::MeetingPages;
 use crate::own_events::EventCollector;
@@ -27,7 +27,7 @@ pub type OwnParts = fn(Span) -> Vec<Span>;
 /// Opens a userfaultfd like the pager's, if need be through the pager's `device`, and registers the inherited `parts`.
 pub(super) fn register(pages: MeetingPages, parts: &[Span], device: Option<OwnedFd>) -> io::Result<Uffd> {
     let uffd = USERFAULTFD.lend(device, || Uffd::open(pages.features))?;
-    if !uffd.kernel_faults() {
+    if !uffd.kernel_faults() && !call_pins::are_in_use() {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "it may not handle page faults in system calls"));
     }
     uffd.register(pages.span(), false)?;

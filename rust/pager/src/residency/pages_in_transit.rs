@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use weft_paging::inflight::low_bits;
 use weft_paging::residency::BLOCK_PAGES;
+use weft_sys::call_pins::Eviction;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
@@ -198,12 +199,13 @@ impl Staging {
         self.remover.prepare(pages, pagemap);
     }
 
-    /// See [`Remover::take`].
+    /// See [`Remover::take`]. Pages that a system call [has pinned](weft_sys::call_pins) stay too.
     ///
     /// # Errors
     /// As there.
     pub fn take(&self, pages: Pages, place: usize, source: Source<'_>) -> io::Result<Taken> {
-        self.remover.take(pages, self.pages(place, 0, BLOCK_PAGES as u32), source)
+        let (_eviction, pinned) = Eviction::begin(pages.base);
+        self.remover.take(pages.with(pages.bits & !pinned), self.pages(place, 0, BLOCK_PAGES as u32), source)
     }
 
     /// See [`Remover::takes_zeros`].

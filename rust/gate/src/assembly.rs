@@ -1,0 +1,174 @@
+//! All of the gate's assembly. The kernel lets system calls pass only from the part that [`unchecked_code`] names.
+
+use std::arch::{asm, global_asm};
+use std::cell::Cell;
+use std::ffi::c_long;
+use std::mem::offset_of;
+use std::ops::Range;
+
+use weft_sys::call_pins::CallPins;
+
+/// The length of the `syscall` instruction.
+pub const SYSCALL_BYTES: u64 = 2;
+
+/// What the stub needs of a thread. The GS register points to it, because `vfork` and `clone` children share thread-local data.
+#[repr(C)]
+pub struct StubState {
+    pub pins: CallPins,
+    /// The address after the program's `syscall` instruction.
+    pub return_to: Cell<u64>,
+    /// Not 0 if the handler must see the result.
+    pub wants_result: Cell<u64>,
+}
+
+global_asm!(
+    ".macro label name; .globl \\name; .hidden \\name; \\name:; .endm",
+    // The stub. Like the instruction that it stands for, it changes only rax, rcx and r11, and uses no stack.
+    "label weft_gate_stub",
+    "    syscall",
+    "    lea rcx, [rax + {efault}]",
+    "    jrcxz 3f",
+    "    mov rcx, qword ptr gs:[{wants_result}]",
+    "    jrcxz 2f",
+    "3:  jmp weft_gate_result",
+    "2:  mov qword ptr gs:[{pins}], 0",
+    "    jmp qword ptr gs:[{return_to}]",
+    "label weft_gate_stub_end",
+    // Where the gate's signal handler returns to.
+    "label weft_gate_restorer",
+    "    mov eax, {sigreturn}",
+    "    syscall",
+    // fn(call: &[u64; 7], frame, body) -> i64. A child gets a stack of the program, which it must not use yet. It continues on this
+    // one if `body` is 0. Otherwise it enters `body` like a signal handler whose frame is `frame`.
+    "label weft_gate_call",
+    "    push rbx",
+    "    push r12",
+    "    mov rbx, rsi",
+    "    mov r12, rdx",
+    "    test r12, r12",
+    "    cmovz rbx, rsp",
+    "    mov rax, [rdi]",
+    "    mov rsi, [rdi + 16]",
+    "    mov rdx, [rdi + 24]",
+    "    mov r10, [rdi + 32]",
+    "    mov r8, [rdi + 40]",
+    "    mov r9, [rdi + 48]",
+    "    mov rdi, [rdi + 8]",
+    "    syscall",
+    "    test rax, rax",
+    "    jnz 2f",
+    "    mov rsp, rbx",
+    "    test r12, r12",
+    "    jz 2f",
+    "    mov rdi, rsp",
+    "    jmp r12",
+    "2:  pop r12",
+    "    pop rbx",
+    "    ret",
+    // The first instruction that is checked again. It traps, and the handler finds the result in place of a call's number.
+    "label weft_gate_result",
+    "    syscall",
+    "    ud2",
+    // fn(to, from, len) -> bool and fn(at) -> bool. After a fault in them, the handler continues at the label for failure.
+    "label weft_gate_copy",
+    "    mov rcx, rdx",
+    "    rep movsb",
+    "    mov eax, 1",
+    "    ret",
+    "label weft_gate_touch",
+    "    lock or byte ptr [rdi], 0",
+    "    mov eax, 1",
+    "    ret",
+    "label weft_gate_failed",
+    "    xor eax, eax",
+    "    ret",
+    efault = const libc::EFAULT,
+    sigreturn = const libc::SYS_rt_sigreturn,
+    pins = const offset_of!(StubState, pins),
+    return_to = const offset_of!(StubState, return_to),
+    wants_result = const offset_of!(StubState, wants_result),
+);
+
+unsafe extern "C" {
+    fn weft_gate_stub();
+    fn weft_gate_stub_end();
+    fn weft_gate_restorer();
+    fn weft_gate_call(call: &[u64; 7], frame: u64, body: u64) -> i64;
+    fn weft_gate_result();
+    /// Copies bytes. Returns `false` after a fault.
+    pub fn weft_gate_copy(to: u64, from: u64, len: u64) -> bool;
+    /// Writes to a byte atomically, without changing it. Returns `false` after a fault.
+    pub fn weft_gate_touch(at: u64) -> bool;
+    fn weft_gate_failed();
+}
+
+fn address(label: unsafe extern "C" fn()) -> u64 {
+    label as usize as u64
+}
+
+/// The stub, which begins with its `syscall` instruction.
+pub fn stub() -> Range<u64> {
+    address(weft_gate_stub)..address(weft_gate_stub_end)
+}
+
+/// The instruction with which the stub passes a result to the handler.
+pub fn result_trap() -> u64 {
+    address(weft_gate_result)
+}
+
+/// The code whose system calls are not dispatched.
+pub fn unchecked_code() -> Range<u64> {
+    address(weft_gate_stub)..address(weft_gate_result)
+}
+
+/// The return address of the gate's signal handler.
+pub fn restorer() -> u64 {
+    address(weft_gate_restorer)
+}
+
+/// Where a thread continues that has faulted at this instruction, if that is expected.
+pub fn recovery_from(instruction: u64) -> Option<u64> {
+    let failed = address(weft_gate_failed);
+    (weft_gate_copy as *const () as u64..failed).contains(&instruction).then_some(failed)
+}
+
+/// Makes a system call of the gate's own. Returns a negative error number if it fails.
+///
+/// # Safety
+/// As for that call.
+pub unsafe fn system_call<const COUNT: usize>(number: c_long, arguments: [u64; COUNT]) -> i64 {
+    let mut call = [number as u64; 7];
+    call[1..].fill(0);
+    call[1..=COUNT].copy_from_slice(&arguments);
+    // SAFETY: the caller's promise.
+    unsafe { weft_gate_call(&call, 0, 0) }
+}
+
+/// Makes a call whose child shares the address space. The child runs `body`, and then returns from the signal frame at `frame`.
+///
+/// # Safety
+/// As for that call. The frame is on a stack that only the child uses.
+pub unsafe fn clone_into(number: c_long, arguments: [u64; 6], frame: u64, body: extern "C" fn(u64)) -> i64 {
+    let mut call = [number as u64; 7];
+    call[1..].copy_from_slice(&arguments);
+    // SAFETY: the caller's promise.
+    unsafe { weft_gate_call(&call, frame, body as usize as u64) }
+}
+
+/// Whether the kernel has enabled memory protection keys.
+pub fn has_protection_keys() -> bool {
+    const OSPKE: u32 = 1 << 4;
+    #[allow(unused_unsafe, reason = "older compilers need it")]
+    // SAFETY: every x86-64 CPU has this instruction, and all that run Linux 5.11 well have the leaf.
+    let leaf = unsafe { std::arch::x86_64::__cpuid_count(7, 0) };
+    leaf.ecx & OSPKE != 0
+}
+
+/// Gives this signal handler access to memory with any protection key. Its return undoes that.
+///
+/// # Safety
+/// The CPU [has them](has_protection_keys).
+pub unsafe fn allow_all_keys() {
+    // SAFETY: the caller's promise.
+    unsafe { asm!("wrpkru", in("eax") 0, in("ecx") 0, in("edx") 0, options(nostack, preserves_flags)) };
+}

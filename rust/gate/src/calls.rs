@@ -1,0 +1,145 @@
+//! The course of a system call: pin its memory, send the thread to the stub, and finish where the stub cannot.
+
+use std::ffi::{c_int, c_long};
+
+use libc::{REG_RAX, REG_RCX, REG_RIP};
+use weft_sys::call_pins;
+
+use crate::assembly::{self, SYSCALL_BYTES};
+use crate::buffers::Walk;
+use crate::delivery::Visit;
+use crate::frame::Call;
+use crate::hooks::{self, Unknown};
+use crate::pieces::{self, Transfer};
+use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
+use crate::{files, refusals};
+
+const RSEQ_FLAG_UNREGISTER: u64 = 1;
+
+/// Makes or emulates a call in the handler, and returns its result, if it has one.
+type Perform = fn(&mut Visit<'_>, &Call) -> Option<i64>;
+
+impl Visit<'_> {
+    /// The program has tried to make a system call.
+    pub fn begin_call(&mut self) {
+        let (thread, call) = (self.thread, self.frame.context.call());
+        thread.call.set(call);
+        thread.stub.return_to.set(self.frame.context.get(REG_RIP));
+        thread.stub.pins.release();
+        thread.has_own_mask.set(false);
+        thread.progress.take();
+        let Some(perform) = Self::in_handler(call.number) else {
+            let planned = Transfer::of(&call).and_then(|transfer| transfer.plan(&call, &self.memory));
+            thread.progress.set(planned.unwrap_or_default());
+            return self.send_to_stub();
+        };
+        // These calls change who gets a signal, so one that has arrived is delivered first.
+        self.memory.block_signals();
+        if thread.has_postponed.get() {
+            return self.undo_call();
+        }
+        if let Some(result) = perform(self, &call) {
+            self.return_to_program(result);
+        }
+    }
+
+    /// The function for a call that does not go to the stub.
+    fn in_handler(number: c_long) -> Option<Perform> {
+        Some(match number {
+            libc::SYS_rt_sigaction => |visit, call| Some(visit.change_action(call.arguments).err().unwrap_or(0)),
+            libc::SYS_rt_sigprocmask => |visit, call| Some(visit.change_mask(call.arguments).err().unwrap_or(0)),
+            libc::SYS_sigaltstack => |visit, call| Some(visit.change_stack(call.arguments).err().unwrap_or(0)),
+            libc::SYS_rt_sigreturn => |visit, _| {
+                visit.return_from_handler();
+                None
+            },
+            libc::SYS_clone | libc::SYS_clone3 | libc::SYS_fork | libc::SYS_vfork => {
+                |visit, call| Some(visit.start_child(call))
+            }
+            libc::SYS_exit => |visit, call| visit.end_thread(call),
+            _ => return None,
+        })
+    }
+
+    /// Pins the memory of the call, or of its next piece, and has the stub make it.
+    fn send_to_stub(&mut self) {
+        let (thread, whole) = (self.thread, self.thread.call.get());
+        let transfer = Transfer::of(&whole);
+        let is_split = thread.progress.get().total > 0;
+        let mut call = transfer.filter(|_| is_split).map_or(whole, |transfer| transfer.piece(thread, &self.memory));
+        self.hide_sigsys(&mut call);
+        let buffers = match refusals::buffers_of(&call, &self.memory) {
+            Ok(buffers) => buffers,
+            Err(error) => return self.return_to_program(-i64::from(error)),
+        };
+        let (file, reads) = (call.arguments[0] as c_int, transfer.is_some_and(|transfer| transfer.reads));
+        if transfer.is_some() && !reads && call_pins::watched_until() > 0 && files::is_unknown_device(file) {
+            refusals::end_paging(Unknown::Write(file), &self.memory);
+        }
+        let visit = &|at, len| self.memory.pin(&thread.stub.pins, at, len, reads && is_split);
+        let walk = Walk { memory: &self.memory, wants_text: &|at| !paged_part(at, 1).is_empty(), visit };
+        buffers.iter().for_each(|buffer| walk.buffer(&call, *buffer));
+        // The program's registers must be restored if the kernel gets other arguments.
+        let wants_result = is_split || call.arguments != whole.arguments || self.prepare_later_access(&call);
+        thread.stub.wants_result.set((wants_result || thread.held.get().info.signal != 0).into());
+        hooks::get().before_call.inspect(|hook| hook(call.number));
+        self.frame.context.set_call(&call);
+        // The `syscall` instruction sets this register, so it tells whether the call has begun.
+        self.frame.context.set(REG_RCX, 0);
+        self.frame.context.set(REG_RIP, assembly::stub().start);
+    }
+
+    /// Pins memory that the kernel remembers. Returns whether [`finish_later_access`](Self::finish_later_access) is needed.
+    fn prepare_later_access(&self, call: &Call) -> bool {
+        let [at, len, ..] = call.arguments;
+        match call.number {
+            libc::SYS_set_tid_address => self.memory.keep(&self.thread.stub.pins, Lasting::ThreadId, at, 4),
+            libc::SYS_rseq => self.memory.pin(&self.thread.stub.pins, at, u64::from(len as u32), false),
+            _ => {}
+        }
+        call.number == libc::SYS_rseq || refusals::may_leave_missing_pages(call)
+    }
+
+    fn finish_later_access(&self, call: &Call, result: i64) {
+        let [at, len, flags, ..] = call.arguments;
+        match call.number {
+            libc::SYS_rseq if result == 0 => {
+                let len = if flags & RSEQ_FLAG_UNREGISTER == 0 { u64::from(len as u32) } else { 0 };
+                self.memory.keep(&self.thread.stub.pins, Lasting::RestartableSequences, at, len);
+            }
+            _ if refusals::may_leave_missing_pages(call) => refusals::make_resident(at, len, &self.memory),
+            _ => {}
+        }
+    }
+
+    /// The kernel has returned from the stub's call. Returns whether the program's call is over.
+    pub fn end_piece(&mut self, result: i64) -> bool {
+        let call = self.thread.call.get();
+        if result == BAD_ADDRESS {
+            refusals::report_fault(&call, &self.memory);
+        }
+        self.finish_later_access(&call, result);
+        self.thread.stub.pins.release();
+        match pieces::count(self.thread, result) {
+            Some(result) => self.return_to_program(result),
+            None => self.send_to_stub(),
+        }
+        self.frame.context.get(REG_RIP) != assembly::stub().start
+    }
+
+    /// Makes the thread continue after the program's `syscall` instruction.
+    pub fn return_to_program(&mut self, result: i64) {
+        let context = &mut self.frame.context;
+        context.set_call(&self.thread.call.get());
+        context.set(REG_RAX, result as u64);
+        context.set(REG_RCX, 0);
+        context.set(REG_RIP, self.thread.stub.return_to.get());
+        self.thread.stub.pins.release();
+    }
+
+    /// Makes the thread continue at that instruction, as the kernel does to restart a call.
+    pub fn undo_call(&mut self) {
+        self.return_to_program(self.thread.call.get().number);
+        self.frame.context.set(REG_RIP, self.thread.stub.return_to.get() - SYSCALL_BYTES);
+    }
+}

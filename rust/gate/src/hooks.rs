@@ -1,0 +1,48 @@
+//! What the gate needs of the library that uses it.
+
+use std::ffi::{c_int, c_long};
+use std::fmt::Arguments;
+use std::sync::OnceLock;
+
+use crate::assembly::system_call;
+
+/// The exit status of a process that the gate stops.
+const STOPPED: u64 = 125;
+
+pub(crate) static HOOKS: OnceLock<Hooks> = OnceLock::new();
+
+/// These run in the gate's signal handler, in place of a system call. They may make system calls themselves.
+#[derive(Clone, Copy)]
+pub struct Hooks {
+    /// Shows a message to the user.
+    pub warn: fn(Arguments<'_>),
+    /// Called when a system call of this name first fails with an error of the gate's.
+    pub refused: fn(&str, c_int),
+    /// No page is evicted any more, and all are about to be fetched. It must make room for them, or end the process.
+    pub end_paging: fn(Unknown),
+    /// For tests: called with the number of each call once its memory is pinned.
+    pub before_call: Option<fn(c_long)>,
+}
+
+/// Something through which the kernel may reach memory that the gate does not know.
+#[derive(Clone, Copy, Debug)]
+pub enum Unknown {
+    /// A system call by its number, and its name if the table has that.
+    Call(c_long, Option<&'static str>),
+    /// A command or an option of the named call, and the file that it is for.
+    Command(&'static str, u64, Option<c_int>),
+    /// A write to this file, whose driver may find pointers in the data.
+    Write(c_int),
+}
+
+pub(crate) fn get() -> &'static Hooks {
+    HOOKS.get().expect("set before the gate is armed")
+}
+
+/// Ends the process, which the gate cannot run correctly.
+pub(crate) fn stop(cause: Arguments<'_>) -> ! {
+    (get().warn)(format_args!("the program is stopped: {cause}"));
+    // SAFETY: this ends the process.
+    unsafe { system_call(libc::SYS_exit_group, [STOPPED]) };
+    unreachable!("the process has ended")
+}

@@ -1,0 +1,140 @@
+//! Signals that arrive during a system call. The program's handler sees the registers that it would see natively.
+//!
+//! | The signal finds the thread | Then |
+//! |---|---|
+//! | in the gate's handler | it is [postponed](postpone) until that returns |
+//! | before the stub's `syscall`, or between two pieces | it is held until the call ends, or a timer interrupts that |
+//! | in a call that the kernel restarts | the thread goes back to the program's own instruction |
+//! | after the call | the call is finished first |
+//!
+//! Why not deliver a signal before the call? Fetching pages takes long, and the program may have just checked that none has arrived.
+//! The call could then wait for ever, or never begin under a fast timer. A held signal counts as having arrived when the timer fires.
+
+use std::ffi::c_int;
+
+use libc::{REG_RAX, REG_RCX, REG_RIP, SIGSYS};
+
+use crate::assembly::{self, SYSCALL_BYTES, system_call};
+use crate::delivery::Visit;
+use crate::frame::{Call, Frame, Info, bit};
+use crate::thread::{Held, Thread};
+
+const INTERRUPTED: i64 = -(libc::EINTR as i64);
+/// The timer repeats, because it may fire before the call has begun.
+const FIRST_TICK_NS: u64 = 100_000;
+const TICK_NS: u64 = 1_000_000;
+
+/// Makes the frame's signal pending again, and blocks it in the context that it has interrupted.
+pub fn postpone(frame: &mut Frame) {
+    frame.info.send_again();
+    frame.context.mask |= bit(frame.info.signal);
+}
+
+/// Whether a signal comes from the timer of a held one. It may arrive after that was delivered.
+pub fn is_tick(thread: &Thread, info: &Info) -> bool {
+    info.signal == SIGSYS && info.code == libc::SI_TIMER && info.details[1] == thread.stack_top()
+}
+
+impl Visit<'_> {
+    /// The stub has passed on a result.
+    pub fn take_result(&mut self) {
+        if self.end_piece(self.frame.context.get(REG_RAX) as i64) {
+            self.deliver_held();
+        }
+    }
+
+    /// A signal has arrived that is no trap.
+    pub fn take_signal(&mut self) {
+        let (thread, info, at) = (self.thread, self.frame.info, self.frame.context.get(REG_RIP));
+        let (stub, trap) = (assembly::stub(), assembly::result_trap());
+        let mut arrived = Some(info).filter(|info| !is_tick(thread, info));
+        let mut mask = thread.shown_mask(self.frame.context.mask);
+        if stub.contains(&at) || (trap..=trap + SYSCALL_BYTES).contains(&at) {
+            let (result, is_holding) = (self.frame.context.get(REG_RAX) as i64, thread.held.get().info.signal != 0);
+            if is_holding && arrived.take().is_some_and(|info| info.signal != SIGSYS) {
+                postpone(self.frame);
+            }
+            if at != stub.start && result == INTERRUPTED && thread.has_own_mask.get() {
+                mask = thread.own_mask.get();
+            }
+            let is_over = match at == stub.start {
+                true if self.frame.context.get(REG_RCX) == 0 => false,
+                true => self.abandon(is_holding.then(|| thread.held.get().info.signal), &info),
+                false => self.end_piece(result),
+            };
+            if !is_over && arrived.is_none_or(|info| self.hold(info)) {
+                return;
+            }
+            if !is_over {
+                self.abandon(None, &Info::default());
+            }
+            self.deliver_held();
+        }
+        arrived.inspect(|info| self.deliver(info, mask));
+    }
+
+    /// Ends a call that the kernel was about to restart. It has decided that by the action for the signal that has `arrived`, which
+    /// is not the program's for SIGSYS, and not the one that counts if another was `held`. Returns `true`.
+    fn abandon(&mut self, held: Option<c_int>, arrived: &Info) -> bool {
+        let (call, done) = (self.thread.call.get(), self.thread.progress.get().done);
+        let deciding = held.or(Some(SIGSYS).filter(|_| arrived.signal == SIGSYS));
+        let action = deciding.map(|signal| self.thread.actions().get(signal));
+        // A sleep that was stopped and continued is resumed by another call, which a handler cancels.
+        let was_resumed = self.frame.context.get(REG_RAX) as i64 == libc::SYS_restart_syscall;
+        let fails = was_resumed || action.is_some_and(|action| action.is_handler() && !action.has(libc::SA_RESTART));
+        match done {
+            0 if fails && !always_restarts(&call) => self.return_to_program(INTERRUPTED),
+            0 => self.undo_call(),
+            _ => self.return_to_program(done as i64),
+        }
+        true
+    }
+
+    /// Holds a signal, unless the call must not begin with it blocked. Returns whether it does.
+    fn hold(&mut self, info: Info) -> bool {
+        let call = self.thread.call.get();
+        let keeps_mask = matches!(call.number, libc::SYS_execve | libc::SYS_execveat | libc::SYS_rt_sigtimedwait);
+        if keeps_mask || self.thread.has_own_mask.get() || info.signal == SIGSYS {
+            return false;
+        }
+        let Some(timer) = start_timer(self.thread) else { return false };
+        self.thread.held.set(Held { info, mask: self.frame.context.mask, timer });
+        self.thread.stub.wants_result.set(1);
+        self.frame.context.mask |= bit(info.signal);
+        true
+    }
+
+    fn deliver_held(&mut self) {
+        let Held { info, mask, timer } = self.thread.held.take();
+        if info.signal != 0 {
+            // SAFETY: the timer is this thread's.
+            unsafe { system_call(libc::SYS_timer_delete, [timer as u64]) };
+            self.frame.context.mask = mask;
+            self.deliver(&info, self.thread.shown_mask(mask));
+        }
+    }
+}
+
+/// Whether the kernel restarts a call whatever the signal's action says.
+fn always_restarts(call: &Call) -> bool {
+    let operation = call.arguments[1] as c_int & libc::FUTEX_CMD_MASK;
+    call.number == libc::SYS_futex
+        && matches!(operation, libc::FUTEX_LOCK_PI | libc::FUTEX_LOCK_PI2 | libc::FUTEX_WAIT_REQUEUE_PI)
+}
+
+/// Starts a timer that sends SIGSYS to this thread. `None` if the user has too many signals pending.
+fn start_timer(thread: &Thread) -> Option<c_int> {
+    // SAFETY: the event consists of integers, and all three structures are live values.
+    unsafe {
+        let (mut event, mut timer): (libc::sigevent, c_int) = (std::mem::zeroed(), 0);
+        event.sigev_value.sival_ptr = thread.stack_top() as *mut _;
+        (event.sigev_signo, event.sigev_notify) = (SIGSYS, libc::SIGEV_THREAD_ID);
+        event.sigev_notify_thread_id = system_call(libc::SYS_gettid, []) as c_int;
+        let arguments = [libc::CLOCK_MONOTONIC as u64, &raw const event as u64, &raw mut timer as u64];
+        let times = [0, TICK_NS, 0, FIRST_TICK_NS];
+        (system_call(libc::SYS_timer_create, arguments) == 0).then(|| {
+            system_call(libc::SYS_timer_settime, [timer as u64, 0, &raw const times as u64]);
+            timer
+        })
+    }
+}

@@ -1,0 +1,40 @@
+//! The gate: pins the memory of each system call, for users whose system calls cannot wait for missing pages.
+//!
+//! Syscall user dispatch turns every system call of the program into a SIGSYS. The handler pins the call's buffers and faults them
+//! in. It then returns to a stub, which makes the call with the program's own registers and signal mask, and unpins.
+//!
+//! ```text
+//!  program ──SIGSYS──► handler ──► calls ──► table, buffers ──► stub: syscall, unpin ──► program
+//!                         │          └─► signal_calls, clone: done in the handler
+//!  any other signal ──────┴──► interruption ──► delivery ──► the program's handler
+//! ```
+//!
+//! The program's code never runs inside the gate, and never sees it in a signal context. Decision 31 has the safety argument.
+//! To support another system call, add a line to `table.rs`, and a case to `tests/process/gate_buffers`.
+//!
+//! Everything here runs in a signal handler, on a stack of the gate: it must not allocate, or use thread-local data.
+
+#![cfg(target_arch = "x86_64")]
+
+mod actions;
+mod assembly;
+mod buffers;
+mod calls;
+mod clone;
+mod commands;
+mod delivery;
+mod files;
+mod frame;
+mod handler;
+mod hooks;
+mod interruption;
+mod pieces;
+mod program_memory;
+mod refusals;
+mod signal_calls;
+mod table;
+mod thread;
+
+pub use handler::{arm, leave};
+pub use hooks::{Hooks, Unknown};
+pub use program_memory::set_paged_range;

@@ -1,0 +1,132 @@
+//! Reads, writes and pins the program's memory. A bad pointer gives an error, as it does in the kernel.
+
+use std::cell::Cell;
+use std::mem::MaybeUninit;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use weft_sys::call_pins::CallPins;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::assembly::{weft_gate_copy, weft_gate_touch};
+use crate::frame::{bit, change_mask};
+
+pub const PAGE: u64 = PAGE_BYTES as u64;
+/// The result of a call with a bad pointer.
+pub const BAD_ADDRESS: i64 = -(libc::EFAULT as i64);
+const FAULTS: u64 = bit(libc::SIGSEGV) | bit(libc::SIGBUS);
+/// The kernel takes no longer string: 32 pages, as an argument of `execve`.
+const STRING_BYTES_MAX: u64 = 32 * PAGE;
+
+static PAGED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+
+/// Names the addresses whose pages may be evicted. Call it once, before the program can have any.
+pub fn set_paged_range(range: Range<u64>) {
+    PAGED[0].store(range.start, Ordering::Relaxed);
+    PAGED[1].store(range.end, Ordering::Release);
+}
+
+/// The part of `len` bytes whose pages may be evicted.
+pub fn paged_part(at: u64, len: u64) -> Range<u64> {
+    let end = PAGED[1].load(Ordering::Acquire);
+    at.max(PAGED[0].load(Ordering::Relaxed))..at.saturating_add(len).min(end)
+}
+
+/// Access to the program's memory, for one run of the signal handler.
+pub struct ProgramMemory {
+    /// The kernel kills a thread that faults while it blocks the signal.
+    blocks_faults: Cell<bool>,
+}
+
+impl ProgramMemory {
+    /// For a handler that runs with this signal mask.
+    pub fn with_mask(mask: u64) -> Self {
+        Self { blocks_faults: Cell::new(mask & FAULTS != 0) }
+    }
+
+    /// Blocks all signals until the handler returns. A later access unblocks those of faults again.
+    pub fn block_signals(&self) {
+        change_mask(libc::SIG_SETMASK, u64::MAX);
+        self.blocks_faults.set(true);
+    }
+
+    fn allow_faults(&self) {
+        if self.blocks_faults.take() {
+            change_mask(libc::SIG_UNBLOCK, FAULTS);
+        }
+    }
+
+    /// Copies bytes between the gate and the program.
+    ///
+    /// # Safety
+    /// The destination is a value of the caller, or memory that the program has given for this.
+    pub unsafe fn copy(&self, to: u64, from: u64, len: u64) -> Result<(), i64> {
+        self.allow_faults();
+        // SAFETY: the caller's promise.
+        if unsafe { weft_gate_copy(to, from, len) } { Ok(()) } else { Err(BAD_ADDRESS) }
+    }
+
+    /// Reads a value that consists of integers.
+    pub fn read<T: Copy>(&self, at: u64) -> Result<T, i64> {
+        let mut value = MaybeUninit::<T>::uninit();
+        // SAFETY: the copy fills the value, and any bytes are valid for it.
+        unsafe { self.copy(value.as_mut_ptr() as u64, at, size_of::<T>() as u64).map(|()| value.assume_init()) }
+    }
+
+    /// Writes a result where the program has asked for it.
+    pub fn write<T: Copy>(&self, at: u64, value: &T) -> Result<(), i64> {
+        // SAFETY: the kernel would write there too.
+        unsafe { self.copy(at, &raw const *value as u64, size_of::<T>() as u64) }
+    }
+
+    /// The length of a string with its terminator. That of a bad one includes the first byte that cannot be read.
+    pub fn string_bytes(&self, at: u64) -> u64 {
+        const CHUNK: u64 = 64;
+        let mut len = 0;
+        while len < STRING_BYTES_MAX {
+            // An aligned chunk lies in one page.
+            let (next, skipped) = (at.wrapping_add(len), at.wrapping_add(len) % CHUNK);
+            let Ok(chunk) = self.read::<[u8; CHUNK as usize]>(next - skipped) else { return len + 1 };
+            if let Some(index) = chunk[skipped as usize..].iter().position(|byte| *byte == 0) {
+                return len + index as u64 + 1;
+            }
+            len += CHUNK - skipped;
+        }
+        len
+    }
+
+    /// Faults in the pages of a range, up to the first that cannot be read. Returns whether there is none.
+    ///
+    /// A write fault spares the pager a page of zeros that the kernel would replace at once.
+    pub fn touch(&self, range: Range<u64>, writes: bool) -> bool {
+        let next = |at: &u64| (at / PAGE * PAGE).checked_add(PAGE);
+        std::iter::successors(Some(range.start), next).take_while(|at| *at < range.end).all(|at| {
+            self.allow_faults();
+            // SAFETY: this changes no byte.
+            writes && unsafe { weft_gate_touch(at) } || self.read::<u8>(at).is_ok()
+        })
+    }
+
+    /// Keeps `len` bytes resident until the pins are released.
+    pub fn pin(&self, pins: &CallPins, at: u64, len: u64, writes: bool) {
+        let range = paged_part(at, len);
+        if !range.is_empty() {
+            self.touch(pins.pin(range), writes);
+        }
+    }
+
+    /// Keeps memory resident that the kernel touches between a thread's calls.
+    pub fn keep(&self, pins: &CallPins, what: Lasting, at: u64, len: u64) {
+        let range = paged_part(at, len);
+        self.touch(pins.keep(what as usize, if range.is_empty() { 0..0 } else { range }), false);
+    }
+}
+
+/// Such memory. It is paged only if the program has put a thread's stack on its heap.
+#[derive(Clone, Copy)]
+pub enum Lasting {
+    /// Cleared when the thread exits.
+    ThreadId,
+    /// Updated whenever the thread is scheduled.
+    RestartableSequences,
+}

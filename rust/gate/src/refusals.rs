@@ -1,0 +1,97 @@
+//! What the gate does where it cannot pin a call's memory: it refuses the call, or ends paging. It also reports what it may have missed.
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_long};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+
+use weft_sys::call_pins;
+
+use crate::buffers::{Buffer, Walk};
+use crate::commands::Obstacle;
+use crate::frame::Call;
+use crate::hooks::{self, Unknown};
+use crate::program_memory::{PAGE, ProgramMemory, paged_part};
+use crate::table::{self, Entry};
+
+/// No system call has a number from here on, except in the x32 ABI.
+const NUMBERS: usize = 1024;
+const X32: c_long = 0x4000_0000;
+
+/// Each message is printed once for each call. These are bits for their kinds.
+static REPORTED: [AtomicU8; NUMBERS] = [const { AtomicU8::new(0) }; NUMBERS];
+const REFUSAL: u8 = 1;
+const FAULT: u8 = 2;
+/// Whether paging has ended, and all pages are back.
+static IS_RESIDENT: AtomicBool = AtomicBool::new(false);
+
+/// The buffers of a call, or the error with which it fails. If the gate does not know them, paging ends.
+pub fn buffers_of(call: &Call, memory: &ProgramMemory) -> Result<&'static [Buffer], c_int> {
+    let file = call.arguments[0] as c_int;
+    let unknown = match table::find(call.number) {
+        Some((_, Entry::Uses(buffers))) => return Ok(buffers),
+        Some((name, Entry::Refused(error))) => return Err(refuse(call, name, error)),
+        Some((name, Entry::ByCommand(find))) => match find(&call.arguments) {
+            Ok(buffers) => return Ok(buffers),
+            Err(Obstacle::Refused(error)) => return Err(refuse(call, name, error)),
+            Err(Obstacle::Unknown(command)) => Unknown::Command(name, command, None),
+            Err(Obstacle::UnknownForFile(command)) => Unknown::Command(name, command, Some(file)),
+        },
+        Some((name, Entry::Opaque)) => Unknown::Call(call.number, Some(name)),
+        None if call.number < 0 || (NUMBERS as c_long..X32).contains(&call.number) => return Ok(&[]),
+        None => Unknown::Call(call.number, None),
+    };
+    end_paging(unknown, memory);
+    Ok(&[])
+}
+
+fn refuse(call: &Call, name: &str, error: c_int) -> c_int {
+    if error != 0 && is_first(call.number, REFUSAL) {
+        (hooks::get().refused)(name, error);
+    }
+    error
+}
+
+/// Returns when every page is resident, for good.
+pub fn end_paging(cause: Unknown, memory: &ProgramMemory) {
+    if !IS_RESIDENT.load(Ordering::Acquire) {
+        call_pins::pin_all();
+        (hooks::get().end_paging)(cause);
+        make_resident(0, u64::MAX, memory);
+        IS_RESIDENT.store(true, Ordering::Release);
+    }
+}
+
+/// Whether paging has ended, and this call can drop pages, or make missing ones accessible.
+pub fn may_leave_missing_pages(call: &Call) -> bool {
+    matches!(call.number, libc::SYS_madvise | libc::SYS_mprotect | libc::SYS_pkey_mprotect)
+        && call_pins::is_all_pinned()
+}
+
+/// Faults in all pages of a range that can be read.
+pub fn make_resident(at: u64, len: u64, memory: &ProgramMemory) {
+    let paged = paged_part(at, len);
+    for page in (paged.start..paged.end.min(call_pins::watched_until())).step_by(PAGE as usize) {
+        memory.touch(page..page + 1, false);
+    }
+}
+
+/// Reports an `EFAULT`, unless no page can be missing, or one of the call's pointers is bad.
+pub fn report_fault(call: &Call, memory: &ProgramMemory) {
+    let Some((name, _)) = table::find(call.number).filter(|_| call_pins::watched_until() > 0) else { return };
+    let is_readable = Cell::new(true);
+    let visit = &|at: u64, len| {
+        is_readable.set(is_readable.get() && at.checked_add(len).is_some_and(|end| memory.touch(at..end, false)));
+    };
+    let walk = Walk { memory, wants_text: &|_| true, visit };
+    buffers_of(call, memory).unwrap_or_default().iter().for_each(|buffer| walk.buffer(call, *buffer));
+    if is_readable.get() && is_first(call.number, FAULT) {
+        (hooks::get().warn)(format_args!(
+            "the system call {name} has failed with EFAULT. Unless the program has passed a bad pointer, paging is the cause, \
+             and its results may be wrong"
+        ));
+    }
+}
+
+fn is_first(number: c_long, kind: u8) -> bool {
+    REPORTED[number as usize].fetch_or(kind, Ordering::Relaxed) & kind == 0
+}

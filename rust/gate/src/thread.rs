@@ -1,0 +1,230 @@
+//! The gate's record of a thread, and the stack below it on which all of the thread's signals arrive.
+//!
+//! Records are never unmapped, because evictors read their pins at any time. That of a thread which is gone is used again.
+
+use std::cell::Cell;
+use std::ffi::c_int;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use weft_sys::call_pins;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::actions::{self, Actions};
+use crate::assembly::{self, StubState, system_call};
+use crate::frame::{Call, Context, Info, Stack, bit};
+
+/// Two signal frames of up to 12 KiB, the handler, and the hooks.
+const STACK_BYTES: u64 = 124 << 10;
+/// The longest I/O vector that the kernel accepts.
+pub const VECTOR_MAX: usize = 1024;
+// <linux/prctl.h>, <asm/prctl.h>
+const PR_SET_SYSCALL_USER_DISPATCH: u64 = 59;
+const ARCH_SET_GS: u64 = 0x1001;
+const ARCH_GET_GS: u64 = 0x1004;
+const SELECTOR_BLOCKS: u8 = 1;
+/// States of a record. Any other is the id of a thread that may be gone.
+const FREE: i64 = 0;
+const IN_USE: i64 = -1;
+
+/// All zeros is a valid value. Only its thread uses it, apart from the pins and the state.
+#[repr(C)]
+pub struct Thread {
+    pub stub: StubState,
+    state: AtomicI64,
+    /// The kernel dispatches calls only while this is [`SELECTOR_BLOCKS`].
+    selector: Cell<u8>,
+    /// What the program believes to have. A dispatched call would kill a thread that blocked SIGSYS.
+    blocks_sigsys: Cell<bool>,
+    pub signal_stack: Cell<Stack>,
+    actions: Cell<*const Actions>,
+    /// Whether a signal has arrived since the handler began.
+    pub has_postponed: Cell<bool>,
+    /// The call in progress, as the program has made it.
+    pub call: Cell<Call>,
+    /// How far it is, if it is split.
+    pub progress: Cell<Progress>,
+    /// The signal set that the kernel gets in place of the call's, followed by the last argument of `pselect6`.
+    pub signal_set: Cell<[u64; 3]>,
+    /// The mask that the call sets while it waits, if `has_own_mask`.
+    pub own_mask: Cell<u64>,
+    pub has_own_mask: Cell<bool>,
+    pub held: Cell<Held>,
+    /// The actions of a child that shares memory but not those.
+    own_actions: Actions,
+    /// The I/O vector of the current piece.
+    pub vector: [Cell<[u64; 2]>; VECTOR_MAX],
+}
+
+/// A transfer that is made in pieces; all zeros for any other call.
+#[derive(Clone, Copy, Default)]
+pub struct Progress {
+    pub total: u64,
+    pub done: u64,
+    /// Whether a complete piece is followed by the next.
+    pub continues: bool,
+}
+
+/// A signal that is delivered when the call in progress ends; all zeros if there is none.
+#[derive(Clone, Copy, Default)]
+pub struct Held {
+    pub info: Info,
+    /// The thread's mask from before.
+    pub mask: u64,
+    pub timer: c_int,
+}
+
+impl Thread {
+    /// A record for a new thread; `None` if there is no memory.
+    pub fn take() -> Option<&'static Self> {
+        let thread = all().find(|thread| thread.try_take()).or_else(Self::map)?;
+        thread.stub.pins.release_all();
+        thread.held.take();
+        thread.actions.set(&raw const actions::OF_PROCESS);
+        thread.signal_stack.set(Stack { flags: libc::SS_DISABLE as u32, ..Stack::default() });
+        Some(thread)
+    }
+
+    fn try_take(&self) -> bool {
+        let state = self.state.load(Ordering::Acquire);
+        // SAFETY: this only looks the id up.
+        let is_gone =
+            || unsafe { system_call(libc::SYS_sched_getscheduler, [state as u64]) } == -i64::from(libc::ESRCH);
+        (state == FREE || state != IN_USE && is_gone())
+            && self.state.compare_exchange(state, IN_USE, Ordering::AcqRel, Ordering::Relaxed).is_ok()
+    }
+
+    fn map() -> Option<&'static Self> {
+        let (guard, len) = (PAGE_BYTES as u64, STACK_BYTES + size_of::<Self>() as u64);
+        let (protection, flags) =
+            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_STACK);
+        // SAFETY: a new mapping replaces nothing. It reads as zeros, and is never unmapped.
+        let thread = unsafe {
+            let at = system_call(libc::SYS_mmap, [0, guard + len, protection as u64, flags as u64, u64::MAX, 0]);
+            let at = u64::try_from(at).ok()?;
+            system_call(libc::SYS_mprotect, [at, guard, libc::PROT_NONE as u64]);
+            &*((at + guard + STACK_BYTES) as *const Self)
+        };
+        thread.state.store(IN_USE, Ordering::Release);
+        thread.stub.pins.enlist();
+        Some(thread)
+    }
+
+    /// The thread that a signal has interrupted, unless it is outside the gate.
+    pub fn of(context: &Context) -> Option<&'static Self> {
+        let Stack { base, len, .. } = context.stack;
+        // SAFETY: only the gate sets alternate stacks, each below a record.
+        (len == STACK_BYTES).then(|| unsafe { &*((base + len) as *const Self) })
+    }
+
+    /// The calling thread, unless it is outside the gate.
+    pub fn current() -> Option<&'static Self> {
+        let mut base = std::ptr::null::<Self>();
+        // SAFETY: the kernel writes one word. Only the gate sets the register, to a record.
+        unsafe {
+            system_call(libc::SYS_arch_prctl, [ARCH_GET_GS, &raw mut base as u64]);
+            base.as_ref()
+        }
+    }
+
+    /// Has the calling thread's calls dispatched, or returns a negative error number. No child inherits that, and `exec` ends it.
+    pub fn enable_dispatch(&self) -> Result<(), i64> {
+        let (code, selector) = (assembly::unchecked_code(), self.selector.as_ptr() as u64);
+        let arguments = [PR_SET_SYSCALL_USER_DISPATCH, 1, code.start, code.end - code.start, selector];
+        self.set_dispatched(false);
+        // SAFETY: the record stays mapped.
+        check(unsafe { system_call(libc::SYS_prctl, arguments) })
+    }
+
+    /// Makes this the record of the calling thread.
+    pub fn attach(&self) -> Result<(), i64> {
+        let stack = self.stack();
+        self.enable_dispatch()?;
+        // SAFETY: the record and its stack stay mapped.
+        unsafe {
+            check(system_call(libc::SYS_sigaltstack, [&raw const stack as u64]))?;
+            check(system_call(libc::SYS_arch_prctl, [ARCH_SET_GS, &raw const *self as u64]))
+        }
+    }
+
+    /// Undoes that. The caller is not in the handler.
+    pub fn detach(&self) {
+        let none = Stack { flags: libc::SS_DISABLE as u32, ..Stack::default() };
+        // SAFETY: the stack is a live value.
+        unsafe {
+            system_call(libc::SYS_prctl, [PR_SET_SYSCALL_USER_DISPATCH, 0]);
+            system_call(libc::SYS_sigaltstack, [&raw const none as u64]);
+            system_call(libc::SYS_arch_prctl, [ARCH_SET_GS, 0]);
+        }
+        self.free();
+    }
+
+    /// Lets the thread's calls pass, or has them dispatched again.
+    pub fn set_dispatched(&self, is_dispatched: bool) {
+        // SAFETY: it is this thread's byte. The write is volatile, because the kernel reads it.
+        unsafe { self.selector.as_ptr().write_volatile(if is_dispatched { SELECTOR_BLOCKS } else { 0 }) };
+    }
+
+    /// No thread uses the record any more.
+    pub fn free(&self) {
+        self.stub.pins.release_all();
+        self.state.store(FREE, Ordering::Release);
+    }
+
+    /// Keeps the record and its pins until the thread with this id is gone: the kernel touches its memory while it exits.
+    pub fn free_after(&self, id: i64) {
+        self.state.store(id, Ordering::Release);
+    }
+
+    /// In a forked child: frees the records of the threads that were left behind.
+    pub fn become_only(&self) {
+        all().filter(|other| !std::ptr::eq(*other, self)).for_each(Self::free);
+        self.state.store(IN_USE, Ordering::Release);
+        call_pins::begin_anew();
+    }
+
+    /// The stack on which its signals arrive.
+    pub fn stack(&self) -> Stack {
+        Stack { base: self.stack_top() - STACK_BYTES, len: STACK_BYTES, ..Stack::default() }
+    }
+
+    pub fn stack_top(&self) -> u64 {
+        &raw const *self as u64
+    }
+
+    pub fn has_on_stack(&self, address: u64) -> bool {
+        (self.stack().base..=self.stack_top()).contains(&address)
+    }
+
+    pub fn actions(&self) -> &'static Actions {
+        // SAFETY: it is the process's table, or that of a record.
+        unsafe { &*self.actions.get() }
+    }
+
+    /// Gives a new thread its parent's actions, or a copy of them.
+    pub fn inherit_actions(&self, parent: &Self, are_shared: bool) {
+        if !are_shared {
+            parent.actions().locked(|theirs| self.own_actions.locked(|ours| *ours = *theirs));
+        }
+        self.actions.set(if are_shared { parent.actions.get() } else { &raw const self.own_actions });
+    }
+
+    /// The mask that the program sees, given the kernel's.
+    pub fn shown_mask(&self, real: u64) -> u64 {
+        real | if self.blocks_sigsys.get() { bit(libc::SIGSYS) } else { 0 }
+    }
+
+    /// Records the mask that the program has set, and returns the one for the kernel.
+    pub fn set_mask(&self, shown: u64) -> u64 {
+        self.blocks_sigsys.set(shown & bit(libc::SIGSYS) != 0);
+        shown & !bit(libc::SIGSYS)
+    }
+}
+
+fn all() -> impl Iterator<Item = &'static Thread> {
+    // SAFETY: only records enlist pins, which are their first field.
+    call_pins::enlisted().map(|pins| unsafe { &*(&raw const *pins).cast::<Thread>() })
+}
+
+fn check(result: i64) -> Result<(), i64> {
+    if result < 0 { Err(result) } else { Ok(()) }
+}

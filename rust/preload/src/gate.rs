@@ -1,0 +1,149 @@
+//! Arms the [gate](weft_gate) for users whose system calls cannot wait for missing pages, and tells them where it ends paging.
+//!
+//! Only a thread itself can enter the gate, and its children follow. So the gate is armed as late as the process has one thread: when
+//! it starts a second, or grows. Short commands never pay for it.
+
+#![cfg_attr(not(target_arch = "x86_64"), allow(dead_code, unused_imports, reason = "only x86-64 has a gate"))]
+
+use std::ffi::{CStr, c_int};
+use std::io;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+
+use weft_sys::io_rings::IoRings;
+use weft_sys::{call_pins, memory_left_for_others};
+
+use crate::{gate_stress, loaded_objects, obstacles, reserved_range, threads};
+
+/// With these, the C library starts threads past `pthread_create`.
+const THREAD_STARTERS: [&[u8]; 7] =
+    [b"clone", b"thrd_create", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
+const REMEDY: &str = "ask an administrator for `sysctl vm.unprivileged_userfaultfd=1`";
+/// The exit status of a process whose memory cannot be brought back.
+const STOPPED: c_int = 125;
+
+/// Whether it is decided if this process has a gate.
+static IS_DECIDED: AtomicBool = AtomicBool::new(false);
+/// Why this process cannot be paged, or no longer.
+static OBSTACLE: OnceLock<String> = OnceLock::new();
+static PAGING: OnceLock<Paging> = OnceLock::new();
+
+/// What is needed to end paging.
+pub struct Paging {
+    pub absent_bytes: fn() -> u64,
+    /// The follower must learn of an [`obstacle`].
+    pub wake_follower: fn(),
+}
+
+/// Called before any page can be evicted.
+pub fn tell(paging: Paging) {
+    let _ = PAGING.set(paging);
+}
+
+/// `weft run` sets this variable. It is read anew, because a library's constructor may start threads before this one's has run.
+fn is_wanted() -> bool {
+    std::env::var_os("WEFT_RUN_GATE").is_some_and(|value| value == "on" || value == "stress")
+}
+
+/// Called before the program's own code, once there is a room.
+pub fn begin() {
+    if !is_wanted() {
+        return;
+    }
+    let (base, len) = reserved_range::span();
+    #[cfg(target_arch = "x86_64")]
+    weft_gate::set_paged_range(base as u64..base as u64 + len as u64);
+    let own = loaded_objects::base_of(begin as *const _);
+    let starts_threads = |name: &CStr| THREAD_STARTERS.iter().any(|each| name.to_bytes().starts_with(each));
+    let mut is_needed = false;
+    loaded_objects::for_each(|object| {
+        is_needed |= object.base != own && object.imports().any(|one| !one.is_defined && starts_threads(one.name));
+    });
+    if is_needed {
+        arm();
+    }
+}
+
+/// Called before a thread is started.
+pub fn arm() {
+    if IS_DECIDED.load(Ordering::Relaxed) || IS_DECIDED.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    threads::as_ours(|| {
+        if is_wanted()
+            && let Err(cause) = arm_only_thread()
+        {
+            let _ = OBSTACLE.set(format!("{cause}; {REMEDY}"));
+        }
+    });
+}
+
+fn arm_only_thread() -> Result<(), String> {
+    // A folder has a link from itself, from its parent, and from each folder in it.
+    match rustix::fs::stat(c"/proc/self/task") {
+        Ok(found) if found.st_nlink == 3 => {}
+        Ok(_) => return Err("it has a thread whose system calls cannot be intercepted".to_owned()),
+        Err(error) => return Err(format!("it cannot read /proc/self/task ({error})")),
+    }
+    if IoRings::open().are_in_use() {
+        return Err("it uses io_uring, whose buffers cannot be pinned".to_owned());
+    }
+    #[cfg(target_arch = "x86_64")]
+    weft_gate::arm(weft_gate::Hooks {
+        warn: |what| obstacles::warn(&what.to_string()),
+        refused,
+        end_paging: |unknown| threads::as_ours(|| end_paging(&describe(unknown))),
+        before_call: gate_stress::begin(),
+    })
+    .map_err(|error| format!("its system calls cannot be intercepted ({error})"))?;
+    Ok(())
+}
+
+/// Why this process cannot be paged, or no longer, with the remedy.
+pub fn obstacle() -> Option<&'static str> {
+    // This fence and that in `end_paging` order the follower's hand-over with the end of paging.
+    fence(Ordering::SeqCst);
+    OBSTACLE.get().map(String::as_str)
+}
+
+fn refused(call: &str, error: c_int) {
+    let error = io::Error::from_raw_os_error(error);
+    obstacles::warn(&format!("paging without privileges refuses {call}: {error}. If the program needs it, {REMEDY}"));
+}
+
+#[cfg(target_arch = "x86_64")]
+fn describe(unknown: weft_gate::Unknown) -> String {
+    use weft_gate::Unknown;
+    let name_of = |file: c_int| {
+        std::fs::read_link(format!("/proc/thread-self/fd/{file}"))
+            .map_or_else(|_| format!("file descriptor {file}"), |path| path.display().to_string())
+    };
+    match unknown {
+        Unknown::Call(_, Some(name)) => format!("the system call {name}"),
+        Unknown::Call(number, None) => format!("system call {number}"),
+        Unknown::Command(call, command, None) => format!("{call} {command:#x}"),
+        Unknown::Command(call, command, Some(file)) => format!("{call} {command:#x} on {}", name_of(file)),
+        Unknown::Write(file) => format!("the device {}", name_of(file)),
+    }
+}
+
+/// The gate is about to fetch all pages, because the program uses `what`. Ends the process if they do not fit.
+fn end_paging(what: &str) {
+    let cause = format!("it uses {what}, whose memory cannot be pinned without privileges; {REMEDY}");
+    OBSTACLE.get_or_init(|| cause.clone());
+    fence(Ordering::SeqCst);
+    let Some(paging) = PAGING.get().filter(|_| call_pins::watched_until() > 0) else { return };
+    let absent_bytes = (paging.absent_bytes)();
+    let spare_bytes = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare());
+    if absent_bytes > spare_bytes {
+        let (absent, spare) = (absent_bytes >> 20, spare_bytes >> 20);
+        obstacles::warn(&format!(
+            "the program is stopped, because its {absent} MiB of evicted memory do not fit into the {spare} MiB that are free: \
+             {cause}"
+        ));
+        // SAFETY: this ends the process.
+        unsafe { libc::syscall(libc::SYS_exit_group, STOPPED) };
+    }
+    (paging.wake_follower)();
+}

@@ -1,0 +1,67 @@
+//! A test mode that evicts every unpinned page before each system call: `WEFT_RUN_GATE=stress`.
+//!
+//! Without it, a buffer that the gate has missed is nearly always resident. It begins when the process has a pager of its own.
+
+use std::ffi::c_long;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering};
+use std::time::Duration;
+
+use rustix::thread::futex;
+use weft_sys::clock;
+
+use crate::threads;
+
+/// A call goes ahead after this time: its thread may hold a lock that eviction needs.
+const PATIENCE: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_micros(100);
+
+static IS_ON: AtomicBool = AtomicBool::new(false);
+/// The process that has a thread for it.
+static PROCESS: AtomicI32 = AtomicI32::new(0);
+/// How many evictions were asked for, and up to which number they are done.
+static REQUESTED: AtomicU32 = AtomicU32::new(0);
+static DONE: AtomicU32 = AtomicU32::new(0);
+
+/// Returns the gate's hook, if the mode is asked for.
+pub fn begin() -> Option<fn(c_long)> {
+    IS_ON.store(std::env::var_os("WEFT_RUN_GATE").is_some_and(|value| value == "stress"), Ordering::Relaxed);
+    is_on().then_some(before_call)
+}
+
+pub fn is_on() -> bool {
+    IS_ON.load(Ordering::Relaxed)
+}
+
+fn before_call(number: c_long) {
+    // This library makes these calls under its locks. They use no memory.
+    let is_under_lock =
+        matches!(number, libc::SYS_mmap | libc::SYS_munmap | libc::SYS_mprotect | libc::SYS_sched_yield);
+    let is_served = PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid();
+    if !is_served || is_under_lock || threads::is_ours() || weft_pager::FORKS.is_closed() {
+        return;
+    }
+    let (began, wanted) = (clock::now(), REQUESTED.fetch_add(1, Ordering::SeqCst).wrapping_add(1));
+    let _ = futex::wake(&REQUESTED, futex::Flags::PRIVATE, 1);
+    let limit = rustix::time::Timespec::try_from(PATIENCE).expect("a second");
+    loop {
+        let done = DONE.load(Ordering::SeqCst);
+        if done.wrapping_sub(wanted).cast_signed() >= 0 || clock::since(began) > PATIENCE {
+            return;
+        }
+        let _ = futex::wait(&DONE, futex::Flags::PRIVATE, done, Some(&limit));
+    }
+}
+
+/// The thread that evicts. `evict_all` returns `false` if it must be called again.
+pub fn serve(evict_all: impl Fn() -> bool) {
+    PROCESS.store(rustix::process::getpid().as_raw_pid(), Ordering::Relaxed);
+    loop {
+        let _ = futex::wait(&REQUESTED, futex::Flags::PRIVATE, DONE.load(Ordering::SeqCst), None);
+        let (began, requested) = (clock::now(), REQUESTED.load(Ordering::SeqCst));
+        while !weft_sys::call_pins::is_all_pinned() && !evict_all() && clock::since(began) < PATIENCE {
+            std::thread::sleep(PAUSE);
+        }
+        DONE.store(requested, Ordering::SeqCst);
+        let _ = futex::wake(&DONE, futex::Flags::PRIVATE, i32::MAX.cast_unsigned());
+    }
+}
