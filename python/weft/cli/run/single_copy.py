@@ -8,6 +8,8 @@ shared memory instead.
 from collections.abc import Mapping
 from typing import Final
 
+from weft import config
+
 _MECHANISMS: Final = ("cma", "knem", "xpmem")
 _SWITCHES: Final = {
     "OMPI_MCA_btl_vader_single_copy_mechanism": "none",  # Open MPI 4
@@ -33,16 +35,16 @@ def single_copy_overrides(env: Mapping[str, str]) -> dict[str, str]:
     A user's list of transports is kept, apart from the single-copy ones. A user's switch is kept as it is, and so is a
     list that has nothing else: those are explicit requests.
     """
-    overrides = {name: value for name, value in _SWITCHES.items() if not env.get(name)}
+    overrides = {name: value for name, value in _SWITCHES.items() if not config.text_of(env, name)}
     for name in (_COMPONENTS, _TRANSPORTS):
-        if (names := _without_single_copy(env.get(name, ""))) and names != env.get(name):
+        given = config.text_of(env, name)
+        if (names := _without_single_copy(given)) and names != given:
             overrides[name] = names
     return overrides
 
 
 def _without_single_copy(selection: str) -> str:
     """Rewrite a comma-separated allow list, or a deny list, which begins with `^`. Empty if nothing stays allowed."""
-    selection = selection.strip()
     names = [name for name in selection.removeprefix("^").split(",") if name]
     if selection.startswith("^"):
         return "^" + ",".join(dict.fromkeys([*names, *_MECHANISMS]))
