@@ -39,6 +39,18 @@ async def test_new_region_avoids_laptop_on_battery(local: LocalCluster) -> None:
     assert [extent.replicas[0].node_id for extent in region.layout.bands[0].extents] == ["desk"]
 
 
+async def test_cap_keeps_new_extents_away_until_it_ends(local: LocalCluster) -> None:
+    await local.start("capped")
+    await local.ask(local.questions.plan_region("scratch", 4 * MIB))
+    await wait_for_value(lambda: local.ask(local.questions.region("scratch")), lambda seen: seen.state == "ready")
+    for cap_bytes, lent_mib in ((0, 4), (10 * MIB, 10), (None, 64)):
+        local.memory["capped"] = MemoryReading(total_bytes=800 * MIB, available_bytes=700 * MIB, cap_bytes=cap_bytes)
+        await wait_for_value(
+            lambda: local.ask(local.questions.cluster()),
+            lambda seen, mib=lent_mib: seen.members[0].lend_bytes == mib * MIB,
+        )
+
+
 def read_memory(root: Path) -> MemoryReading | None:
     return asyncio.run(MachineMeter(AsyncSystemClock(), root).read())
 

@@ -41,6 +41,7 @@ from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import Lender, RdmaRecord, measure_memory, prepare_rdma
 from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
 from weft.model.errors import Misconfigured, NotSupported, WeftError
+from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.presence import Presence
@@ -81,7 +82,8 @@ from weft.runtime.system_clock import SystemClock
     help="Time limit for migrating region memory to other nodes on shutdown.",
 )
 @click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster saved by `weft up`.")
-def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
+@click.option("--caps-socket", hidden=True, help="The socket at which local programs cap what is lent.")
+def node(coordinator: str | None, remembered: bool, caps_socket: str | None, **flags: Any) -> None:
     """Run this machine's node: join or create the cluster, and lend memory until stopped."""
     offer_to_be_killed(LENDER_SCORE)
     gpus = GpuMeter()
@@ -103,13 +105,16 @@ def node(coordinator: str | None, remembered: bool, **flags: Any) -> None:
             store = stack.enter_context(_open_store(settings)) if settings.objects is not None else None
             if store is not None:
                 stack.callback(Presence(store.directory / "lock").close)
-            asyncio.run(_run(settings, store, gpus, is_remembered=remembered))
+            caps = stack.enter_context(contextlib.closing(LendingCaps(caps_socket))) if caps_socket else None
+            asyncio.run(_run(settings, store, gpus, caps, is_remembered=remembered))
     except WeftError as error:
         click.echo(f"weft node: {error}", err=True)
         sys.exit(1)
 
 
-async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, *, is_remembered: bool) -> None:
+async def _run(
+    settings: NodeSettings, store: Store | None, gpus: GpuMeter, caps: LendingCaps | None, *, is_remembered: bool
+) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -137,7 +142,7 @@ async def _run(settings: NodeSettings, store: Store | None, gpus: GpuMeter, *, i
             read_load=LoadMeter(read_gpus=gpus.read).read,
             read_gpus=gpus.read,
             find_abandoned=all_abandoned,
-            read_memory=MachineMeter(clock).read,
+            read_memory=MachineMeter(clock, read_cap=caps.lowest if caps else lambda: None).read,
             power=logind,
             now_ms=SystemClock().now_ms,
             find_host=(lambda: find_host(http.url, settings.given_host)) if settings.host_changes else None,

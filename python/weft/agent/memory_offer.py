@@ -44,7 +44,7 @@ class MemoryReading(Struct, frozen=True, kw_only=True):
 
     `lent_bytes` is the memory that extents and caches take, and that is not part of `available_bytes`. `stalled` is the
     share of the last ten seconds in which a program waited for memory. `battery` is the share of the charge that is
-    left; None unless the machine runs on its battery.
+    left; None unless the machine runs on its battery. `cap_bytes` is the most that local programs let the node lend.
     """
 
     total_bytes: int
@@ -52,6 +52,7 @@ class MemoryReading(Struct, frozen=True, kw_only=True):
     lent_bytes: int = 0
     stalled: float = 0.0
     battery: float | None = None
+    cap_bytes: int | None = None
 
 
 def automatic_share(total_bytes: int) -> int:

@@ -102,7 +102,9 @@ class MemoryWatch:
             on_battery=int(reading.battery is not None),
             avoided=int(offer.is_avoided or obstacle in map(obstacle_number, ("full", "failed"))),
         )
-        self._heartbeats.offer(offer.offered_bytes, lending)
+        # A cap only keeps new extents away. It bypasses the offer, which would be slow to rise after it.
+        cap_bytes = self._lend_bytes if reading.cap_bytes is None else max(reading.cap_bytes, held_bytes)
+        self._heartbeats.offer(min(offer.offered_bytes, cap_bytes), lending)
 
     def _remark(self, held_bytes: int, *, has_risen: bool, spill_error: str | None) -> None:
         """Say when the node begins to give memory back, and when that is over."""
@@ -122,7 +124,10 @@ class MemoryWatch:
 class MachineMeter:
     """Reads the machine from the kernel's files below `root`."""
 
-    def __init__(self, clock: AsyncClock, root: Path = Path("/")) -> None:
+    def __init__(
+        self, clock: AsyncClock, root: Path = Path("/"), read_cap: Callable[[], int | None] = lambda: None
+    ) -> None:
+        self._read_cap = read_cap
         self._clock = clock
         self._root = root
         self._battery: float | None = None
@@ -144,6 +149,7 @@ class MachineMeter:
                 lent_bytes=int(status.partition(b"RssShmem:")[2].split()[0]) << 10,
                 stalled=measure_stalls(self._root),
                 battery=self._battery,
+                cap_bytes=self._read_cap(),
             )
         except (OSError, ValueError, LookupError):
             return None
