@@ -14,7 +14,7 @@ _ASK_S: Final = 30.0
 """Three times Slurm's default MessageTimeout."""
 _NODES_LINE: Final = re.compile(r"^\s+Nodes=(\S+) CPU_IDs=\S* Mem=(\d+)", re.MULTILINE)
 _HOSTS: Final = re.compile(r"(?:[^,\[]|\[[^\]]*\])+")
-_CPU_COUNTS: Final = re.compile(r"(\d+)(?:\(x(\d+)\))?")
+_COUNTS: Final = re.compile(r"(\d+)(?:\(x(\d+)\))?")
 
 
 class Component(NamedTuple):
@@ -54,6 +54,11 @@ def expand_hosts(hosts: str) -> Iterator[str]:
         parts = re.split(r"\[(.*?)\]", pattern)
         choices = [_numbers(part) if place % 2 else [part] for place, part in enumerate(parts)]
         yield from map("".join, itertools.product(*choices))
+
+
+def expand_counts(counts: str) -> list[int]:
+    """The number for each node in a list such as `4(x2),1`."""
+    return [int(count) for count, times in _COUNTS.findall(counts) for _ in range(int(times or 1))]
 
 
 def _numbers(ranges: str) -> list[str]:
@@ -101,8 +106,7 @@ def _requested_mib(env: Mapping[str, str]) -> list[tuple[str, int]]:
     if per_node := config.count_of(env, "SLURM_MEM_PER_NODE", 0, lowest=0):
         return [(hosts, per_node)]
     per_cpu = config.count_of(env, "SLURM_MEM_PER_CPU", 0, lowest=0)
-    runs = _CPU_COUNTS.findall(config.text_of(env, "SLURM_JOB_CPUS_PER_NODE"))
-    cpu_counts = [int(count) for count, times in runs for _ in range(int(times or 1))]
+    cpu_counts = expand_counts(config.text_of(env, "SLURM_JOB_CPUS_PER_NODE"))
     return [(name, per_cpu * count) for name, count in zip(expand_hosts(hosts), cpu_counts, strict=False)]
 
 

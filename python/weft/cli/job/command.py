@@ -22,6 +22,7 @@ from weft import config
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.allocation import read_components
+from weft.cli.job.description import JobDescription
 from weft.cli.job.pool import Pool
 from weft.cli.job.processes import START_S, Service, run_command
 from weft.dataplane.own_address import own_address, own_addresses
@@ -39,7 +40,7 @@ def job(command: tuple[str, ...], lend: str | None, interface: str | None) -> No
     """Run a program in a Slurm job, with a private, encrypted cluster on the job's nodes.
 
     Put it in the job script, without srun. The program and its job steps find the cluster through their environment.
-    Exits with the program's status.
+    `weft run` needs no options there. Exits with the program's status.
     """
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     with failures_as_sentences(), ExitStack() as services:
@@ -52,7 +53,8 @@ def job(command: tuple[str, ...], lend: str | None, interface: str | None) -> No
         pool = Pool(services, components, [*_PYTHON, "weft.cli.job.lender", *options], env)
         address = pool.choose_address([config.join_address(host, port) for host in hosts])
         click.echo(f"weft job: {pool.await_lenders()}", err=True)
-        status = run_command(command, env | {COORDINATOR: f"http://{address}"})
+        url = f"http://{address}"
+        status = run_command(command, env | {COORDINATOR: url} | JobDescription.of(components, url, env).variables())
     sys.exit(status)
 
 

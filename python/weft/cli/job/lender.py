@@ -22,6 +22,7 @@ from weft.model.constants import MIB
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size
 from weft.model.stripes import STRIPE_BYTES
+from weft.runtime.lending_caps import caps_socket_name
 
 READY: Final = "weft lender ready: "
 REACHED: Final = "weft lender reached the coordinator: "
@@ -52,6 +53,7 @@ def lender(lend: int | None, interface: str | None, allocated: tuple[str, ...]) 
         lent_bytes = _lent_bytes(name, allocated, lend)
         flags = ["--name", name, "--lend", str(lent_bytes), "--objects", "none", "--drain-ms", "0"]
         flags += ["--port-first", str(port), "--port-last", str(port + _PORTS_TRIED)]
+        flags += ["--caps-socket", caps_socket_name(config.text_of(os.environ, "WEFT_SECRET"), name)]
         flags += [] if interface is None else ["--host", interface]
         if (address := _agree_on_address(name)) is None:
             return

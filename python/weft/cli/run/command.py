@@ -12,13 +12,16 @@ import click
 from weft import config
 from weft.cli.connection import PATIENCE_S, coordinator_option
 from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.job.description import read_job
 from weft.cli.region import replicas_option
+from weft.cli.run.job_sizes import JobSizes
 from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.cli.run.unservable_programs import find_obstacle, needs_gate
 from weft.client import connect
 from weft.client.regions.lenders_elsewhere import describe_lack
+from weft.dataplane import measure_memory
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 
@@ -30,16 +33,23 @@ _ALONE: Final = (
 
 @click.command("run", context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False})
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- PROGRAM [ARGUMENT]...")
-@click.option("--local", metavar="SIZE", help="Local memory limit; by default half of the free memory.")
+@click.option(
+    "--local",
+    metavar="SIZE",
+    help="Local memory limit; by default half of the free memory, or under `weft job` nearly all of the job's.",
+)
 @click.option(
     "--remote",
     metavar="SIZE",
-    help="Remote memory limit; by default half of what the lenders have free. With 0, no cluster is needed.",
+    help="Remote memory limit; by default half of what the lenders have free, or under `weft job` the whole pool. "
+    "With 0, no cluster is needed.",
 )
 @replicas_option
 @click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
 @click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
-@click.option("-v", "--verbose", is_flag=True, help="Print which mode is used and why, and a memory summary on exit.")
+@click.option(
+    "-v", "--verbose", is_flag=True, help="Print the mode, its reason, the limits, and a memory summary on exit."
+)
 @coordinator_option
 def run(
     command: tuple[str, ...],
@@ -64,7 +74,15 @@ def run(
     if verbose:
         click.echo(f"weft: {reason}", err=True)
     with failures_as_sentences():
-        url, sizes = _plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
+        # Swap mode reserves all of --remote at once, so the whole pool is no default for it.
+        if chosen == "library" and (job := read_job(os.environ, coordinator)) is not None:
+            planned = JobSizes(os.environ, job, measure_memory(), local)
+            click.get_current_context().with_resource(planned.capping_lender())
+            url, sizes = _plan_in_job(planned, job.coordinator, remote, replicas)
+        else:
+            url, sizes = _plan(coordinator, local, remote, replicas, may_be_alone=chosen == "library")
+    if verbose:
+        click.echo(f"weft: {sizes.describe()}", err=True)
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     if chosen == "library":
         sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose))
@@ -99,11 +117,26 @@ def _plan(
         return cluster.url, sizes
 
 
+def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) -> tuple[str | None, Sizes]:
+    """The same with the pool of `weft job`."""
+    if remote is not None and parse_size(remote) == 0:
+        return None, Sizes(local_bytes=planned.local_bytes, remote_bytes=0, replicas=1)
+    with connect(url, patience_s=PATIENCE_S) as cluster:
+        members = cluster.describe().members
+    # What they offer now may still be low because of the job's previous program.
+    lent_bytes = {str(member.node_id): max(member.lend_bytes, member.lend_bytes_max) for member in members}
+    sizes, lack = planned.plan(lent_bytes, remote, replicas)
+    if lack is not None and planned.tasks.is_first:
+        click.echo(f"weft: {lack}", err=True)
+    return url if sizes.remote_bytes else None, sizes
+
+
 def _choose(program: Path, way: str | None) -> tuple[str, str]:
     """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
     no_library = find_obstacle(program) if way != "swap" else "--swap was given"
     if no_library is None:
-        return "library", f"using the LD_PRELOAD library for {program}"
+        gate = ", and intercepting its system calls, because this user may not handle page faults in them"
+        return "library", f"using the LD_PRELOAD library for {program}{gate if needs_gate() else ''}"
     no_swap = find_swap_obstacle() if way != "library" else None
     if way == "library" or (no_swap is not None and way is None):
         also = f", and {no_swap}" if no_swap is not None else ""

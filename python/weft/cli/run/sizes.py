@@ -11,8 +11,8 @@ from weft.dataplane import measure_memory
 from weft.model.sizes import format_size, parse_size
 
 # Below this, hardly any program finds room for its code.
-_LOCAL_BYTES_MIN: Final = 16 << 20
-_REMOTE_BYTES_MIN: Final = 16 << 20
+LOCAL_BYTES_MIN: Final = 16 << 20
+REMOTE_BYTES_MIN: Final = 16 << 20
 _PAGE_BYTES: Final = 4096
 
 
@@ -23,23 +23,24 @@ class Sizes(Struct, frozen=True, kw_only=True):
     remote_bytes: int
     replicas: int
 
+    def describe(self) -> str:
+        """The sizes, for `weft run -v`."""
+        replicas = f" for each of {self.replicas} replicas" if self.replicas > 1 else ""
+        return f"--local is {format_size(self.local_bytes)}, and --remote is {format_size(self.remote_bytes)}{replicas}"
+
 
 def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
     """Take what was asked for, or half of what is free here and elsewhere."""
-    local_bytes = _plan_local(local)
+    local_bytes = plan_local(local)
     if remote is not None:
-        remote_bytes = parse_size(remote)
-        if remote_bytes < _REMOTE_BYTES_MIN:
-            raise CommandFailed(
-                f"--remote is {format_size(remote_bytes)}; use {format_size(_REMOTE_BYTES_MIN)} or more, or 0 for none"
-            )
+        remote_bytes = parse_remote(remote)
     else:
         free_bytes = cluster.capacity().free_bytes
         remote_bytes = free_bytes // 2 // replicas
-        if remote_bytes < _REMOTE_BYTES_MIN:
+        if remote_bytes < REMOTE_BYTES_MIN:
             raise CommandFailed(
                 f"the other machines have {format_size(free_bytes)} free; the default is half of that, and at least "
-                f"{format_size(replicas * _REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
+                f"{format_size(replicas * REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
                 "or pass `--remote 0` to only compress"
             )
     return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas)
@@ -47,10 +48,21 @@ def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas
 
 def plan_sizes_alone(local: str | None) -> Sizes:
     """The same for a program that gets no memory of other machines."""
-    return Sizes(local_bytes=_plan_local(local), remote_bytes=0, replicas=1)
+    return Sizes(local_bytes=plan_local(local), remote_bytes=0, replicas=1)
 
 
-def _plan_local(local: str | None) -> int:
+def parse_remote(remote: str) -> int:
+    """The value of --remote, if it is not 0. Raises CommandFailed."""
+    remote_bytes = parse_size(remote)
+    if remote_bytes < REMOTE_BYTES_MIN:
+        raise CommandFailed(
+            f"--remote is {format_size(remote_bytes)}; use {format_size(REMOTE_BYTES_MIN)} or more, or 0 for none"
+        )
+    return remote_bytes
+
+
+def plan_local(local: str | None) -> int:
+    """The value of --local as far as it fits, or half of the free memory. Raises CommandFailed."""
     memory = measure_memory()
     local_bytes = memory.available_bytes // 2 if local is None else parse_size(local)
     if local_bytes > memory.total_bytes:
@@ -61,6 +73,6 @@ def _plan_local(local: str | None) -> int:
             f"{format_size(memory.total_bytes)}; using {format_size(local_bytes)}",
             err=True,
         )
-    if local_bytes < _LOCAL_BYTES_MIN:
-        raise CommandFailed(f"--local is {format_size(local_bytes)}; the minimum is {format_size(_LOCAL_BYTES_MIN)}")
+    if local_bytes < LOCAL_BYTES_MIN:
+        raise CommandFailed(f"--local is {format_size(local_bytes)}; the minimum is {format_size(LOCAL_BYTES_MIN)}")
     return local_bytes // _PAGE_BYTES * _PAGE_BYTES
