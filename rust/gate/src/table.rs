@@ -26,6 +26,10 @@ const QUEUE_ATTRIBUTES: u64 = 64;
 const TIMEX: u64 = 208;
 /// A structure that begins with its own size.
 const SIZED: u64 = 4096;
+/// The kernel supports at most 8,192 CPUs, and ignores the rest of a longer set.
+const CPU_SET: u64 = 1024;
+#[expect(non_upper_case_globals, reason = "like the C library's names")]
+const SYS_cachestat: c_long = 451;
 
 /// What the gate knows of a call.
 #[derive(Clone, Copy)]
@@ -70,6 +74,7 @@ table! {
     SYS_pipe | SYS_pipe2 => [Fixed(0, 2 * INT)],
     SYS_fstat => [Fixed(1, STAT)],
     SYS_fstatfs => [Fixed(1, STATFS)],
+    SYS_cachestat => [Fixed(1, 2 * LONG), Fixed(2, 5 * LONG)],
     SYS_fcntl => (ByCommand(commands::fcntl)),
     SYS_ioctl => (ByCommand(commands::ioctl)),
     SYS_close | SYS_close_range | SYS_dup | SYS_dup2 | SYS_dup3 | SYS_lseek | SYS_flock | SYS_tee => [],
@@ -187,19 +192,22 @@ table! {
     SYS_sched_getparam | SYS_sched_setparam => [Fixed(1, INT)],
     SYS_sched_setscheduler => [Fixed(2, INT)],
     SYS_sched_getattr | SYS_sched_setattr => [Fixed(1, SIZED)],
-    SYS_sched_getaffinity | SYS_sched_setaffinity => [Array(2, 1, 1)],
+    SYS_sched_getaffinity | SYS_sched_setaffinity => [Fixed(2, CPU_SET)],
     SYS_getcpu => [Fixed(0, INT), Fixed(1, INT)],
 
     // Memory. Locking and populating fault pages in.
     SYS_mmap | SYS_munmap | SYS_mremap | SYS_mprotect | SYS_msync | SYS_brk | SYS_remap_file_pages | SYS_mseal => [],
     SYS_pkey_alloc | SYS_pkey_free | SYS_pkey_mprotect | SYS_munlock | SYS_mlockall | SYS_munlockall => [],
-    SYS_mlock | SYS_mlock2 => [Bytes(0, 1)],
+    SYS_memfd_secret | SYS_set_mempolicy_home_node => [],
+    // A length of 0 locks a page too, unless the address is aligned.
+    SYS_mlock | SYS_mlock2 => [Bytes(0, 1), Fixed(0, 1)],
     SYS_madvise => (ByCommand(commands::madvise)),
     SYS_mincore => [PerPage(2, 1)],
     SYS_mbind => [Bits(3, 4)],
     SYS_set_mempolicy => [Bits(1, 2)],
     SYS_get_mempolicy => [Fixed(0, INT), Bits(1, 2), Fixed(3, 1)],
-    SYS_move_pages => [Array(2, 1, LONG), Array(3, 1, INT), Array(5, 1, INT)],
+    SYS_migrate_pages => [Bits(2, 1), Bits(3, 1)],
+    SYS_move_pages => [Array(2, 1, LONG), Array(3, 1, INT), Array(4, 1, INT)],
     SYS_process_vm_readv | SYS_process_vm_writev => (ByCommand(commands::process_memory)),
 
     // System V and POSIX IPC

@@ -1,0 +1,16 @@
+"""Runs a command with a coordinator and a lender of its own, which a private network namespace needs."""
+
+import os
+import secrets
+import subprocess
+import sys
+
+from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.crew import Crew
+
+if __name__ == "__main__":
+    settings = {"WEFT_SECRET": secrets.token_hex(32)}
+    with Crew(settings, without=OWN_SETTINGS) as crew:
+        url = start_coordinator(crew)
+        start_node(crew, "a", url, 128 << 20)
+        sys.exit(subprocess.run(sys.argv[1:], env={**os.environ, **settings, COORDINATOR: url}, check=False).returncode)
