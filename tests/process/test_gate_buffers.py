@@ -1,6 +1,7 @@
 """Each buffer in the gate's table has a case that fails without its entry.
 
-The last byte of each buffer is on a page of its own, so a size that is one byte too small fails too.
+The last byte of a buffer is on a page of its own, unless the buffer must be aligned. So a size that is one byte too
+small fails too.
 """
 
 import platform

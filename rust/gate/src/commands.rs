@@ -106,6 +106,8 @@ pub fn setsockopt(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
 
 pub fn getsockopt(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
     match (arguments[1] as c_int, arguments[2] as c_int) {
+        // A count in the value limits the reply, not the length.
+        (SOL_IP | SOL_IPV6, option @ (IP_MSFILTER | MCAST_MSFILTER)) => Err(Obstacle::UnknownForFile(option as u64)),
         (level, option) if is_flat(level, option) => Ok(&[Measured(3, 4)]),
         (_, option) => Err(Obstacle::UnknownForFile(option as u64)),
     }

@@ -426,7 +426,8 @@ static void outside_the_table(void) {
     ANY(clone3, WORDS(CLONE_VM | CLONE_PIDFD, out(4), 0, 0, SIGCHLD, 0, 0, 0, INTS(30000), 1, 0), 88);
     ANY(set_tid_address, (in_thread(), out(4)));
     OK(set_robust_list, robust_list(in_thread()), 24);
-    OK(rseq, (in_thread(), varying(aligned((long[4]){0}, 32))), 32, 0, 0);
+    /* The kernel replaces the -1 by the number of a CPU. */
+    OK(rseq, (in_thread(), varying(aligned((int[8]){0, -1}, 32))), 32, 0, 0);
 }
 
 void run_cases(void) {

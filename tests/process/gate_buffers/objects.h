@@ -250,7 +250,7 @@ static long own_capabilities(void) {
     return bytes(sets, sizeof sets);
 }
 
-static long with_two_groups(void) { return syscall(SYS_setgroups, 2, (int[]){1, 2}), 2; }
+static long with_two_groups(void) { return syscall(SYS_setgroups, 2, (int[]){1, 2}) == 0 ? 2 : -1; }
 static long ruleset(long len) { return syscall(SYS_landlock_create_ruleset, (long[]){1, 1}, len, 0); }
 
 /* Two resident pages that are never evicted. */
