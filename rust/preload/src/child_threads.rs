@@ -86,6 +86,14 @@ pub fn announce_fork() -> Announcements {
     ANCESTORS.each_ref().map(|ancestor| ancestor.pages().filter(|pages| pages.needs_announcement())?.announce_fork())
 }
 
+/// For tests: has the ancestors' pagers evict all that this process has inherited.
+pub fn evict_inherited() {
+    if PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid() {
+        let served = ANCESTORS.iter().filter(|ancestor| ancestor.thread.load(Ordering::Acquire) != 0);
+        served.filter_map(Ancestor::pages).for_each(MeetingPages::evict_inherited);
+    }
+}
+
 /// Called in each forked child. Returns when the threads have connected: next, the child may drop its privileges, or its
 /// parent may be killed.
 pub fn begin() {

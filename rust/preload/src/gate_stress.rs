@@ -1,6 +1,6 @@
 //! A test mode that evicts every unpinned page before each system call: `WEFT_RUN_GATE=stress`.
 //!
-//! Without it, a buffer that the gate has missed is nearly always resident. It begins when the process has a pager of its own.
+//! Without it, a buffer that the gate has missed is nearly always resident. It applies to all memory that a pager serves.
 
 use std::ffi::c_long;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::thread::futex;
 use weft_sys::clock;
 
-use crate::threads;
+use crate::{child_threads, threads};
 
 /// A call goes ahead after this time: its thread may hold a lock that eviction needs.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -36,10 +36,16 @@ fn before_call(number: c_long) {
     // This library makes these calls under its locks. They use no memory.
     let is_under_lock =
         matches!(number, libc::SYS_mmap | libc::SYS_munmap | libc::SYS_mprotect | libc::SYS_sched_yield);
-    let is_served = PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid();
-    if !is_served || is_under_lock || threads::is_ours() || weft_pager::FORKS.is_closed() {
+    if is_under_lock || threads::is_ours() || weft_pager::FORKS.is_closed() {
         return;
     }
+    child_threads::evict_inherited();
+    if PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid() {
+        evict_own();
+    }
+}
+
+fn evict_own() {
     let (began, wanted) = (clock::now(), REQUESTED.fetch_add(1, Ordering::SeqCst).wrapping_add(1));
     let _ = futex::wake(&REQUESTED, futex::Flags::PRIVATE, 1);
     let limit = rustix::time::Timespec::try_from(PATIENCE).expect("a second");

@@ -132,6 +132,23 @@ impl ChildEviction {
         false
     }
 
+    /// Answers [`MeetingPages::evict_inherited`](super::orders::MeetingPages::evict_inherited), unless the child is not ready yet.
+    pub fn evict_all(&mut self, faults: &mut ChildFaults) {
+        for (block, shared) in faults.pages.sample_shared(1) {
+            faults.pages.charge(block, shared, |_| 0);
+        }
+        let blocks = faults.pages.oldest(usize::MAX);
+        blocks.iter().for_each(|&(block, pages)| _ = order(faults, Action::Unshare, block, pages));
+        if faults.link.exists() && !faults.link.is_ready() {
+            return;
+        }
+        (faults.is_full, faults.is_stressed) = (true, false);
+        (0..blocks.len().div_ceil(EVICTED_BLOCKS)).for_each(|_| drop(self.evict(faults, 0)));
+        // If this fails, the thread faults again.
+        let address = faults.meeting_pages.stress_address();
+        let _ = faults.uffd.zero(address, PAGE).map_err(|_| faults.uffd.wake(address, PAGE));
+    }
+
     /// Charges pages that are no longer shared. This takes at most half of the time.
     fn check(&mut self, faults: &mut ChildFaults, children: usize) {
         let (began, stride) = (clock::now(), faults.pages.shared_blocks().div_ceil(SAMPLED_BLOCKS).max(1));

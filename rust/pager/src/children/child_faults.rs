@@ -50,6 +50,8 @@ pub(super) struct ChildFaults {
     pub has_unmarked_loss: bool,
     /// Whether it has ever had more pages than it may.
     pub is_full: bool,
+    /// Whether a thread waits for [`MeetingPages::evict_inherited`].
+    pub is_stressed: bool,
     /// How many events of the kernel were read.
     events: u64,
     prefetcher: DenseReadahead,
@@ -86,6 +88,7 @@ impl ChildFaults {
             deferred: Vec::new(),
             has_unmarked_loss: false,
             is_full: false,
+            is_stressed: false,
             events: 0,
             prefetcher,
             faults: Vec::new(),
@@ -107,7 +110,7 @@ impl ChildFaults {
         while matches!(copy(&self.uffd), Err(Halt { why: Why::Changing, .. })) {
             self.follow_change();
         }
-        let _ = self.uffd.unregister(pages.greeting_address(), PAGE);
+        let _ = [pages.greeting_address(), pages.stress_address()].map(|page| self.uffd.unregister(page, PAGE));
         // If this fails, the registration ends when the last descriptor is closed.
         let _ = self.uffd.unregister(self.child.span.base() as u64, self.child.span.len());
     }
@@ -128,6 +131,9 @@ impl ChildFaults {
             match message {
                 Message::Fault { address, .. } if address == self.meeting_pages.greeting_address() => {
                     self.greet(address)
+                }
+                Message::Fault { address, .. } if address == self.meeting_pages.stress_address() => {
+                    self.is_stressed = true
                 }
                 Message::Fault { address, write, thread } => match child.window.offset_at(address) {
                     Some(offset) => {

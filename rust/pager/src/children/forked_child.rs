@@ -366,11 +366,15 @@ impl Children {
         let mut is_behind = false;
         loop {
             let pause = CHECKED.max(CHECKED_PER_CHILD * children() as u32);
-            engine.turn(Some(if is_behind { Duration::ZERO } else { pause }))?;
+            let is_busy = is_behind || engine.memory().is_stressed;
+            engine.turn(Some(if is_busy { Duration::ZERO } else { pause }))?;
             check_marked(engine.memory())?;
             // Eviction may wait long for remote memory, so it begins only when no fault with a deadline is under way.
             let is_sharing = engine.memory().pages.shared_blocks() > 0;
             let (allowed, has_faults) = (self.allowed_pages(is_sharing), engine.has_faults());
+            if engine.memory().is_stressed && !has_faults {
+                eviction.evict_all(engine.memory());
+            }
             let is_due = eviction.is_due(engine.memory(), allowed);
             is_behind = is_due && !has_faults && eviction.step(engine.memory(), allowed, children());
             if let Some(cause) = eviction.unreported_excess(engine.memory(), allowed) {

@@ -32,7 +32,7 @@ pub(super) const NO_CHILD: u8 = 2;
 /// How long a failed fork waits for the pager to take note.
 const WITHDRAWAL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The greeting page and the release page after it, and what a child must know of the pager behind them.
+/// The greeting page, the release page and the stress page, in this order, and what a child must know of the pager behind them.
 #[derive(Clone, Copy, Debug)]
 pub struct MeetingPages {
     span: Span,
@@ -42,11 +42,12 @@ pub struct MeetingPages {
 }
 
 impl MeetingPages {
-    /// Maps them for ever. In this process, the greeting page is missing only to announce a fork, and the release page cannot be
+    /// Maps them for ever. In this process, the greeting page is missing only to announce a fork, and the others cannot be
     /// touched.
     pub(crate) fn map(features: Features, method: EvictionMethod) -> io::Result<Self> {
-        let pages = Self { span: Mapping::missing(2 * PAGE, true)?.into_span(), features, method };
+        let pages = Self { span: Mapping::missing(3 * PAGE, true)?.into_span(), features, method };
         pages.page(1).forbid()?;
+        pages.page(2).forbid()?;
         pages.page(0).unshare()?;
         if !pages.needs_announcement() {
             pages.page(0).wipe_in_children()?;
@@ -63,6 +64,17 @@ impl MeetingPages {
     /// fork has happened. If this fails, the child finds no pager.
     pub fn announce_fork(self) -> Option<Announcement> {
         self.forget_greeting().ok().and_then(|()| self.greeting()).map(Announcement)
+    }
+
+    /// For tests, in a child: returns when the pager has evicted every inherited page that can leave.
+    pub fn evict_inherited(self) {
+        if self.page(2).allow_reading().and_then(|()| self.page(2).unlock_and_discard()).is_ok() {
+            self.page(2).copy_to(&mut [0]);
+        }
+    }
+
+    pub(super) fn stress_address(self) -> u64 {
+        self.page(2).base() as u64
     }
 
     pub(crate) fn span(self) -> Span {
@@ -92,13 +104,13 @@ impl MeetingPages {
     pub(super) fn is_released(self) -> bool {
         let mut first = [0];
         if self.page(1).allow_reading().is_ok() {
-            self.span.part(PAGE, 1).expect("two pages").copy_to(&mut first);
+            self.span.part(PAGE, 1).expect("three pages").copy_to(&mut first);
         }
         first[0] == RELEASE[0]
     }
 
     fn page(self, index: usize) -> Span {
-        self.span.part(index * PAGE, PAGE).expect("two pages")
+        self.span.part(index * PAGE, PAGE).expect("three pages")
     }
 }
 
