@@ -1,13 +1,13 @@
 //! The program's signal actions. The kernel has the gate's handler in place of each of the program's.
 
-use std::cell::UnsafeCell;
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use libc::{SA_NOCLDSTOP, SA_NOCLDWAIT, SA_ONSTACK, SA_RESETHAND, SA_RESTART, SA_SIGINFO, SIGBUS, SIGSEGV, SIGSYS};
 
 use crate::assembly::{self, system_call};
 use crate::frame::{MASK_BYTES, UNBLOCKABLE, bit};
+use crate::spin_lock::SpinLock;
 
 pub const SIGNALS: c_int = 64;
 const SA_RESTORER: c_int = 0x0400_0000;
@@ -26,7 +26,7 @@ const BLOCKED_IN_TRAP: u64 = u64::MAX << 31;
 /// The address of the gate's signal handler.
 pub static HANDLER: AtomicU64 = AtomicU64::new(0);
 /// Those of the process. A child that shares its memory but not its actions has a copy.
-pub static OF_PROCESS: Actions = Actions { is_locked: AtomicBool::new(false), each: UnsafeCell::new([DEFAULT; _]) };
+pub static OF_PROCESS: Actions = Actions(SpinLock::new([DEFAULT; SIGNALS as usize]));
 
 /// The kernel's `struct sigaction`.
 #[repr(C)]
@@ -41,13 +41,7 @@ pub struct Action {
 pub const DEFAULT: Action = Action { handler: libc::SIG_DFL as u64, flags: 0, restorer: 0, mask: 0 };
 
 /// All zeros is a valid value.
-pub struct Actions {
-    is_locked: AtomicBool,
-    each: UnsafeCell<[Action; SIGNALS as usize]>,
-}
-
-// SAFETY: the lock guards the table.
-unsafe impl Sync for Actions {}
+pub struct Actions(SpinLock<[Action; SIGNALS as usize]>);
 
 impl Action {
     pub fn has(&self, flag: c_int) -> bool {
@@ -87,14 +81,7 @@ impl Action {
 impl Actions {
     /// Calls `body` while no other thread changes an action.
     pub fn locked<T>(&self, body: impl FnOnce(&mut [Action; SIGNALS as usize]) -> T) -> T {
-        while self.is_locked.swap(true, Ordering::Acquire) {
-            // SAFETY: this has no conditions.
-            unsafe { system_call(libc::SYS_sched_yield, []) };
-        }
-        // SAFETY: this thread has the lock.
-        let result = body(unsafe { &mut *self.each.get() });
-        self.is_locked.store(false, Ordering::Release);
-        result
+        self.0.with(body)
     }
 
     /// Takes over the actions that the kernel has now.

@@ -95,6 +95,7 @@ impl Visit<'_> {
         match call.number {
             libc::SYS_set_tid_address => self.memory.keep(&self.thread.stub.pins, Lasting::ThreadId, at, 4),
             libc::SYS_rseq => self.memory.pin(&self.thread.stub.pins, at, u64::from(len as u32), false),
+            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat => self.pin_robust_mutexes(),
             _ => {}
         }
         call.number == libc::SYS_rseq || refusals::may_leave_missing_pages(call)

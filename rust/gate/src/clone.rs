@@ -44,6 +44,7 @@ impl Visit<'_> {
     /// `clone`, `clone3`, `fork` and `vfork`. Returns the result, in a forked child too.
     pub fn start_child(&mut self, call: &Call) -> i64 {
         let request = self.read_request(call);
+        self.thread.has_children.set(self.thread.has_children.get() || !request.has(CLONE_THREAD));
         let pin =
             |flags, at| self.memory.pin(&self.thread.stub.pins, at, u64::from(request.has(flags)) * ID_BYTES, false);
         pin(CLONE_PIDFD, request.descriptor_at);
@@ -103,7 +104,12 @@ impl Visit<'_> {
         let Some(child) = Thread::take() else { return -i64::from(libc::ENOMEM) };
         self.keep_id(child, request);
         child.inherit_actions(self.thread, request.has(CLONE_SIGHAND));
-        child.set_mask(self.thread.shown_mask(0));
+        child.set_mask(self.thread.shown_mask(self.frame.context.mask));
+        if request.has(CLONE_THREAD) {
+            child.join(self.thread)
+        } else {
+            child.lead()
+        }
         if request.has(CLONE_VFORK) {
             child.signal_stack.set(self.thread.signal_stack.get());
         }
@@ -131,8 +137,8 @@ impl Visit<'_> {
         result
     }
 
-    /// `exit`. After the thread's last instruction, the kernel marks the robust mutexes that it still holds.
-    pub fn end_thread(&mut self, call: &Call) -> ! {
+    /// When the thread exits or runs another program, the kernel marks the robust mutexes that it still holds.
+    pub fn pin_robust_mutexes(&self) {
         let (mut head, mut len) = (0_u64, 0_u64);
         // SAFETY: the kernel writes two words.
         unsafe { system_call(libc::SYS_get_robust_list, [0, &raw mut head as u64, &raw mut len as u64]) };
@@ -147,6 +153,12 @@ impl Visit<'_> {
                 pin(entry.wrapping_add(word_offset), ID_BYTES);
             }
         }
+    }
+
+    /// `exit`
+    pub fn end_thread(&mut self, call: &Call) -> ! {
+        self.pin_robust_mutexes();
+        self.thread.set_mask(u64::MAX);
         hooks::get().before_call.inspect(|hook| hook(call.number));
         self.memory.block_signals();
         // SAFETY: it is the program's call.

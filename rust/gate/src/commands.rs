@@ -95,6 +95,14 @@ fn is_flat(level: c_int, option: c_int) -> bool {
     }
 }
 
+/// The control messages of RDS contain pointers.
+pub fn socket(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
+    match arguments[0] as c_int {
+        family if family != AF_RDS => Ok(&[]),
+        _ => Err(Obstacle::Refused(EAFNOSUPPORT)),
+    }
+}
+
 pub fn setsockopt(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
     match (arguments[1] as c_int, arguments[2] as c_int) {
         // `struct sock_fprog`: up to 65,535 instructions of 8 bytes.

@@ -16,6 +16,7 @@ use libc::{REG_RAX, REG_RCX, REG_RIP, SIGSYS};
 
 use crate::assembly::{self, SYSCALL_BYTES, system_call};
 use crate::delivery::Visit;
+use crate::forwarding;
 use crate::frame::{Call, Frame, Info, bit};
 use crate::thread::{Held, Thread};
 
@@ -47,11 +48,12 @@ impl Visit<'_> {
     pub fn take_signal(&mut self) {
         let (thread, info, at) = (self.thread, self.frame.info, self.frame.context.get(REG_RIP));
         let (stub, trap) = (assembly::stub(), assembly::result_trap());
-        let mut arrived = Some(info).filter(|info| !is_tick(thread, info));
+        let mut arrived = forwarding::route(thread, info).filter(|info| !is_tick(thread, info));
         let mut mask = thread.shown_mask(self.frame.context.mask);
         if stub.contains(&at) || (trap..=trap + SYSCALL_BYTES).contains(&at) {
             let (result, is_holding) = (self.frame.context.get(REG_RAX) as i64, thread.held.get().info.signal != 0);
-            if is_holding && arrived.take().is_some_and(|info| info.signal != SIGSYS) {
+            if is_holding && let Some(info) = arrived.take().filter(|info| info.signal != SIGSYS) {
+                self.frame.info = info;
                 postpone(self.frame);
             }
             if at != stub.start && result == INTERRUPTED && thread.has_own_mask.get() {

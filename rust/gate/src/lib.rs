@@ -24,6 +24,7 @@ mod clone;
 mod commands;
 mod delivery;
 mod files;
+mod forwarding;
 mod frame;
 mod handler;
 mod hooks;
@@ -32,6 +33,7 @@ mod pieces;
 mod program_memory;
 mod refusals;
 mod signal_calls;
+mod spin_lock;
 mod table;
 mod thread;
 

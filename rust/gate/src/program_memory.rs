@@ -99,12 +99,14 @@ impl ProgramMemory {
     ///
     /// A write fault spares the pager a page of zeros that the kernel would replace at once.
     pub fn touch(&self, range: Range<u64>, writes: bool) -> bool {
-        let next = |at: &u64| (at / PAGE * PAGE).checked_add(PAGE);
-        std::iter::successors(Some(range.start), next).take_while(|at| *at < range.end).all(|at| {
-            self.allow_faults();
-            // SAFETY: this changes no byte.
-            writes && unsafe { weft_gate_touch(at) } || self.read::<u8>(at).is_ok()
-        })
+        in_each_page(range).all(|at| writes && self.is_writable(at..at + 1) || self.read::<u8>(at).is_ok())
+    }
+
+    /// Whether all pages of a range can be written. They are faulted in.
+    pub fn is_writable(&self, range: Range<u64>) -> bool {
+        self.allow_faults();
+        // SAFETY: this changes no byte.
+        in_each_page(range).all(|at| unsafe { weft_gate_touch(at) })
     }
 
     /// Keeps `len` bytes resident until the pins are released.
@@ -122,7 +124,13 @@ impl ProgramMemory {
     }
 }
 
-/// Such memory. It is paged only if the program has put a thread's stack on its heap.
+/// One address of a range in each of its pages.
+fn in_each_page(range: Range<u64>) -> impl Iterator<Item = u64> {
+    let next = |at: &u64| (at / PAGE * PAGE).checked_add(PAGE);
+    std::iter::successors(Some(range.start), next).take_while(move |at| *at < range.end)
+}
+
+/// Memory that the kernel touches between a thread's calls. It is paged only if the program has put a thread's stack on its heap.
 #[derive(Clone, Copy)]
 pub enum Lasting {
     /// Cleared when the thread exits.

@@ -113,7 +113,8 @@ table! {
     SYS_fremovexattr => [Text(1)],
 
     // Sockets
-    SYS_socket | SYS_listen | SYS_shutdown => [],
+    SYS_socket => (ByCommand(commands::socket)),
+    SYS_listen | SYS_shutdown => [],
     SYS_socketpair => [Fixed(3, 2 * INT)],
     SYS_bind | SYS_connect => [Array(1, 2, 1)],
     SYS_accept | SYS_accept4 | SYS_getsockname | SYS_getpeername => [Measured(1, 2)],

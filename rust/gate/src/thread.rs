@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use weft_sys::call_pins;
 use weft_sys::memory::PAGE_BYTES;
@@ -12,6 +12,7 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::actions::{self, Actions};
 use crate::assembly::{self, StubState, system_call};
 use crate::frame::{Call, Context, Info, Stack, bit};
+use crate::spin_lock::SpinLock;
 
 /// Two signal frames of up to 12 KiB, the handler, and the hooks.
 const STACK_BYTES: u64 = 124 << 10;
@@ -26,15 +27,18 @@ const SELECTOR_BLOCKS: u8 = 1;
 const FREE: i64 = 0;
 const IN_USE: i64 = -1;
 
-/// All zeros is a valid value. Only its thread uses it, apart from the pins and the state.
+/// All zeros is a valid value. Only its thread uses it, apart from the pins, the atomics and the locks.
 #[repr(C)]
 pub struct Thread {
     pub stub: StubState,
     state: AtomicI64,
     /// The kernel dispatches calls only while this is [`SELECTOR_BLOCKS`].
     selector: Cell<u8>,
-    /// What the program believes to have. A dispatched call would kill a thread that blocked SIGSYS.
-    blocks_sigsys: Cell<bool>,
+    /// The signals that the program has blocked. SIGSYS is not really, because a dispatched call would then kill the process.
+    mask: AtomicU64,
+    /// The main thread of its process.
+    leader: Cell<*const Thread>,
+    pub has_children: Cell<bool>,
     pub signal_stack: Cell<Stack>,
     actions: Cell<*const Actions>,
     /// Whether a signal has arrived since the handler began.
@@ -51,6 +55,8 @@ pub struct Thread {
     pub held: Cell<Held>,
     /// The actions of a child that shares memory but not those.
     own_actions: Actions,
+    /// In a leader: the signals that other threads have [passed on](crate::forwarding), by their numbers.
+    pub forwarded: SpinLock<[Info; 32]>,
     /// The I/O vector of the current piece.
     pub vector: [Cell<[u64; 2]>; VECTOR_MAX],
 }
@@ -79,6 +85,7 @@ impl Thread {
         let thread = all().find(|thread| thread.try_take()).or_else(Self::map)?;
         thread.stub.pins.release_all();
         thread.held.take();
+        thread.has_children.set(false);
         thread.actions.set(&raw const actions::OF_PROCESS);
         thread.signal_stack.set(Stack { flags: libc::SS_DISABLE as u32, ..Stack::default() });
         Some(thread)
@@ -179,7 +186,25 @@ impl Thread {
     pub fn become_only(&self) {
         all().filter(|other| !std::ptr::eq(*other, self)).for_each(Self::free);
         self.state.store(IN_USE, Ordering::Release);
+        self.lead();
         call_pins::begin_anew();
+    }
+
+    /// Makes it the main thread of a new process.
+    pub fn lead(&self) {
+        self.leader.set(self);
+        // SAFETY: that process has no other thread yet.
+        unsafe { self.forwarded.renew([Info::default(); 32]) };
+    }
+
+    /// Makes it a thread of the same process as `parent`.
+    pub fn join(&self, parent: &Self) {
+        self.leader.set(parent.leader.get());
+    }
+
+    pub fn leader(&self) -> &'static Self {
+        // SAFETY: it is a record.
+        unsafe { &*self.leader.get() }
     }
 
     /// The stack on which its signals arrive.
@@ -210,12 +235,17 @@ impl Thread {
 
     /// The mask that the program sees, given the kernel's.
     pub fn shown_mask(&self, real: u64) -> u64 {
-        real | if self.blocks_sigsys.get() { bit(libc::SIGSYS) } else { 0 }
+        real | self.mask.load(Ordering::Relaxed) & bit(libc::SIGSYS)
+    }
+
+    /// Whether the program has blocked a signal in this thread.
+    pub fn blocks(&self, signal: c_int) -> bool {
+        self.mask.load(Ordering::Relaxed) & bit(signal) != 0
     }
 
     /// Records the mask that the program has set, and returns the one for the kernel.
     pub fn set_mask(&self, shown: u64) -> u64 {
-        self.blocks_sigsys.set(shown & bit(libc::SIGSYS) != 0);
+        self.mask.store(shown, Ordering::Relaxed);
         shown & !bit(libc::SIGSYS)
     }
 }
