@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from weft import config
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
 from weft.cli.run.single_copy import single_copy_overrides
@@ -58,7 +59,7 @@ def _gate_variables() -> dict[str, str]:
     """Tell the library whether to intercept system calls. Tests ask for its stress mode."""
     if not needs_gate():
         return {"WEFT_RUN_GATE": "off"}
-    is_stressed = os.environ.get("WEFT_RUN_GATE") == "stress"
+    is_stressed = config.text_of(os.environ, "WEFT_RUN_GATE") == "stress"
     return {"WEFT_RUN_GATE": "stress" if is_stressed else "on", **single_copy_overrides(os.environ)}
 
 
