@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -247,6 +247,9 @@ test-programs: build $(BUILD)/tools $(BUILD)/programs  ## over 200 Debian progra
 	@$(PYTHON) -m tests.suites
 	@$(PYTHON) -m tests.suites.half_memory
 
+test-gate: build $(BUILD)/tools $(BUILD)/programs  ## the sweep and suites of system calls without privileges, evicting all memory before each call; as root, on Debian; LTP=FOLDER adds the Linux Test Project, PARTS="sweep test_os ltp" selects
+	@$(PYTHON) -m tests.suites.without_privileges $(PARTS)
+
 $(BUILD)/suites/installed: $(BUILD)/venv
 	@echo "weft: building public suites for file systems"
 	@mkdir -p $(BUILD)/suites
@@ -291,8 +294,8 @@ test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, j
 $(BUILD)/slurm:
 	@$(call NEED,command -v slurmctld && command -v slurmd && command -v sbatch,slurmctld slurmd slurm-client,batch jobs)
 
-test-slurm: build $(BUILD)/tools $(BUILD)/slurm  ## weft job under Debian's Slurm on three machines, for two users without privileges; as root
-	@$(PYTHON) -m pytest -q -m long tests/process/test_slurm.py
+test-slurm: build $(BUILD)/tools $(BUILD)/slurm  ## weft job and weft run under Debian's Slurm on up to four machines, for users without privileges; as root
+	@$(PYTHON) -m pytest -q -m long tests/process/test_slurm.py tests/process/test_slurm_run.py
 
 $(BUILD)/hosts:
 	@$(call NEED,command -v ufw && command -v udevadm && command -v nginx && command -v podman && command -v runc,ufw udev nginx-light podman runc,host setup)

@@ -12,6 +12,7 @@ import sys
 import time
 from pathlib import Path
 
+from tests.suites import system_calls
 from tests.suites.debian_source import run
 from tests.suites.programs import SUITES, Outcomes, Suite
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
@@ -20,7 +21,7 @@ from weft.cli.demo.crew import Crew
 BUILD = Path(".build") / "suites"
 LENT_BYTES = 1 << 30
 # Each process begins with 24 MiB that have to leave, so a suite takes several times as long under `weft run`.
-SUITE_S = 1500
+SUITE_S = 7200 if os.environ.get("WEFT_RUN_GATE") == "stress" else 1500
 SECRET = "s" * 40
 
 
@@ -46,7 +47,7 @@ def main(names: list[str]) -> int:
     """Print a row for each suite, and each test that differs."""
     BUILD.mkdir(parents=True, exist_ok=True)
     ballast = (BUILD / "ballast.so").absolute()
-    run(["cc", "-shared", "-fPIC", "-O1", "-o", str(ballast), "tests/suites/ballast.c", "-ldl"], Path.cwd())
+    run(["cc", "-shared", "-fPIC", "-O1", "-o", str(ballast), "ballast.c", "-ldl"], Path(__file__).parent)
     differing = 0
     plain = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
     with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
@@ -54,11 +55,12 @@ def main(names: list[str]) -> int:
         for name in ("a", "b"):
             start_node(crew, name, url, LENT_BYTES)
         under = [sys.executable, "-m", "weft.cli", "run", "--library", "--local", "16MiB", "--remote", "900MiB", "--"]
-        served_environment = plain | {"WEFT_SECRET": SECRET, COORDINATOR: url, "LD_PRELOAD": str(ballast)}
+        served_environment = plain | {"WEFT_SECRET": SECRET, COORDINATOR: url}
         for name in names or SUITES:
-            suite = SUITES[name](BUILD)
+            suite = (SUITES | system_calls.SUITES)[name](BUILD)
             ordinary, ordinary_s = attempt(suite, [], plain)
-            served, served_s = attempt(suite, under, served_environment)
+            preloaded = {"LD_PRELOAD": str(ballast)} if suite.needs_ballast else {}
+            served, served_s = attempt(suite, under, served_environment | preloaded)
             differs = {test for test in ordinary | served if ordinary.get(test) != served.get(test)}
             passed = sum(outcome == "ok" for outcome in served.values())
             print(

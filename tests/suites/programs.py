@@ -25,6 +25,8 @@ class Suite:
     folder: Path
     command: list[str]
     read: Callable[[str], Outcomes]
+    needs_ballast: bool = True
+    """Whether each of its processes gets memory that has to leave."""
 
 
 def cpython(_: Path) -> Suite:

@@ -33,11 +33,13 @@ from weft.cli.demo.crew import Crew
 HERE = Path(__file__).parent
 TABLE = tomllib.loads((HERE / "programs.toml").read_text())
 PAGED_COUNT_MIN = 200
-LIMIT_S = 120
+LIMIT_S = 900 if os.environ.get("WEFT_RUN_GATE") == "stress" else 120
 REQUEST_COUNT = 30
 UNDER = [sys.executable, "-m", "weft.cli", "run", "--library", "--local", "16MiB", "--remote", "400MiB", "--"]
 REFUSAL = "`weft run` does not work here: "
-GOOD = ("equal", "equal, not paged", "refused")
+GATE_ENDED = "cannot be pinned"
+GATE_MISSED = "has failed with EFAULT"
+GOOD = ("equal", "equal, not paged", "equal, paging ended", "refused")
 ENVIRONMENT = {
     "PATH": "/usr/bin:/usr/sbin:/bin:/sbin",
     "LANG": "C.UTF-8",
@@ -45,7 +47,7 @@ ENVIRONMENT = {
     "OMP_NUM_THREADS": "4",
     "OMP_WAIT_POLICY": "passive",
     "WEFT_SECRET": SECRET,
-    "WEFT_HIDE_KERNEL_FEATURES": os.environ.get("WEFT_HIDE_KERNEL_FEATURES", ""),
+    **{name: os.environ.get(name, "") for name in ("WEFT_HIDE_KERNEL_FEATURES", "WEFT_RUN_GATE")},
 }
 
 
@@ -149,6 +151,9 @@ def judge(task: Task, root: Path, url: str) -> tuple[str, str]:
         return "HANGS OR DOES NOT REPLY", served.errors[-300:]
     if (served.status, served.digest) != (ordinary.status, ordinary.digest):
         return "DIFFERS", f"status {ordinary.status}, then {served.status}: {served.errors[-300:]}"
+    for words, verdict in ((GATE_MISSED, "EFAULT"), (GATE_ENDED, "equal, paging ended")):
+        if line := next((line for line in served.errors.splitlines() if words in line), None):
+            return verdict, line
     return "equal" if mark.exists() else "equal, not paged", ""
 
 

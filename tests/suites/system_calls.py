@@ -1,0 +1,61 @@
+"""Suites of system calls, for the gate: six files of CPython's tests, and those of the Linux Test Project."""
+
+import os
+import re
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+
+from tests.suites.programs import Outcomes, Suite
+
+CPYTHON_FILES = ("test_os", "test_io", "test_socket", "test_signal", "test_threading", "test_subprocess")
+TABLE = Path(__file__).parents[2] / "rust/gate/src"
+# Only this process needs to be paged. With the ballast, each interpreter that a test starts would take seconds.
+_RUN_PAGED = "import os; ballast = os.urandom(24 << 20); from test.libregrtest.main import main; main()"
+# The folders whose names differ from those of the calls.
+_OTHER_FOLDERS = (
+    "fadvise fstatat pread prlimit pselect pwrite recv send sigaction signal sigpending sigprocmask sigsuspend "
+    "sigtimedwait sigwait sigwaitinfo wait waitpid"
+)
+_QUICK_S = 2
+
+
+def cpython_file(name: str, _: Path) -> Suite:
+    """One file of CPython's `test` package, with an outcome for each test."""
+
+    def read(text: str) -> Outcomes:
+        started = re.findall(r"^\w+ \((test\.[\w.]+)\)", text, re.MULTILINE)
+        failed = set(re.findall(r"^(?:FAIL|ERROR): \w+ \((test\.[\w.]+)\)", text, re.MULTILINE))
+        has_ended = "Total tests:" in text
+        return {test: "failed" if test in failed or not has_ended else "ok" for test in started}
+
+    command = [sys.executable, "-u", "-c", _RUN_PAGED, "-v", name]
+    return Suite(f"CPython {name}", sys.version.split()[0], Path.cwd(), command, read, needs_ballast=False)
+
+
+def ltp(_: Path) -> Suite:
+    """The tests of the gate's calls in the built tree that LTP names, as far as they pass quickly for this user."""
+    if not (root := Path(os.environ.get("LTP", ""))).joinpath("runtest/syscalls").exists():
+        raise SystemExit("weft: set LTP to a checkout of the Linux Test Project in which `make` has run")
+    calls = {name for path in TABLE.glob("*.rs") for name in re.findall(r"SYS_([a-z]\w+)", path.read_text())}
+    folders = [root / "testcases/kernel/syscalls" / name for name in sorted({*calls, *_OTHER_FOLDERS.split()})]
+    listed = {
+        line.split()[1] for line in (root / "runtest/syscalls").read_text().splitlines() if len(line.split()) == 2
+    }
+    built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed]
+    # Some tests run a program that lies beside them.
+    script = 'for test; do PATH=${test%/*}:$PATH timeout -k 1 $0 $test 2>&1; echo "${test##*/}: status $?"; done'
+    quick = subprocess.run(["bash", "-c", script, str(_QUICK_S), *built], capture_output=True, check=True).stdout
+    passing = _read_statuses(quick.decode(errors="replace"))
+    tests = [str(path) for path in built if passing.get(path.name) == "ok"]
+    command = ["env", "LTP_TIMEOUT_MUL=4", "bash", "-c", script, "120", *tests]
+    return Suite("LTP", (root / "VERSION").read_text().strip(), Path.cwd(), command, _read_statuses)
+
+
+def _read_statuses(text: str) -> Outcomes:
+    found = re.findall(r"(\S+): status (\d+)$", text, re.MULTILINE)
+    return {name: {"0": "ok", "32": "skipped"}.get(status, "failed") for name, status in found}
+
+
+SUITES = {**{name: partial(cpython_file, name) for name in CPYTHON_FILES}, "ltp": ltp}
