@@ -27,5 +27,5 @@ def test_rust_tests_run_with_assertions() -> None:
     workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())
     manifests = [ROOT / member / "Cargo.toml" for member in workspace["workspace"]["members"]]
     crates = {tomllib.loads(manifest.read_text())["package"]["name"] for manifest in manifests}
-    without_tests = {"weft-features", "weft-native", "weft-preload"}
+    without_tests = {"weft-features", "weft-gate", "weft-native", "weft-preload"}
     assert crates - without_tests == set(workspace["profile"]["test"]["package"])

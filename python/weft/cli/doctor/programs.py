@@ -7,7 +7,7 @@ from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.guest.options import find_guest_obstacle
 from weft.cli.mount import find_mount_obstacle
 from weft.cli.run.swap import find_swap_obstacle
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.cli.run.unservable_programs import find_obstacle, needs_gate
 
 _PROGRAM: Final = Path("/bin/sh")
 """Any program; nearly all are like it."""
@@ -15,10 +15,9 @@ _PROGRAM: Final = Path("/bin/sh")
 
 def check_programs() -> list[Finding]:
     """Check whether programs that know nothing of Weft can use it here."""
+    works = "works here, with fork" + (", except for programs that use a GPU, RDMA or io_uring" if needs_gate() else "")
     return [
-        _finding(
-            "weft run", find_obstacle(_PROGRAM), "unmodified programs cannot use remote memory", "works here, with fork"
-        ),
+        _finding("weft run", find_obstacle(_PROGRAM), "unmodified programs cannot use remote memory", works),
         _finding(
             "weft run --swap",
             find_swap_obstacle(),
