@@ -21,6 +21,7 @@ _ZSWAP_PERCENT = 20
 """The kernel's default size of the pool, here as a share of the local memory."""
 _NO_TIER, _ENCRYPTED = {"WEFT_COMPRESSED_TIER": "off"}, {"WEFT_ENCRYPTION": "on"}
 _OLDER_KERNEL = {"WEFT_HIDE_KERNEL_FEATURES": "after-5.10"}
+_NO_PRIVILEGES = {"WEFT_HIDE_KERNEL_FEATURES": "privileges"}
 
 
 @dataclass(frozen=True)
@@ -98,6 +99,7 @@ WEFT_MODES: dict[str, Mode] = {
     "loopback": _weft,
     "loopback-tls": partial(_weft, settings=_ENCRYPTED),
     "loopback-tls-5.10": partial(_weft, settings=_ENCRYPTED | _OLDER_KERNEL),
+    "loopback-tls-gate": partial(_weft, settings=_ENCRYPTED | _NO_PRIVILEGES),
     "loopback-no-tier": partial(_weft, settings=_NO_TIER),
     "loopback-capped": partial(_weft, is_capped=True),
     "link": partial(_weft, has_delay=True),
