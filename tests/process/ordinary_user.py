@@ -21,11 +21,8 @@ def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> l
     interpreter other than this one that the user must be able to run.
     """
     steps = ["ip link set lo up", "mount -t tmpfs -o mode=755 scratch /mnt", f"install -d -o {USER} {HOME}"]
-    number = _DEVICE.stat().st_rdev
     steps += [
-        f"mknod -m 600 /mnt/device c {os.major(number)} {os.minor(number)}",
-        f"chown {USER if may_serve_faults else 0} /mnt/device",
-        f"mount --bind /mnt/device {_DEVICE}",
+        *own_device(USER if may_serve_faults else 0),
         *reveal(
             [
                 Path(sys.base_prefix) if python is None else python.resolve().parents[1],
@@ -37,6 +34,18 @@ def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> l
         f'exec setpriv --reuid {USER} --regid {USER} --clear-groups env HOME={HOME} "$@"',
     ]
     return ["unshare", "--mount", "--net", "sh", "-ec", "\n".join(steps), "sh"]
+
+
+def own_device(user: int) -> list[str]:
+    """Commands that replace /dev/userfaultfd by one that only this user may open."""
+    if not _DEVICE.exists():
+        return []
+    number = _DEVICE.stat().st_rdev
+    return [
+        f"mknod -m 600 /mnt/device c {os.major(number)} {os.minor(number)}",
+        f"chown {user} /mnt/device",
+        f"mount --bind /mnt/device {_DEVICE}",
+    ]
 
 
 def reveal(folders: list[Path]) -> list[str]:

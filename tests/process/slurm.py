@@ -6,7 +6,7 @@ import shlex
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -14,12 +14,14 @@ import pytest
 
 import weft
 from tests.process.machines import DEADLINE_S, Machine, machines
-from tests.process.ordinary_user import reveal
+from tests.process.ordinary_user import own_device, reveal
 from tests.waiting import wait_until
 
 NODES = ("ada", "bob", "cyd")
 HOME = "/mnt/home"
 """Shared by all nodes, as over NFS."""
+PRIVILEGED = 2
+"""The only user who may open /dev/userfaultfd."""
 _CGROUPS = Path("/sys/fs/cgroup")
 _CONTROLLERS = ("memory", "freezer")
 _LOCAL = ("/tmp", "/var/tmp", "/run/lock", "/dev/shm")
@@ -42,9 +44,7 @@ SchedulerParameters=batch_sched_delay=0,bf_interval=1
 GresTypes=gpu
 MpiDefault=none
 KillWait=20
-NodeName=ada NodeAddr=10.77.0.1 CPUs=4 RealMemory=4096 Gres=gpu:2
-NodeName=bob NodeAddr=10.77.0.2 CPUs=4 RealMemory=4096 Gres=gpu:2
-NodeName=cyd NodeAddr=10.77.0.3 CPUs=4 RealMemory=4096 Gres=gpu:2
+{nodes}
 PartitionName=all Nodes=ALL Default=YES State=UP
 """
 
@@ -82,7 +82,7 @@ class Slurm:
     def leftovers(self) -> list[str]:
         """The nodes' temporary files, the hidden files at home, and the processes of all users but root."""
         files = [*self.folder.glob("local/*/*/*"), *self.home.glob(".*")]
-        listed = [self.nodes[0].run("ip", "netns", "pids", f"weft{os.getpid()}-{name}") for name in NODES]
+        listed = [self.nodes[0].run("ip", "netns", "pids", f"weft{os.getpid()}-{node.name}") for node in self.nodes]
         found = [str(path) for path in files]
         for process in "".join(listed).split():
             with suppress(OSError):
@@ -99,6 +99,7 @@ class Slurm:
             *(f"mount --bind {own}/{name} /mnt/{name}" for name in ("home", "etc")),
             *(f"mount --bind {own}/{name}/{node.name} /mnt/{name}" for name in ("state", "local")),
             *reveal([Path(sys.base_prefix), Path(sys.prefix), Path(weft.__file__).parents[2]]),
+            *own_device(PRIVILEGED),
             *(f"mount --bind /mnt/local/{index} {place}" for index, place in enumerate(_LOCAL)),
             *first,
             f'cd {HOME}; SLURM_CONF=/mnt/etc/slurm.conf exec "$@"',
@@ -107,13 +108,13 @@ class Slurm:
 
 
 @contextmanager
-def slurm(folder: Path) -> Iterator[Slurm]:
+def slurm(folder: Path, names: Sequence[str] = NODES, *, limits_memory: bool = True) -> Iterator[Slurm]:
     if not shutil.which("slurmd") or not all((_CGROUPS / name / "tasks").exists() for name in _CONTROLLERS):
         pytest.skip("needs slurmctld, slurmd and slurm-client, and cgroup v1")
     with ExitStack() as stack:
-        groups = {name: stack.enter_context(_cgroups(name)) for name in NODES}
-        made = Slurm(stack.enter_context(machines(folder, *NODES)), folder)
-        _make_folders(folder)
+        groups = {name: stack.enter_context(_cgroups(name)) for name in names}
+        made = Slurm(stack.enter_context(machines(folder, *names)), folder)
+        _make_folders(folder, made.nodes, limits_memory=limits_memory)
         daemons = [made.nodes[0].start(*made.entering(made.nodes[0]), "slurmctld", "-D")]
         for node in made.nodes:
             join = "".join(f"echo $$ >/mnt/{kind}/{path}/tasks; " for kind, path in groups[node.name].items())
@@ -123,7 +124,7 @@ def slurm(folder: Path) -> Iterator[Slurm]:
             daemons.append(node.start(*outside, "unshare", "--cgroup", *inside, "slurmd", "-D", "-N", node.name))
         for daemon in daemons:
             stack.callback(_stop, daemon)
-        wait_until(lambda: made.command("sinfo", "--noheader", "--format=%D %T").split() == ["3", "idle"])
+        wait_until(lambda: made.command("sinfo", "--noheader", "--format=%D %T").split() == [str(len(names)), "idle"])
         yield made
 
 
@@ -132,17 +133,21 @@ def _mounting(at: str) -> str:
     return "; ".join([f"mount -t tmpfs -o mode=755 cgroups {at}", *each])
 
 
-def _make_folders(folder: Path) -> None:
-    shared = [folder / "local" / name / str(index) for name in NODES for index in range(len(_LOCAL))]
+def _make_folders(folder: Path, nodes: Sequence[Machine], *, limits_memory: bool) -> None:
+    names = [node.name for node in nodes]
+    shared = [folder / "local" / name / str(index) for name in names for index in range(len(_LOCAL))]
     for path in (folder / "home", *shared):
         path.mkdir(parents=True)
         path.chmod(0o1777)
-    for path in (folder / "etc", *(folder / "state" / name for name in NODES)):
+    for path in (folder / "etc", *(folder / "state" / name for name in names)):
         path.mkdir(parents=True)
-    (folder / "etc" / "slurm.conf").write_text(_SETTINGS)
+    lines = (f"NodeName={node.name} NodeAddr={node.address} CPUs=4 RealMemory=4096 Gres=gpu:2" for node in nodes)
+    (folder / "etc" / "slurm.conf").write_text(_SETTINGS.format(nodes="\n".join(lines)))
     # Slurm only counts GPUs, so any device file will do.
     (folder / "etc" / "gres.conf").write_text("Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n")
-    (folder / "etc" / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\nConstrainRAMSpace=yes\n")
+    # The swap limit keeps a machine with swap from rescuing a job that exceeds its memory.
+    limits = "ConstrainRAMSpace=yes\nConstrainSwapSpace=yes\n" if limits_memory else ""
+    (folder / "etc" / "cgroup.conf").write_text(f"CgroupPlugin=cgroup/v1\n{limits}")
 
 
 @contextmanager
