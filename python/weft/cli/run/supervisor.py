@@ -38,7 +38,6 @@ from weft.dataplane import end_child, measure_memory
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import CapacityExceeded, WeftError
 from weft.model.sizes import format_size
-from weft.model.stripes import STRIPE_BYTES, stripes_for
 
 # What the pager needs, and the newest memory, which it does not serve.
 _SHARE_BYTES_MIN: Final = LOCAL_BYTES_MIN + (2 << 20)
@@ -136,8 +135,7 @@ class Supervisor:
                 return RemotePlace(
                     self._cluster,
                     name,
-                    # Whole stripes are reserved in any case, and the pager's reads run to the end of a stripe.
-                    stripes_for(wanted_bytes) * STRIPE_BYTES,
+                    wanted_bytes,
                     replicas=self._sizes.replicas,
                     number=number,
                     say=process.say,

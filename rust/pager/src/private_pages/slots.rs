@@ -255,7 +255,8 @@ impl Slots {
             return Part { place: None, first: page, count, page, pages: count, packing: None };
         };
         let (index, first) = self.find(slot);
-        let count_max = u64::from(self.places[index].source.run_at(first));
+        // A place can end within a stripe, whose rest reads as zeros.
+        let count_max = u64::from(self.places[index].source.run_at(first)).min(self.places[index].pages - first);
         let is_packed = self.contents[slot as usize].is_packed;
         let (mut last, mut pages, mut starts) = (slot, 1, 1);
         for next in later.map_while(slot_of) {
