@@ -65,7 +65,6 @@ extern "C" fn on_signal(signal: c_int, _: *mut c_void, context: *mut Context) {
         return on_nested_signal(thread, frame);
     }
     thread.set_dispatched(false);
-    thread.has_postponed.set(false);
     if HAS_PROTECTION_KEYS.load(Ordering::Relaxed) {
         // SAFETY: the CPU has them.
         unsafe { assembly::allow_all_keys() };
@@ -85,6 +84,8 @@ extern "C" fn on_signal(signal: c_int, _: *mut c_void, context: *mut Context) {
             visit.take_signal();
         }
     }
+    // Not at the start: a signal can interrupt the handler before its first instruction.
+    thread.has_postponed.set(false);
     thread.set_dispatched(true);
 }
 
