@@ -12,6 +12,7 @@ from tests.process.conftest import PROGRAMS, Pool, lines_of_program
 from tests.process.test_preload import CAN_CHECK_ACCESS, CHECKED, WHOLE_S, start
 from tests.process.test_preload import pytestmark as pytestmark
 from tests.waiting import wait_until
+from weft.cli.run.unservable_programs import needs_gate
 
 can_check = pytest.mark.skipif(not CAN_CHECK_ACCESS, reason="this CPU has no memory protection keys")
 
@@ -92,6 +93,7 @@ def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program
     assert (lines.count("refused"), lines.count("bus"), lines[-1]) == (1, 0, "right")
 
 
+@pytest.mark.skipif(needs_gate(), reason="the gate does not page a process with an unknown thread")
 def test_child_is_killed_if_the_c_library_has_touched_an_evicted_page(pool, program):
     job = start(pool, *ANNOUNCED, program, "unknown-thread")
     assert job.wait(WHOLE_S) == 1, job.lines

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -35,9 +36,9 @@ def natively(*command: str) -> list[str]:
     return subprocess.run(command, capture_output=True, text=True, check=True, timeout=WHOLE_S).stdout.splitlines()
 
 
-def start(pool: Pool, *command: str, mode: str = "on", hidden: str = ""):
+def start(pool: Pool, *command: str, mode: str = "on", hidden: str = "", local: str = "16MiB"):
     settings = {"WEFT_HIDE_KERNEL_FEATURES": f"{hidden},{WITHOUT_PRIVILEGES}", "WEFT_RUN_GATE": mode}
-    run = ["run", "--library", "--local", "16MiB", "--remote", "400MiB", "--"]
+    run = ["run", "--library", "--local", local, "--remote", "400MiB", "--"]
     return pool.crew.start("gated", "-m", "weft.cli", *run, *command, environment=settings | {COORDINATOR: pool.url})
 
 
@@ -100,6 +101,13 @@ def test_refused_calls_fail_with_an_error_and_a_remedy(pool, program):
     ring, ring_result, other, other_result = output_of(pool, program, "reported_refusals")
     assert ("io_uring_setup" in ring, "process_vm_readv" in other, REMEDY in ring) == (True, True, True)
     assert (ring_result.split()[-1], other_result.split()[-1]) == ("-38", "-1")
+
+
+def test_process_with_a_thread_outside_the_gate_is_not_paged(pool):
+    start_thread = "c = ctypes.CDLL('libc.so.6'); c.pthread_create(ctypes.byref(ctypes.c_long()), None, c.pause, None)"
+    code = f"import ctypes; {start_thread}; data = b'x' * (128 << 20); print(data.count(b'x') >> 20)"
+    warning, size = output_of(pool, sys.executable, "-c", code, local="64MiB")
+    assert ("stays local: it has a thread" in warning, size) == (True, "128"), warning
 
 
 def test_kernel_without_dispatch_is_refused_with_a_remedy(pool):

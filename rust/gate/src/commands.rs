@@ -152,10 +152,20 @@ pub fn prctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
         PR_GET_PDEATHSIG | PR_GET_CHILD_SUBREAPER => &[Fixed(1, INT)],
         PR_SET_NAME | PR_GET_NAME => &[Fixed(1, 16)],
         PR_GET_AUXV => &[Bytes(1, 2)],
+        PR_SET_SECCOMP => &[Counted(2, 16, 8)],
         PR_SET_VMA => &[Text(4)],
         PR_SET_SYSCALL_USER_DISPATCH if arguments[1] == 0 => return Err(Obstacle::Refused(0)),
         PR_SET_SYSCALL_USER_DISPATCH => return Err(Obstacle::Refused(EINVAL)),
         other => return Err(Obstacle::Unknown(other as u64)),
+    })
+}
+
+pub fn seccomp(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
+    Ok(match arguments[0] as c_uint {
+        SECCOMP_SET_MODE_STRICT => &[],
+        SECCOMP_SET_MODE_FILTER => &[Counted(2, 16, 8)],
+        SECCOMP_GET_ACTION_AVAIL | SECCOMP_GET_NOTIF_SIZES => &[Fixed(2, 6)],
+        other => return Err(Obstacle::Unknown(other.into())),
     })
 }
 

@@ -184,6 +184,7 @@ table! {
     SYS_getresuid | SYS_getresgid => [Fixed(0, INT), Fixed(1, INT), Fixed(2, INT)],
     SYS_getgroups | SYS_setgroups => [Array(1, 0, INT)],
     SYS_capget | SYS_capset => [Fixed(0, 2 * INT), Fixed(1, 6 * INT)],
+    SYS_seccomp => (ByCommand(commands::seccomp)),
     SYS_landlock_create_ruleset => [Bytes(0, 1)],
     SYS_landlock_add_rule => [Fixed(2, PAIR)],
 
@@ -229,6 +230,6 @@ table! {
     SYS_io_setup | SYS_io_uring_setup => (Refused(ENOSYS)),
 
     SYS_io_submit | SYS_io_getevents | SYS_io_uring_enter | SYS_io_uring_register | SYS_userfaultfd => (Opaque),
-    SYS_ptrace | SYS_bpf | SYS_seccomp | SYS_perf_event_open | SYS_process_madvise | SYS_futex_waitv => (Opaque),
+    SYS_ptrace | SYS_bpf | SYS_perf_event_open | SYS_process_madvise | SYS_futex_waitv => (Opaque),
     SYS_keyctl | SYS_add_key | SYS_request_key | SYS_modify_ldt | SYS_quotactl | SYS_syslog | SYS_kcmp => (Opaque),
 }

@@ -12,6 +12,7 @@
 #include <linux/fs.h>
 #include <linux/mempolicy.h>
 #include <linux/random.h>
+#include <linux/seccomp.h>
 #include <linux/sched.h>
 #include <linux/sockios.h>
 #include <netinet/tcp.h>
@@ -323,6 +324,12 @@ static void processes(void) {
     OK(prctl, PR_SET_NAME, bytes(CONTENT, 15));
     NEEDS("PR_GET_AUXV (Linux 6.4)") OK(prctl, PR_GET_AUXV, varying(out(64)), 64);
     NEEDS("CONFIG_ANON_VMA_NAME") OK(prctl, PR_SET_VMA, PR_SET_VMA_ANON_NAME, ordinary_pages(), PAGE, text("name"));
+    /* The kernel copies a filter before it finds that it never returns. */
+    prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    FAILS(EINVAL, prctl, PR_SET_SECCOMP, SECCOMP_MODE_FILTER, WORDS(2, zeros(16)));
+    FAILS(EINVAL, seccomp, SECCOMP_SET_MODE_FILTER, 0, WORDS(2, zeros(16)));
+    OK(seccomp, SECCOMP_GET_ACTION_AVAIL, 0, INTS(SECCOMP_RET_ALLOW));
+    OK(seccomp, SECCOMP_GET_NOTIF_SIZES, 0, out(6));
     OK(arch_prctl, ARCH_GET_FS, varying(out(8)));
     /* The gate uses this register. */
     OK(arch_prctl, ARCH_GET_GS, varying(out(8)));

@@ -315,7 +315,8 @@ int main(int count, char **words) {
     ON("paged-forker") record = start_first_thread(pthread_create, fork_later);
     first = filled(MIB), data = filled(BYTES);
     await_eviction(first);
-    if (record) await_eviction(record);
+    /* The gate keeps the records of threads resident. */
+    if (record && strcmp(getenv("WEFT_RUN_GATE") ?: "off", "off") == 0) await_eviction(record);
     ON("paged-forker") close(is_filled[1]), pause();
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
