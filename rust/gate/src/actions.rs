@@ -84,6 +84,15 @@ impl Actions {
         self.0.with(body)
     }
 
+    /// Becomes a copy of `other`.
+    ///
+    /// # Safety
+    /// No thread uses these. One that a fork has left behind may have locked them.
+    pub unsafe fn copy_from(&self, other: &Self) {
+        // SAFETY: the caller's promise.
+        other.locked(|theirs| unsafe { self.0.renew(*theirs) });
+    }
+
     /// Takes over the actions that the kernel has now.
     pub fn adopt(&self) {
         self.locked(|actions| {

@@ -1,6 +1,7 @@
 //! The course of a system call: pin its memory, send the thread to the stub, and finish where the stub cannot.
 
 use std::ffi::{c_int, c_long};
+use std::sync::atomic::Ordering;
 
 use libc::{REG_RAX, REG_RCX, REG_RIP};
 use weft_sys::call_pins;
@@ -12,6 +13,7 @@ use crate::frame::Call;
 use crate::hooks::{self, Unknown};
 use crate::pieces::{self, Transfer};
 use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
+use crate::thread::Thread;
 use crate::{files, refusals};
 
 const RSEQ_FLAG_UNREGISTER: u64 = 1;
@@ -27,6 +29,7 @@ impl Visit<'_> {
         thread.stub.return_to.set(self.frame.context.get(REG_RIP));
         thread.stub.pins.release();
         thread.has_own_mask.set(false);
+        thread.own_mask.store(0, Ordering::Relaxed);
         thread.progress.take();
         let Some(perform) = Self::in_handler(call.number) else {
             let planned = Transfer::of(&call).and_then(|transfer| transfer.plan(&call, &self.memory));
@@ -95,7 +98,9 @@ impl Visit<'_> {
         match call.number {
             libc::SYS_set_tid_address => self.memory.keep(&self.thread.stub.pins, Lasting::ThreadId, at, 4),
             libc::SYS_rseq => self.memory.pin(&self.thread.stub.pins, at, u64::from(len as u32), false),
-            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat => self.pin_robust_mutexes(),
+            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat if call_pins::watched_until() > 0 => {
+                Thread::running_ids().for_each(|id| self.pin_robust_mutexes(id));
+            }
             _ => {}
         }
         call.number == libc::SYS_rseq || refusals::may_leave_missing_pages(call)
@@ -108,7 +113,9 @@ impl Visit<'_> {
                 let len = if flags & RSEQ_FLAG_UNREGISTER == 0 { u64::from(len as u32) } else { 0 };
                 self.memory.keep(&self.thread.stub.pins, Lasting::RestartableSequences, at, len);
             }
-            _ if refusals::may_leave_missing_pages(call) => refusals::make_resident(at, len, &self.memory),
+            _ if refusals::may_leave_missing_pages(call) && call_pins::is_all_pinned() => {
+                refusals::make_resident(at, len, &self.memory)
+            }
             _ => {}
         }
     }

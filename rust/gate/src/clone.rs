@@ -1,6 +1,7 @@
 //! The calls that start threads and processes, and the one that ends a thread. A child is inside the gate before its first instruction.
 
 use std::ffi::c_int;
+use std::sync::atomic::Ordering;
 
 use libc::{CLONE_CHILD_CLEARTID, CLONE_CHILD_SETTID, CLONE_PARENT_SETTID, CLONE_PIDFD, CLONE_SIGHAND};
 use libc::{CLONE_THREAD, CLONE_VFORK, CLONE_VM, REG_RAX, REG_RSP};
@@ -112,6 +113,8 @@ impl Visit<'_> {
         }
         if request.has(CLONE_VFORK) {
             child.signal_stack.set(self.thread.signal_stack.get());
+            // This thread handles no signal until the child is done.
+            self.thread.own_mask.store(u64::MAX, Ordering::Relaxed);
         }
         child.call.set(Call { arguments: [request.flags; 6], ..*call });
         // The child returns from a copy of this frame, on its own stack of the gate.
@@ -137,11 +140,11 @@ impl Visit<'_> {
         result
     }
 
-    /// When the thread exits or runs another program, the kernel marks the robust mutexes that it still holds.
-    pub fn pin_robust_mutexes(&self) {
+    /// When a thread exits or its process runs another program, the kernel marks the robust mutexes that it still holds.
+    pub fn pin_robust_mutexes(&self, id: i64) {
         let (mut head, mut len) = (0_u64, 0_u64);
         // SAFETY: the kernel writes two words.
-        unsafe { system_call(libc::SYS_get_robust_list, [0, &raw mut head as u64, &raw mut len as u64]) };
+        unsafe { system_call(libc::SYS_get_robust_list, [id as u64, &raw mut head as u64, &raw mut len as u64]) };
         if let Ok([first, word_offset, pending]) = if head == 0 { Err(0) } else { self.memory.read::<[u64; 3]>(head) } {
             let pin = |at: u64, len| self.memory.pin(&self.thread.stub.pins, at, len, false);
             pin(head, len);
@@ -157,15 +160,13 @@ impl Visit<'_> {
 
     /// `exit`
     pub fn end_thread(&mut self, call: &Call) -> ! {
-        self.pin_robust_mutexes();
+        self.pin_robust_mutexes(self.thread.id());
         self.thread.set_mask(u64::MAX);
         hooks::get().before_call.inspect(|hook| hook(call.number));
         self.memory.block_signals();
+        self.thread.free_after(self.thread.id());
         // SAFETY: it is the program's call.
-        unsafe {
-            self.thread.free_after(system_call(libc::SYS_gettid, []));
-            system_call(call.number, call.arguments);
-        }
+        unsafe { system_call(call.number, call.arguments) };
         unreachable!("the thread has ended")
     }
 }

@@ -14,7 +14,7 @@ use crate::frame::{Context, Frame, Stack, change_mask};
 use crate::hooks::{self, HOOKS, Hooks};
 use crate::interruption;
 use crate::program_memory::ProgramMemory;
-use crate::thread::Thread;
+use crate::thread::{self, Thread};
 
 // <asm-generic/siginfo.h>, <linux/audit.h>
 const SYS_USER_DISPATCH: c_int = 2;
@@ -26,8 +26,11 @@ static HAS_PROTECTION_KEYS: AtomicBool = AtomicBool::new(false);
 /// they run another program. Call it once, while the process has no other thread.
 ///
 /// # Errors
-/// The kernel's; nothing has changed then.
+/// The kernel's, or the program uses the GS register. Nothing has changed then.
 pub fn arm(hooks: Hooks) -> io::Result<()> {
+    if thread::gs_base() != 0 {
+        return Err(io::Error::other("it uses the GS register"));
+    }
     HOOKS.get_or_init(|| hooks);
     HANDLER.store(on_signal as *const () as u64, Ordering::Relaxed);
     HAS_PROTECTION_KEYS.store(assembly::has_protection_keys(), Ordering::Relaxed);

@@ -11,6 +11,7 @@
 //! The call could then wait for ever, or never begin under a fast timer. A held signal counts as having arrived when the timer fires.
 
 use std::ffi::c_int;
+use std::sync::atomic::Ordering;
 
 use libc::{REG_RAX, REG_RCX, REG_RIP, SIGSYS};
 
@@ -57,7 +58,7 @@ impl Visit<'_> {
                 postpone(self.frame);
             }
             if at != stub.start && result == INTERRUPTED && thread.has_own_mask.get() {
-                mask = thread.own_mask.get();
+                mask = thread.own_mask.load(Ordering::Relaxed);
             }
             let is_over = match at == stub.start {
                 true if self.frame.context.get(REG_RCX) == 0 => false,

@@ -81,13 +81,19 @@ impl Transfer {
         if total as u64 <= PIECE_BYTES || !is_paged || has_other_flags {
             return None;
         }
-        let continues = match files::kind_of(file as c_int) {
+        let kind = files::kind_of(file as c_int);
+        let continues = match kind {
             _ if self.form == Form::Random => true,
             Kind::Storage if self.reads || !files::appends(file as c_int) => true,
             Kind::Stream => !self.reads || self.form == Form::Socket && fourth as c_int & MSG_WAITALL != 0,
             _ => return None,
         };
-        Some(Progress { total: (total as u64).min(TRANSFER_BYTES_MAX), done: 0, continues })
+        Some(Progress {
+            total: (total as u64).min(TRANSFER_BYTES_MAX),
+            done: 0,
+            continues,
+            consumes_errors: kind == Kind::Stream,
+        })
     }
 
     /// The call for the next piece.
@@ -122,7 +128,10 @@ fn next_bytes(progress: Progress) -> u64 {
 pub fn count(thread: &Thread, result: i64) -> Option<i64> {
     let before = thread.progress.get();
     let Ok(moved) = u64::try_from(result) else {
-        return Some(if before.done > 0 { before.done as i64 } else { result });
+        // Natively the next call would report it. After a count, that call would take a reset connection for a clean end.
+        let is_final =
+            before.consumes_errors && ![libc::EINTR, libc::EAGAIN, libc::EFAULT].contains(&(-result as c_int));
+        return Some(if before.done > 0 && !is_final { before.done as i64 } else { result });
     };
     let done = before.done + moved;
     thread.progress.set(Progress { done, ..before });

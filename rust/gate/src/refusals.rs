@@ -62,10 +62,11 @@ pub fn end_paging(cause: Unknown, memory: &ProgramMemory) {
     }
 }
 
-/// Whether paging has ended, and this call can drop pages, or make missing ones accessible.
+/// Whether a call can drop pages, or make missing ones accessible. If paging has ended by the time it returns, they must be fetched.
 pub fn may_leave_missing_pages(call: &Call) -> bool {
+    let paged = paged_part(call.arguments[0], call.arguments[1]);
     matches!(call.number, libc::SYS_madvise | libc::SYS_mprotect | libc::SYS_pkey_mprotect)
-        && call_pins::is_all_pinned()
+        && paged.start < paged.end.min(call_pins::watched_until())
 }
 
 /// Faults in all pages of a range that can be read.

@@ -3,6 +3,7 @@
 //! Errors are negative numbers, and come in the kernel's order.
 
 use std::ffi::c_int;
+use std::sync::atomic::Ordering;
 
 use libc::{REG_RSP, SS_DISABLE, SS_ONSTACK};
 
@@ -104,7 +105,7 @@ impl Visit<'_> {
         let found = if is_indirect && *argument != 0 { self.memory.read(*argument) } else { Ok([*argument, 0]) };
         let Some([at, set_bytes]) = found.ok().filter(|[at, _]| *at != 0) else { return };
         let Ok(set) = self.memory.read::<u64>(at) else { return };
-        self.thread.own_mask.set(set & !UNBLOCKABLE);
+        self.thread.own_mask.store(if is_mask { set & !UNBLOCKABLE } else { 0 }, Ordering::Relaxed);
         self.thread.has_own_mask.set(is_mask);
         if set & bit(SIGSYS) != 0 {
             let copy = self.thread.signal_set.as_ptr() as u64;

@@ -32,6 +32,8 @@ const IN_USE: i64 = -1;
 pub struct Thread {
     pub stub: StubState,
     state: AtomicI64,
+    /// The kernel's id of the thread.
+    id: AtomicI64,
     /// The kernel dispatches calls only while this is [`SELECTOR_BLOCKS`].
     selector: Cell<u8>,
     /// The signals that the program has blocked. SIGSYS is not really, because a dispatched call would then kill the process.
@@ -49,8 +51,8 @@ pub struct Thread {
     pub progress: Cell<Progress>,
     /// The signal set that the kernel gets in place of the call's, followed by the last argument of `pselect6`.
     pub signal_set: Cell<[u64; 3]>,
-    /// The mask that the call sets while it waits, if `has_own_mask`.
-    pub own_mask: Cell<u64>,
+    /// The signals that the latest call has blocked while it waited. With `has_own_mask`, it has unblocked all others.
+    pub own_mask: AtomicU64,
     pub has_own_mask: Cell<bool>,
     pub held: Cell<Held>,
     /// The actions of a child that shares memory but not those.
@@ -68,6 +70,8 @@ pub struct Progress {
     pub done: u64,
     /// Whether a complete piece is followed by the next.
     pub continues: bool,
+    /// Whether the kernel reports an error only once, as on a socket.
+    pub consumes_errors: bool,
 }
 
 /// A signal that is delivered when the call in progress ends; all zeros if there is none.
@@ -123,14 +127,10 @@ impl Thread {
         (len == STACK_BYTES).then(|| unsafe { &*((base + len) as *const Self) })
     }
 
-    /// The calling thread, unless it is outside the gate.
+    /// The calling thread, unless it is outside the gate, which must be armed.
     pub fn current() -> Option<&'static Self> {
-        let mut base = std::ptr::null::<Self>();
-        // SAFETY: the kernel writes one word. Only the gate sets the register, to a record.
-        unsafe {
-            system_call(libc::SYS_arch_prctl, [ARCH_GET_GS, &raw mut base as u64]);
-            base.as_ref()
-        }
+        // SAFETY: only the gate sets the register then, to a record.
+        unsafe { (gs_base() as *const Self).as_ref() }
     }
 
     /// Has the calling thread's calls dispatched, or returns a negative error number. No child inherits that, and `exec` ends it.
@@ -138,6 +138,8 @@ impl Thread {
         let (code, selector) = (assembly::unchecked_code(), self.selector.as_ptr() as u64);
         let arguments = [PR_SET_SYSCALL_USER_DISPATCH, 1, code.start, code.end - code.start, selector];
         self.set_dispatched(false);
+        // SAFETY: this has no conditions.
+        self.id.store(unsafe { system_call(libc::SYS_gettid, []) }, Ordering::Relaxed);
         // SAFETY: the record stays mapped.
         check(unsafe { system_call(libc::SYS_prctl, arguments) })
     }
@@ -202,6 +204,15 @@ impl Thread {
         self.leader.set(parent.leader.get());
     }
 
+    pub fn id(&self) -> i64 {
+        self.id.load(Ordering::Relaxed)
+    }
+
+    /// The ids of all threads in the gate that share this address space.
+    pub fn running_ids() -> impl Iterator<Item = i64> {
+        all().filter(|thread| thread.state.load(Ordering::Acquire) == IN_USE).map(Self::id)
+    }
+
     pub fn leader(&self) -> &'static Self {
         // SAFETY: it is a record.
         unsafe { &*self.leader.get() }
@@ -228,7 +239,8 @@ impl Thread {
     /// Gives a new thread its parent's actions, or a copy of them.
     pub fn inherit_actions(&self, parent: &Self, are_shared: bool) {
         if !are_shared {
-            parent.actions().locked(|theirs| self.own_actions.locked(|ours| *ours = *theirs));
+            // SAFETY: the record has no thread yet.
+            unsafe { self.own_actions.copy_from(parent.actions()) };
         }
         self.actions.set(if are_shared { parent.actions.get() } else { &raw const self.own_actions });
     }
@@ -240,7 +252,7 @@ impl Thread {
 
     /// Whether the program has blocked a signal in this thread.
     pub fn blocks(&self, signal: c_int) -> bool {
-        self.mask.load(Ordering::Relaxed) & bit(signal) != 0
+        (self.mask.load(Ordering::Relaxed) | self.own_mask.load(Ordering::Relaxed)) & bit(signal) != 0
     }
 
     /// Records the mask that the program has set, and returns the one for the kernel.
@@ -257,4 +269,12 @@ fn all() -> impl Iterator<Item = &'static Thread> {
 
 fn check(result: i64) -> Result<(), i64> {
     if result < 0 { Err(result) } else { Ok(()) }
+}
+
+/// The base of the calling thread's GS register.
+pub fn gs_base() -> u64 {
+    let mut base = 0_u64;
+    // SAFETY: the kernel writes one word.
+    unsafe { system_call(libc::SYS_arch_prctl, [ARCH_GET_GS, &raw mut base as u64]) };
+    base
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use weft_sys::io_rings::IoRings;
 use weft_sys::{call_pins, memory_left_for_others};
 
-use crate::{gate_stress, loaded_objects, obstacles, reserved_range, threads};
+use crate::{gate_stress, loaded_objects, obstacles, reserved_range, set_errno, threads};
 
 /// With these, the C library starts threads past `pthread_create`.
 const THREAD_STARTERS: [&[u8]; 7] =
@@ -29,8 +29,9 @@ static IS_DECIDED: AtomicBool = AtomicBool::new(false);
 static OBSTACLE: OnceLock<String> = OnceLock::new();
 static PAGING: OnceLock<Paging> = OnceLock::new();
 
-/// What is needed to end paging.
+/// What the gate must know of this process's paging.
 pub struct Paging {
+    pub is_own_memory: fn() -> bool,
     pub absent_bytes: fn() -> u64,
     /// The follower must learn of an [`obstacle`].
     pub wake_follower: fn(),
@@ -80,6 +81,10 @@ pub fn arm() {
 }
 
 fn arm_only_thread() -> Result<(), String> {
+    // A child of `vfork` would arm only itself, and its parent would find the gate's records.
+    if PAGING.get().is_some_and(|paging| !(paging.is_own_memory)()) {
+        return Err("it has grown in a child that `fork` has not created".to_owned());
+    }
     // A folder has a link from itself, from its parent, and from each folder in it.
     match rustix::fs::stat(c"/proc/self/task") {
         Ok(found) if found.st_nlink == 3 => {}
@@ -91,13 +96,28 @@ fn arm_only_thread() -> Result<(), String> {
     }
     #[cfg(target_arch = "x86_64")]
     weft_gate::arm(weft_gate::Hooks {
-        warn: |what| obstacles::warn(&what.to_string()),
-        refused,
-        end_paging: |unknown| threads::as_ours(|| end_paging(&describe(unknown))),
+        warn: |what| as_hook(|| obstacles::warn(&what.to_string())),
+        refused: |call, error| as_hook(|| refused(call, error)),
+        end_paging: |unknown| as_hook(|| end_paging(&describe(unknown))),
         before_call: gate_stress::begin(),
     })
     .map_err(|error| format!("its system calls cannot be intercepted ({error})"))?;
     Ok(())
+}
+
+/// Calls `body` in place of a system call, which neither changes `errno` nor acts on a cancellation.
+fn as_hook(body: impl FnOnce()) {
+    const PTHREAD_CANCEL_DISABLE: c_int = 1;
+    unsafe extern "C" {
+        fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;
+    }
+    let (error, mut state) = (io::Error::last_os_error().raw_os_error(), 0);
+    // SAFETY: the state is a live value.
+    unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state) };
+    threads::as_ours(body);
+    // SAFETY: as above.
+    unsafe { pthread_setcancelstate(state, &raw mut state) };
+    error.into_iter().for_each(set_errno);
 }
 
 /// Why this process cannot be paged, or no longer, with the remedy.

@@ -89,7 +89,7 @@ pub fn begin(supervisor: String, token: String, local_bytes: u64) {
     ASKS_AT.store(local_bytes / ASKS_AT_PART, Ordering::Release);
     throttle::allow(local_bytes);
     reserved_range::tell(used);
-    gate::tell(gate::Paging { absent_bytes, wake_follower });
+    gate::tell(gate::Paging { is_own_memory, absent_bytes, wake_follower });
 }
 
 /// The program uses the room up to `until` now. Called while its heap is locked.
@@ -130,6 +130,11 @@ fn wake_follower() {
 fn process_id() -> i32 {
     // SAFETY: this has no conditions.
     unsafe { libc::getpid() }
+}
+
+/// Whether the caller is the process whose memory this is, and no child of `vfork` or a raw `clone`.
+fn is_own_memory() -> bool {
+    PROCESS.load(Ordering::Relaxed) == process_id()
 }
 
 fn heap() -> Option<&'static Heap> {
@@ -194,7 +199,7 @@ pub fn admit_child() -> Result<(), String> {
 ///
 /// A child of `vfork` ends here too, in the memory of its parent, which goes on.
 pub fn end() {
-    if PROCESS.load(Ordering::Relaxed) != process_id() {
+    if !is_own_memory() {
         return;
     }
     if let Some(served) = heap().and_then(|heap| heap.served.get()) {
@@ -430,6 +435,7 @@ impl Heap {
         }
         let began = clock::now();
         while !served.pager.await_budget(clock::now() + SETTLED) && clock::since(began) < ROOM_WAIT_MAX {
+            self.check_gate()?;
             throttle::keep_waiting();
             // `weft run` replaces a failing lender only when it hears of it.
             self.report(ordinary_bytes, ordinary_bytes)?;

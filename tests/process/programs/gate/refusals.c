@@ -16,7 +16,10 @@ static long link_state(struct ethtool_value *value) {
 CASE(reported_unknown_ioctl) {
     struct ethtool_value *value = evicted(PAGE);
     value->cmd = ETHTOOL_GLINK, evict(value, PAGE);
-    SHOW(link_state(value)), SHOW(value->data);
+    /* An ioctl is no cancellation point, and leaves errno alone. */
+    pthread_cancel(pthread_self()), errno = 0;
+    long result = link_state(value), error = errno;
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, 0), SHOW(result), SHOW(error), SHOW(value->data);
     /* Neither dropped pages nor new ones may be missing from now on. The kernel reads zeros there, which is no command. */
     madvise(value, PAGE, MADV_DONTNEED), SHOW(link_state(value));
     char *more = calloc(2, BALLAST);

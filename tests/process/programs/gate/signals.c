@@ -101,6 +101,23 @@ CASE(main_thread_gets_the_signals) {
     SHOW(in_main >= 27);
 }
 
+static void *signal_process(void *unused) {
+    await_call(&main_id, SYS_ppoll);
+    kill(getpid(), SIGUSR1);
+    while (!arrived) usleep(1000);
+    CHECK(write(ends[1], "x", 1) == 1);
+    return 0;
+}
+
+CASE(other_thread_gets_what_the_main_thread_blocks_in_a_call) {
+    pthread_t thread;
+    sigset_t all;
+    CHECK(pipe(ends) == 0);
+    sigfillset(&all), handle(SIGUSR1, count, 0), main_id = gettid();
+    pthread_create(&thread, 0, signal_process, 0);
+    SHOW(outcome(ppoll(&(struct pollfd){ends[0], POLLIN}, 1, 0, &all)));
+}
+
 /* No signal shortens a transfer to a regular file, or keeps it from ending. */
 CASE(signal_storm) {
     int file = scratch_file(0);

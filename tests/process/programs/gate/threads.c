@@ -58,6 +58,29 @@ CASE(thread_with_stack_and_mutex_on_the_heap) {
     SHOW(pthread_join(thread, 0)), SHOW(pthread_mutex_lock(mutex) == EOWNERDEAD);
 }
 
+static pthread_mutex_t *mutexes[2];
+
+static void *hold_both(void *unused) {
+    pthread_mutex_lock(mutexes[0]), pthread_mutex_lock(mutexes[1]);
+    for (waiter = gettid();;) pause();
+    return 0;
+}
+
+/* The kernel reaches the shared mutex only through the private one. */
+CASE(exit_marks_the_mutexes_of_other_threads) {
+    pthread_t thread;
+    pthread_mutexattr_t kind;
+    pthread_mutexattr_init(&kind), pthread_mutexattr_setrobust(&kind, PTHREAD_MUTEX_ROBUST);
+    pthread_mutexattr_setpshared(&kind, PTHREAD_PROCESS_SHARED);
+    mutexes[0] = mmap(0, PAGE, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0), mutexes[1] = evicted(PAGE);
+    pthread_mutex_init(mutexes[0], &kind), pthread_mutex_init(mutexes[1], &kind);
+    if (fork() == 0) {
+        for (pthread_create(&thread, 0, hold_both, 0); !waiter;) usleep(1000);
+        _exit(0);
+    }
+    wait(0), SHOW(pthread_mutex_trylock(mutexes[0]) == EOWNERDEAD);
+}
+
 static void *nothing(void *unused) { return 0; }
 
 static int mappings(void) {

@@ -1,6 +1,7 @@
 /* Reads and writes that are larger than local memory, race with eviction, or have bad pointers. */
 #include "cases.h"
 
+#include <sys/ioctl.h>
 #include <sys/random.h>
 #include <sys/uio.h>
 
@@ -42,6 +43,27 @@ CASE(large_streams) {
         pthread_join(sender, 0), SHOW(done), SHOW(digest(copy, BALLAST));
     }
     show_peak();
+}
+
+static volatile pid_t receiver;
+
+static void *send_and_reset(void *file) {
+    CHECK(write((long)file, ballast, MIB) == MIB);
+    for (int queued = 1; queued; usleep(1000)) ioctl((long)file, TIOCOUTQ, &queued);
+    await_call(&receiver, SYS_recvfrom), close((long)file);
+    return 0;
+}
+
+/* The stream breaks at the end of a piece. One of the two calls must report that. */
+CASE(reset_is_no_clean_end) {
+    int ends[2];
+    pthread_t sender;
+    /* A socket that is closed with unread data resets its peer. */
+    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0 && write(ends[0], "x", 1) == 1);
+    receiver = gettid();
+    pthread_create(&sender, 0, send_and_reset, (void *)(long)ends[1]);
+    long first = outcome(recv(ends[0], ballast + 2 * MIB, 4 * MIB, MSG_WAITALL));
+    SHOW(first == -ECONNRESET || outcome(recv(ends[0], ballast, 1, 0)) == -ECONNRESET);
 }
 
 static int source;
