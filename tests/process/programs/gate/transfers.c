@@ -1,6 +1,7 @@
 /* Reads and writes that are larger than local memory, race with eviction, or have bad pointers. */
 #include "cases.h"
 
+#include <netinet/in.h>
 #include <sys/ioctl.h>
 #include <sys/random.h>
 #include <sys/uio.h>
@@ -58,8 +59,13 @@ static void *send_and_reset(void *file) {
 CASE(reset_is_no_clean_end) {
     int ends[2];
     pthread_t sender;
-    /* A socket that is closed with unread data resets its peer. */
-    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0 && write(ends[0], "x", 1) == 1);
+    struct sockaddr_in address = {AF_INET, 0, {htonl(INADDR_LOOPBACK)}};
+    int listener = socket(AF_INET, SOCK_STREAM, 0);
+    CHECK(bind(listener, &address, sizeof address) == 0 && listen(listener, 1) == 0);
+    CHECK(getsockname(listener, &address, &(socklen_t){sizeof address}) == 0);
+    CHECK(connect(ends[0] = socket(AF_INET, SOCK_STREAM, 0), &address, sizeof address) == 0);
+    /* Closing the socket then resets its peer. */
+    setsockopt(ends[1] = accept(listener, 0, 0), SOL_SOCKET, SO_LINGER, &(struct linger){1, 0}, sizeof(struct linger));
     receiver = gettid();
     pthread_create(&sender, 0, send_and_reset, (void *)(long)ends[1]);
     long first = outcome(recv(ends[0], ballast + 2 * MIB, 4 * MIB, MSG_WAITALL));
