@@ -331,7 +331,7 @@ SWEPT := bzip2 git mawk openssl patch perl python3 sqlite3 zstd
 $(BUILD)/sweep:
 	@$(call NEED,ls $(addprefix /usr/bin/,$(SWEPT)),$(SWEPT),older kernels)
 
-test-kernels: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/sweep  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks sweep" select
+test-kernels: build $(BUILD)/tools $(BUILD)/guests $(BUILD)/modules $(BUILD)/sweep  ## paging and fork as an ordinary user, in guests with Debian's 5.10 and 6.1; KERNELS=5.10 and PARTS="readme rust pager forks gate sweep" select
 	@$(PYTHON) -m tests.kernels.suite $(addprefix --kernel ,$(KERNELS)) $(OPTIONS) $(PARTS)
 
 $(BUILD)/systemd:

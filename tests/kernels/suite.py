@@ -23,6 +23,8 @@ OLDER_KERNELS = ("5.10", "6.1")
 _PART_S = 3 * 3600
 """In real time, of which a busy machine gives a guest little. Tests have their own deadlines in the guest's time."""
 _COLLECT_S = 300
+_FORK_TESTS = ("test_forked_children.py", "test_random_forks.py")
+_WITHOUT_DISPATCH = "5.10"
 
 
 def _readme() -> list[str]:
@@ -54,8 +56,16 @@ def _sweep() -> list[str]:
     return [sys.executable, "-m", "tests.kernels.short_sweep"]
 
 
+def _gate() -> list[str]:
+    # The first needs root, and the gate does not page the program of the second.
+    left_out = "not (does_not_fit or c_library_has_touched)"
+    example = "test_preload.py::test_recipe"
+    return [*_pytest("test_gate.py", example, *_FORK_TESTS), "-k", left_out]
+
+
 PARTS: dict[str, Callable[[], list[str]]] = {
-    "forks": partial(_pytest, "test_forked_children.py", "test_random_forks.py", "test_region_forks.py"),
+    "forks": partial(_pytest, *_FORK_TESTS, "test_region_forks.py"),
+    "gate": _gate,
     "rust": _rust,
     "sweep": _sweep,
     "readme": _readme,
@@ -81,13 +91,15 @@ def main() -> int:
     compile_bytecode()
 
     def run(part: str, series: str) -> tuple[int, str]:
-        began_s, guest = time.monotonic(), Guest(series, as_root=options.root, kvm=options.kvm, deadline_s=_PART_S)
+        guest = Guest(series, as_root=options.root, with_sysctl=part != "gate", kvm=options.kvm, deadline_s=_PART_S)
+        began_s = time.monotonic()
         status = guest.run(commands[part], prefix=f"{series} {part}: ")
         verdict = "FAILED" if status else "passed"
         return status, f"weft: {part} on Linux {series} {verdict} in {time.monotonic() - began_s:.0f} s"
 
+    pairs = [pair for pair in product(commands, kernels) if pair != ("gate", _WITHOUT_DISPATCH)]
     with ThreadPoolExecutor(options.jobs) as guests:
-        results = list(guests.map(lambda pair: run(*pair), product(commands, kernels)))
+        results = list(guests.map(lambda pair: run(*pair), pairs))
     print(*(row for _, row in results), sep="\n")
     return int(any(status for status, _ in results))
 
