@@ -67,7 +67,9 @@ def test_cases_give_their_native_output(pool, program, mode, hidden):
 
 def test_calls_race_with_ordinary_eviction(pool, program):
     command = ["sh", "-c", EACH, program, "reads_race_with_eviction", "paging_begins_during_a_call"]
-    assert output_of(pool, *command) == natively(*command)
+    native = natively(*command)
+    assert native.count("status 0") == 2
+    assert output_of(pool, *command) == native
 
 
 def test_unknown_ioctl_brings_all_memory_back(pool, program):

@@ -80,7 +80,8 @@ pub fn make_resident(at: u64, len: u64, memory: &ProgramMemory) {
 /// Reports an `EFAULT`, unless no page can be missing, or one of the call's pointers is bad.
 pub fn report_fault(call: &Call, memory: &ProgramMemory) {
     let Some((name, _)) = table::find(call.number).filter(|_| call_pins::watched_until() > 0) else { return };
-    let are_valid = Cell::new(true);
+    // Without any buffer, a null pointer is the cause. Rust's standard library probes for `statx` that way.
+    let are_valid = Cell::new(None);
     // The buffer of a plain read must be writable too.
     let is_output =
         |at| matches!(call.number, libc::SYS_read | libc::SYS_pread64 | libc::SYS_recvfrom) && at == call.arguments[1];
@@ -88,11 +89,12 @@ pub fn report_fault(call: &Call, memory: &ProgramMemory) {
         memory.touch(range.clone(), false) && (!is_output(range.start) || memory.is_writable(range))
     };
     let visit = &|at: u64, len| {
-        are_valid.set(are_valid.get() && at.checked_add(len).is_some_and(|end| is_usable(at..end)));
+        are_valid
+            .set(Some(are_valid.get() != Some(false) && at.checked_add(len).is_some_and(|end| is_usable(at..end))));
     };
     let walk = Walk { memory, wants_text: &|_| true, visit };
     buffers_of(call, memory).unwrap_or_default().iter().for_each(|buffer| walk.buffer(call, *buffer));
-    if are_valid.get() && is_first(call.number, FAULT) {
+    if are_valid.get() == Some(true) && is_first(call.number, FAULT) {
         (hooks::get().warn)(format_args!(
             "the system call {name} has failed with EFAULT. Unless the program has passed a bad pointer, paging is the cause, \
              and its results may be wrong"

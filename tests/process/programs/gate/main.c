@@ -54,7 +54,7 @@ void await_call(const volatile pid_t *thread, long number) {
 int is_stressed(void) { return getenv("WEFT_RUN") && !strcmp(getenv("WEFT_RUN_GATE"), "stress"); }
 
 int scratch_file(int flags) {
-    int file = open(".", O_TMPFILE | O_RDWR | flags, 0600);
+    int file = open(P_tmpdir, O_TMPFILE | O_RDWR | flags, 0600);
     CHECK(file >= 0);
     return file;
 }

@@ -124,5 +124,6 @@ CASE(bad_pointers) {
         SHOW(outcome(open(hole - 9, O_RDONLY))), SHOW(outcome(syscall(SYS_execve, "/bin/sh", bad, 0)));
         SHOW(outcome(syscall(SYS_rt_sigaction, SIGUSR1, hole, 0, 8))), SHOW(outcome(syscall(SYS_sigaltstack, 0, bad)));
         SHOW(outcome(syscall(SYS_clone3, hole, 88))), SHOW(outcome(syscall(100000)));
+        SHOW(outcome(syscall(SYS_statx, 0, 0, 0, 0xfff, 0)));
     }
 }
