@@ -15,7 +15,7 @@ from pathlib import Path
 from benches.far.suite import ended_by_signals
 from benches.far.unavailable import if_available
 from benches.far.unchanged import ROUNDS, local_bytes_of
-from benches.jobs.catalogue import JOBS, prepare
+from benches.jobs.catalogue import JOBS, OTHER_JOBS, prepare
 from benches.jobs.modes import DEFAULT_MODES, MODES, Setup
 from benches.jobs.results import HEADING, Result, mean_lines
 from benches.jobs.sampled_run import Launch, Outcome, run_sampled
@@ -60,7 +60,7 @@ def _program(name: str) -> str:
 def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benches.jobs", description=__doc__)
     add = parser.add_argument
-    add("--jobs", nargs="+", choices=JOBS, default=JOBS)
+    add("--jobs", nargs="+", choices=JOBS + OTHER_JOBS, default=JOBS)
     add("--modes", nargs="+", choices=MODES, default=DEFAULT_MODES, help=f"default: {' '.join(DEFAULT_MODES)}")
     add("--local", nargs="+", type=int, default=(75, 50), metavar="PERCENT", help="of the ordinary run's peak")
     add("--rounds", type=int, default=ROUNDS)

@@ -11,6 +11,8 @@ THREAD_SETTINGS = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POL
 ANALYTICS = ("lightgbm", "sklearn", "duckdb", "pandas", "polars")
 """The jobs whose geometric mean is reported."""
 JOBS = (*ANALYTICS, "faiss", "minimap2", "fill-scan")
+OTHER_JOBS = ("mclapply", "samtools", "ipykernel")
+"""These run only if they are selected."""
 
 _SOURCES = Path(__file__).absolute().parent / "programs"
 _PREPARE_S = 300
@@ -21,6 +23,13 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
     if job == "fill-scan":
         _step(folder, "cc", "-O2", "-Wall", "-Werror", str(_SOURCES / "fill_scan.c"), "-o", "fill_scan")
         return ["./fill_scan", str(scale)]
+    if job == "mclapply":
+        _step(folder, "Rscript", "--version")
+        return ["Rscript", str(_SOURCES / "mclapply.R"), str(scale)]
+    if job == "samtools":
+        _step(folder, "samtools", "--version")
+        _step(folder, python, str(_SOURCES / "alignments.py"), str(scale))
+        return ["samtools", "sort", "--no-PG", "-@", THREADS, "-m", "1G", "-O", "sam", "alignments.sam"]
     if job == "minimap2":
         if shutil.which("minimap2") is None:
             raise Unavailable("minimap2 is not installed")

@@ -61,7 +61,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         try:
             while not has_exited and time.monotonic() - began_s < timeout_s:
                 sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]
-                peak_bytes = max(peak_bytes, sum(map(_anonymous_bytes, sampled)))
+                peak_bytes = max(peak_bytes, sum(_anonymous_bytes(one, len(sampled) > 1) for one in sampled))
                 has_exited = bool(select.select([exited], [], [], SAMPLE_S)[0])
             seconds = time.monotonic() - began_s
         finally:
@@ -96,8 +96,9 @@ def _process_tree(root: int) -> list[int]:
     return members
 
 
-def _anonymous_bytes(process: int) -> int:
-    """0 for a process that has exited."""
+def _anonymous_bytes(process: int, may_share: bool) -> int:
+    """0 for a process that has exited. Dividing shared pages among their processes takes a scan of the page tables."""
+    file, name = ("smaps_rollup", "Pss_Anon:") if may_share else ("status", "RssAnon:")
     with suppress(OSError, IndexError):
-        return int(Path(f"/proc/{process}/status").read_text().partition("RssAnon:")[2].split()[0]) << 10
+        return int(Path(f"/proc/{process}/{file}").read_text().partition(name)[2].split()[0]) << 10
     return 0
