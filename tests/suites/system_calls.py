@@ -19,6 +19,15 @@ _OTHER_FOLDERS = (
     "sigtimedwait sigwait sigwaitinfo wait waitpid"
 )
 _QUICK_S = 2
+# Some tests run a program that lies beside them, and some leave processes behind.
+_RUN_EACH = """
+for test; do
+    PATH=${test%/*}:$PATH setsid env --default-signal timeout -k 1 $0 $test >output 2>&1 &
+    wait $!; status=$?
+    pkill -KILL --session $!
+    cat output; echo "${test##*/}: status $status"
+done
+"""
 
 
 def cpython_file(name: str, _: Path) -> Suite:
@@ -44,12 +53,10 @@ def ltp(_: Path) -> Suite:
         line.split()[1] for line in (root / "runtest/syscalls").read_text().splitlines() if len(line.split()) == 2
     }
     built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed]
-    # Some tests run a program that lies beside them.
-    script = 'for test; do PATH=${test%/*}:$PATH timeout -k 1 $0 $test 2>&1; echo "${test##*/}: status $?"; done'
-    quick = subprocess.run(["bash", "-c", script, str(_QUICK_S), *built], capture_output=True, check=True).stdout
+    quick = subprocess.run(["bash", "-c", _RUN_EACH, str(_QUICK_S), *built], capture_output=True, check=True).stdout
     passing = _read_statuses(quick.decode(errors="replace"))
     tests = [str(path) for path in built if passing.get(path.name) == "ok"]
-    command = ["env", "LTP_TIMEOUT_MUL=4", "bash", "-c", script, "120", *tests]
+    command = ["env", "LTP_TIMEOUT_MUL=4", "bash", "-c", _RUN_EACH, "120", *tests]
     return Suite("LTP", (root / "VERSION").read_text().strip(), Path.cwd(), command, _read_statuses)
 
 
