@@ -1,5 +1,6 @@
 """The pager in two processes: local pages, remote pages, and peers that register late."""
 
+import contextlib
 import mmap
 import os
 import subprocess
@@ -148,6 +149,21 @@ def test_rust_programs_of_the_pager_api_run(pool: Pool, slot: dict[str, str], tm
     assert owner.returncode == 0
     assert "Failed to connect to node 1: " in run(fetch_page, 0, 1, 0)
     assert "Failed to start pager: cannot reach the coordinator" in run(two_nodes, 0, "http://127.0.0.1:1")
+
+
+def test_page_that_only_a_huge_page_has_made_resident_comes_from_its_owner(pool: Pool) -> None:
+    register(pool, 0, 1)
+    owners, readers = (mmap.mmap(-1, 6 << 20, mmap.MAP_PRIVATE) for _ in range(2))
+    with contextlib.suppress(OSError):
+        readers.madvise(mmap.MADV_HUGEPAGE)
+    middle = 3 << 20
+    owners[middle + 4096], readers[middle] = 7, 5
+    with (
+        weft.start_pager(owners, len(owners), 1, 2, pool.url, secret=pool.secret) as owner,
+        weft.start_pager(readers, len(readers), 0, 2, pool.url, secret=pool.secret) as reader,
+    ):
+        reader.set_owner(middle // 4096 + 1, weft.Remote(owner.node_id))
+        assert (readers[middle], readers[middle + 4096], reader.get_owner(middle // 4096)) == (5, 7, weft.Local())
 
 
 def test_pager_takes_an_mmap_or_an_array(pool: Pool) -> None:

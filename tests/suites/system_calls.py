@@ -11,8 +11,13 @@ from tests.suites.programs import Outcomes, Suite
 
 CPYTHON_FILES = ("test_os", "test_io", "test_socket", "test_signal", "test_threading", "test_subprocess")
 TABLE = Path(__file__).parents[2] / "rust/gate/src"
-# Only this process needs to be paged. With the ballast, each interpreter that a test starts would take seconds.
-_RUN_PAGED = "import os; ballast = os.urandom(24 << 20); from test.libregrtest.main import main; main()"
+# The interpreters that tests start get neither the ballast nor the stress mode, with which some would take hours.
+_RUN_PAGED = """
+import os
+ballast, os.environ["WEFT_RUN_GATE"] = os.urandom(24 << 20), "on"
+from test.libregrtest.main import main
+main()
+"""
 # The folders whose names differ from those of the calls.
 _OTHER_FOLDERS = (
     "fadvise fstatat pread prlimit pselect pwrite recv send sigaction signal sigpending sigprocmask sigsuspend "

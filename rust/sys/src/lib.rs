@@ -16,6 +16,7 @@ pub mod fork;
 pub mod granted_files;
 pub mod guarded_copy;
 pub mod hidden_features;
+mod huge_pages;
 pub mod io_rings;
 pub mod lent_memory;
 mod link_local;

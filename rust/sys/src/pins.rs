@@ -39,9 +39,12 @@ impl Drop for Exposed {
 /// The kernel's count over all processes may lag by some pages for a second, so a small direct read in progress can be
 /// missed. Long-lived pins of this process are counted exactly, except on kernels that leave out buffers of io_uring.
 pub fn any() -> bool {
-    HELD.load(Ordering::Acquire) > 0
-        || field("/proc/self/status", "VmPin:").is_some_and(|kilobytes| kilobytes > 0)
-        || field("/proc/vmstat", "nr_foll_pin_acquired") != field("/proc/vmstat", "nr_foll_pin_released")
+    any_long_lived() || field("/proc/vmstat", "nr_foll_pin_acquired") != field("/proc/vmstat", "nr_foll_pin_released")
+}
+
+/// Whether this process has a long-lived pin.
+pub(crate) fn any_long_lived() -> bool {
+    HELD.load(Ordering::Acquire) > 0 || field("/proc/self/status", "VmPin:").is_some_and(|kilobytes| kilobytes > 0)
 }
 
 /// As [`any`], and also for a buffer that was given to io_uring just now. That takes a system call for each descriptor.

@@ -34,8 +34,9 @@ impl ClaimedPages {
                 "the memory must be whole pages of 4096 bytes, and not empty",
             ));
         }
-        let directory = PageDirectory::new(bytes / PAGE_BYTES);
-        Pagemap::open()?.resident(first, first + bytes, |start, end| {
+        let (directory, pagemap) = (PageDirectory::new(bytes / PAGE_BYTES), Pagemap::open()?);
+        memory.drop_zeros_of_huge_pages(&pagemap)?;
+        pagemap.resident(first, first + bytes, |start, end| {
             for page in (start - first) / PAGE_BYTES..(end - first) / PAGE_BYTES {
                 directory.claim_page(page);
             }
