@@ -72,11 +72,14 @@ def test_calls_race_with_ordinary_eviction(pool, program):
     assert output_of(pool, *command) == native
 
 
-def test_unknown_ioctl_brings_all_memory_back(pool, program):
-    lines = output_of(pool, program, "reported_unknown_ioctl")
+@pytest.mark.parametrize(
+    ("case", "cause"), [("reported_unknown_ioctl", "ioctl 0x8946 on socket:"), ("reported_raw_clone", "`clone`")]
+)
+def test_what_cannot_be_pinned_brings_all_memory_back(pool, program, case, cause):
+    lines = output_of(pool, program, case)
     (warning,) = [line for line in lines if line.startswith("weft:")]
-    assert all(words in warning for words in ("stays local", "ioctl 0x8946 on socket:", REMEDY)), warning
-    assert [line for line in lines if line != warning] == natively(program, "reported_unknown_ioctl")
+    assert all(words in warning for words in ("stays local", cause, REMEDY)), warning
+    assert [line for line in lines if line != warning] == natively(program, case)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a cgroup")

@@ -9,8 +9,9 @@ use libc::{CLONE_THREAD, CLONE_VFORK, CLONE_VM, REG_RAX, REG_RSP};
 use crate::assembly::{self, system_call};
 use crate::delivery::Visit;
 use crate::frame::{Call, Frame};
-use crate::hooks;
+use crate::hooks::{self, Unknown};
 use crate::program_memory::{Lasting, PAGE};
+use crate::refusals;
 use crate::thread::Thread;
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
@@ -88,9 +89,14 @@ impl Visit<'_> {
     }
 
     fn fork(&mut self, call: &Call, request: &Request) -> i64 {
-        self.memory.block_signals();
-        // SAFETY: it is the program's call. The lock gives the child a table of actions that matches the kernel's.
-        let result = self.thread.actions().locked(|_| unsafe { system_call(call.number, call.arguments) });
+        let fork = &|| {
+            self.memory.block_signals();
+            // SAFETY: it is the program's call. The lock gives the child a table of actions that matches the kernel's.
+            self.thread.actions().locked(|_| unsafe { system_call(call.number, call.arguments) })
+        };
+        let end_paging = &|| refusals::end_paging(Unknown::Fork, &self.memory);
+        // The hook uses thread-local data in the child too.
+        let result = if request.has(libc::CLONE_SETTLS) { fork() } else { (hooks::get().fork)(end_paging, fork) };
         if result == 0 {
             self.thread.become_only();
             // Nobody serves the child's memory yet. This touches only the page that the parent has pinned.

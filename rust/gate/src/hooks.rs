@@ -20,6 +20,8 @@ pub struct Hooks {
     pub refused: fn(&str, c_int),
     /// No page is evicted any more, and all are about to be fetched. It must make room for them, or end the process.
     pub end_paging: fn(Unknown),
+    /// Must make a fork with its second argument, and return the result on both sides. With the first, it can end paging.
+    pub fork: fn(&dyn Fn(), &dyn Fn() -> i64) -> i64,
     /// For tests: called with the number of each call once its memory is pinned.
     pub before_call: Option<fn(c_long)>,
 }
@@ -31,6 +33,8 @@ pub enum Unknown {
     Call(c_long, Option<&'static str>),
     /// A command or an option of the named call, and the file that it is for.
     Command(&'static str, u64, Option<c_int>),
+    /// A fork that the C library's `fork` has not announced.
+    Fork,
     /// A write to this file, whose driver may find pointers in the data.
     Write(c_int),
 }

@@ -57,6 +57,11 @@ impl ForkGate {
         self.state.load(Ordering::SeqCst) & CLOSED != 0
     }
 
+    /// Whether the calling thread has closed it.
+    pub fn is_closed_by_this_thread(&self) -> bool {
+        IS_FORKING.get()
+    }
+
     /// Admits no more changes until [`open`](Self::open). Returns whether those in progress have ended within `patience`.
     pub fn close(&self, patience: Duration) -> bool {
         while self.state.fetch_or(CLOSED, Ordering::SeqCst) & CLOSED != 0 && !IS_FORKING.get() {

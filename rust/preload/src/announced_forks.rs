@@ -164,6 +164,43 @@ pub fn end_in_child(connect: impl FnOnce()) {
     threads::restore_signals(&signals);
 }
 
+/// Makes a fork that the [gate](crate::gate) has intercepted. No handler runs for `_Fork` or a raw `clone`, so nobody could serve that
+/// child: it gets all memory, once `end_paging` has fetched that.
+#[cfg(target_arch = "x86_64")]
+pub fn intercepted(end_paging: &dyn Fn(), fork: &dyn Fn() -> i64) -> i64 {
+    if FORKS.is_closed_by_this_thread() {
+        return fork();
+    }
+    FORKS.close(GATE_PATIENCE);
+    if kept_bytes() > 0 {
+        // A hand-over in progress may wait for the gate, and must learn that paging ends.
+        FORKS.open();
+        end_paging();
+        FORKS.close(GATE_PATIENCE);
+    }
+    let parts = own_parts(kept_bytes());
+    for part in &parts {
+        // What cannot be read has not come back, and must not become zeros.
+        let missing = part.missing_parts().unwrap_or_else(|_| vec![*part]);
+        let _ = part.pass_to_children();
+        missing.into_iter().for_each(|part| drop(part.keep_from_children()));
+    }
+    // SAFETY: the program has given this advice for these pages, which are mapped.
+    page_properties::for_each_gap(|at, len| drop(unsafe { Span::from_raw(at.cast(), len) }.keep_from_children()));
+    let result = fork();
+    if result == 0 {
+        // Another thread may have held the lock of this library's heap.
+        std::mem::forget(parts);
+        FORKS.begin_anew();
+        INHERITED_KEPT.store(0, Ordering::Relaxed);
+        child_threads::forget_ancestors();
+    } else {
+        parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+        FORKS.open();
+    }
+    result
+}
+
 fn own_parts(until: u64) -> Vec<Span> {
     // SAFETY: the room is never unmapped.
     reserved_range::own_parts(unsafe { Span::from_raw(reserved_range::at(0), until as usize) })

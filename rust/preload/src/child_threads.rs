@@ -78,6 +78,12 @@ pub fn add_ancestor(pages: &'static MeetingPages) -> bool {
     ANCESTORS.iter().any(|each| each.pages.load(Ordering::Acquire) == pages) || ANCESTORS.iter().any(take)
 }
 
+/// Called in a child that has got all its pages with the fork.
+#[cfg(target_arch = "x86_64")]
+pub fn forget_ancestors() {
+    ANCESTORS.iter().for_each(|ancestor| ancestor.pages.store(null_mut(), Ordering::Release));
+}
+
 /// One for each pager that expects a child.
 pub type Announcements = [Option<Announcement>; ANCESTORS_MAX];
 

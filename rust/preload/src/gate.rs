@@ -99,6 +99,7 @@ fn arm_only_thread() -> Result<(), String> {
         warn: |what| as_hook(|| obstacles::warn(&what.to_string())),
         refused: |call, error| as_hook(|| refused(call, error)),
         end_paging: |unknown| as_hook(|| end_paging(&describe(unknown))),
+        fork: crate::announced_forks::intercepted,
         before_call: gate_stress::begin(),
     })
     .map_err(|error| format!("its system calls cannot be intercepted ({error})"))?;
@@ -144,6 +145,7 @@ fn describe(unknown: weft_gate::Unknown) -> String {
         Unknown::Call(number, None) => format!("system call {number}"),
         Unknown::Command(call, command, None) => format!("{call} {command:#x}"),
         Unknown::Command(call, command, Some(file)) => format!("{call} {command:#x} on {}", name_of(file)),
+        Unknown::Fork => "`clone` or `_Fork` instead of `fork`".to_owned(),
         Unknown::Write(file) => format!("the device {}", name_of(file)),
     }
 }

@@ -26,6 +26,16 @@ CASE(reported_unknown_ioctl) {
     memset(more, 1, BALLAST), SHOW(link_state((void *)(more + BALLAST + PAGE))), SHOW(digest(ballast, BALLAST));
 }
 
+/* No fork handler runs, so the child must get all memory. It forks again in the usual way. */
+CASE(reported_raw_clone) {
+    int status;
+    if (syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0) == 0) {
+        if (fork() != 0) wait(0);
+        SHOW(digest(ballast, BALLAST)), _exit(0);
+    }
+    wait(&status), SHOW(status);
+}
+
 CASE(reported_too_large) {
     ballast = memset(malloc(128 * MIB), 1, 128 * MIB);
     SHOW(link_state(evicted(PAGE)));
