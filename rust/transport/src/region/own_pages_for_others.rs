@@ -35,7 +35,7 @@ impl ClaimedPages {
             ));
         }
         let (directory, pagemap) = (PageDirectory::new(bytes / PAGE_BYTES), Pagemap::open()?);
-        memory.drop_zeros_of_huge_pages(&pagemap)?;
+        memory.drop_zero_pages(&pagemap)?;
         pagemap.resident(first, first + bytes, |start, end| {
             for page in (start - first) / PAGE_BYTES..(end - first) / PAGE_BYTES {
                 directory.claim_page(page);
