@@ -27,8 +27,8 @@ def prepare(job: str, folder: Path, python: str, scale: float) -> list[str]:
         _step(folder, "Rscript", "--version")
         return ["Rscript", str(_SOURCES / "mclapply.R"), str(scale)]
     if job == "samtools":
-        _step(folder, "samtools", "--version")
-        _step(folder, python, str(_SOURCES / "alignments.py"), str(scale))
+        _step(folder, "samtools", "--version-only")
+        _step(folder, "env", f"OMP_NUM_THREADS={THREADS}", python, str(_SOURCES / "alignments.py"), str(scale))
         return ["samtools", "sort", "--no-PG", "-@", THREADS, "-m", "1G", "-O", "sam", "alignments.sam"]
     if job == "minimap2":
         if shutil.which("minimap2") is None:
