@@ -300,7 +300,8 @@ impl Span {
     pub(crate) fn advise(self, advice: libc::c_int) -> io::Result<()> {
         // SAFETY: the span is mapped by its constructor's contract, and no Rust references into it exist, so the
         // compiler relies neither on its content nor on what fork copies.
-        let rc = unsafe { libc::madvise(self.base.cast(), self.len, advice) };
+        // Not the C library's function: `weft run` replaces that, and an optimized build would call the replacement.
+        let rc = unsafe { libc::syscall(libc::SYS_madvise, self.base, self.len, advice) };
         if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     }
 

@@ -21,7 +21,7 @@ extern "C" fn reserve_in_child() {
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED_NOREPLACE;
             // SAFETY: the parent did not pass this range on, so it is free in the child; if it is not, the kernel
             // refuses. `mmap` may be called between `fork` and `exec`.
-            unsafe { libc::mmap(base as *mut libc::c_void, len, libc::PROT_NONE, flags, -1, 0) };
+            unsafe { libc::syscall(libc::SYS_mmap, base, len, libc::PROT_NONE, flags, -1, 0_u64) };
         }
     }
 }
