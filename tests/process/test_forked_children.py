@@ -94,7 +94,7 @@ def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program
     assert (lines.count("refused"), lines.count("bus"), lines[-1]) == (1, 0, "right")
 
 
-@pytest.mark.skipif(needs_gate(), reason="the gate does not page a process with an unknown thread")
+@pytest.mark.skipif(needs_gate(), reason="the gate keeps the records of all threads resident")
 def test_child_is_killed_if_the_c_library_has_touched_an_evicted_page(pool, program):
     job = start(pool, *ANNOUNCED, program, "unknown-thread")
     assert job.wait(WHOLE_S) == 1, job.lines

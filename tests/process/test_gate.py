@@ -108,11 +108,22 @@ def test_refused_calls_fail_with_an_error_and_a_remedy(pool, program):
     assert (ring_result.split()[-1], other_result.split()[-1]) == ("-38", "-1")
 
 
-def test_process_with_a_thread_outside_the_gate_is_not_paged(pool):
+def test_loaded_library_may_start_a_thread_past_the_wrapper(pool):
     start_thread = "c = ctypes.CDLL('libc.so.6'); c.pthread_create(ctypes.byref(ctypes.c_long()), None, c.pause, None)"
     code = f"import ctypes; {start_thread}; data = b'x' * (128 << 20); print(data.count(b'x') >> 20)"
-    warning, size = output_of(pool, sys.executable, "-c", code, local="64MiB")
-    assert ("stays local: it has a thread" in warning, size) == (True, "128"), warning
+    assert output_of(pool, sys.executable, "-c", code, local="64MiB") == ["128"]
+
+
+def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path):
+    code = """
+    #include <stdlib.h>
+    #include <string.h>
+    #include <unistd.h>
+    int main(void) { return syscall(158, 0x1001, environ) || !memset(malloc(64 << 20), 1, 64 << 20); }  // ARCH_SET_GS
+    """
+    subprocess.run(["cc", "-D_GNU_SOURCE", "-xc", "-", "-o", tmp_path / "uses-gs"], input=code.encode(), check=True)
+    (warning,) = output_of(pool, str(tmp_path / "uses-gs"))
+    assert all(words in warning for words in ("stays local", "GS register", REMEDY)), warning
 
 
 def test_kernel_without_dispatch_is_refused_with_a_remedy(pool):

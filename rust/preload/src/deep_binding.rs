@@ -64,6 +64,8 @@ pub fn begin() {
 unsafe extern "C" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_void {
     #[cfg(target_arch = "x86_64")]
     naked_asm!(
+        // The library may start threads past this one's `pthread_create`, as the jemalloc in Polars does.
+        "push rdi", "push rsi", "push rax", "call {arm}", "pop rax", "pop rsi", "pop rdi",
         "test esi, 8",
         "jnz 2f",
         "mov rax, [rip + {real}]",
@@ -72,6 +74,7 @@ unsafe extern "C" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_void {
         "jmp rax",
         "2: mov rdx, [rsp]",
     "jmp {bound}",
+        arm = sym crate::gate::arm,
         real = sym DLOPEN,
         bound = sym open_for,
     );

@@ -1,7 +1,7 @@
 //! Arms the [gate](weft_gate) for users whose system calls cannot wait for missing pages, and tells them where it ends paging.
 //!
 //! Only a thread itself can enter the gate, and its children follow. So the gate is armed as late as the process has one thread: when
-//! it starts a second, or grows. Short commands never pay for it.
+//! it starts a second, loads a library, or grows. Short commands never pay for it.
 
 #![cfg_attr(not(target_arch = "x86_64"), allow(dead_code, unused_imports, reason = "only x86-64 has a gate"))]
 
@@ -66,8 +66,8 @@ pub fn begin() {
     }
 }
 
-/// Called before a thread is started.
-pub fn arm() {
+/// Called before a thread is started, or a library is loaded that may start one.
+pub extern "C" fn arm() {
     if IS_DECIDED.load(Ordering::Relaxed) || IS_DECIDED.swap(true, Ordering::Relaxed) {
         return;
     }
