@@ -15,6 +15,7 @@ from benches.jobs.catalogue import THREAD_SETTINGS
 
 SAMPLE_S = 0.05
 TIMED_OUT = "timed out"
+_SMALL_BYTES = 8 << 20
 
 
 @dataclass(frozen=True)
@@ -61,7 +62,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         try:
             while not has_exited and time.monotonic() - began_s < timeout_s:
                 sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]
-                peak_bytes = max(peak_bytes, sum(_anonymous_bytes(one, len(sampled) > 1) for one in sampled))
+                peak_bytes = max(peak_bytes, _anonymous_bytes(sampled))
                 has_exited = bool(select.select([exited], [], [], SAMPLE_S)[0])
             seconds = time.monotonic() - began_s
         finally:
@@ -96,9 +97,16 @@ def _process_tree(root: int) -> list[int]:
     return members
 
 
-def _anonymous_bytes(process: int, may_share: bool) -> int:
-    """0 for a process that has exited. Dividing shared pages among their processes takes a scan of the page tables."""
-    file, name = ("smaps_rollup", "Pss_Anon:") if may_share else ("status", "RssAnon:")
+def _anonymous_bytes(processes: Sequence[int]) -> int:
+    """Dividing shared pages among processes takes a scan that slows them, so it is done only if several are large."""
+    sizes = [_read_bytes(process, "status", "RssAnon:") for process in processes]
+    if sum(size > _SMALL_BYTES for size in sizes) > 1:
+        sizes = [_read_bytes(process, "smaps_rollup", "Pss_Anon:") for process in processes]
+    return sum(sizes)
+
+
+def _read_bytes(process: int, file: str, name: str) -> int:
+    """0 for a process that has exited."""
     with suppress(OSError, IndexError):
         return int(Path(f"/proc/{process}/{file}").read_text().partition(name)[2].split()[0]) << 10
     return 0
