@@ -1,5 +1,6 @@
 """What keeps the first build short."""
 
+import re
 import subprocess
 import tomllib
 from pathlib import Path

@@ -57,8 +57,8 @@ def _sweep() -> list[str]:
 
 
 def _gate() -> list[str]:
-    # The first needs root, and the gate does not page the program of the second.
-    left_out = "not (does_not_fit or c_library_has_touched)"
+    # The first needs root, the second cannot happen inside the gate, and the third is too slow to emulate.
+    left_out = "not (does_not_fit or c_library_has_touched or cases_give_their_native_output)"
     example = "test_preload.py::test_recipe"
     return [*_pytest("test_gate.py", example, *_FORK_TESTS), "-k", left_out]
 
@@ -80,11 +80,11 @@ def main() -> int:
     parser.add_argument("--root", action="store_true", help="run as root")
     parser.add_argument("--kvm", action="store_true", help="use KVM instead of emulating the CPU")
     parser.add_argument("--jobs", type=int, default=min(os.cpu_count() or 1, 4), help="guests at a time, of 4 GiB each")
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all but gate")
     options = parser.parse_args()
     if unknown := set(options.parts) - set(PARTS):
         parser.error(f"there is no part {min(unknown)}; choose from {', '.join(PARTS)}")
-    commands = {part: PARTS[part]() for part in options.parts or PARTS}
+    commands = {part: PARTS[part]() for part in options.parts or [part for part in PARTS if part != "gate"]}
     kernels = options.kernel or OLDER_KERNELS
     for series in kernels:
         unpacked_kernel(series)
