@@ -75,8 +75,8 @@ def test_program_of_twice_its_local_memory_runs_without_a_cluster_or_root() -> N
 
 @needs_root
 @pytest.mark.skipif(Path("/proc/sys/vm/unprivileged_userfaultfd").read_text() != "0\n", reason="every user may here")
-def test_user_who_may_not_serve_faults_is_told_the_line() -> None:
-    done = run_alone("--", "echo", "started", may_serve_faults=False)
+def test_user_who_can_neither_serve_faults_nor_use_the_gate_is_told_the_line() -> None:
+    done = run_alone("--", "echo", "started", may_serve_faults=False, WEFT_HIDE_KERNEL_FEATURES="dispatch")
     assert (done.returncode, done.stdout) == (1, "")
     assert ALLOW_PAGE_FAULTS in done.stderr
 
