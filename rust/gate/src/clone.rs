@@ -16,6 +16,8 @@ use crate::thread::Thread;
 
 const CLONE_CLEAR_SIGHAND: u64 = 1 << 32;
 const ID_BYTES: u64 = 4;
+/// The first version of `struct clone_args`.
+const REQUEST_BYTES_MIN: u64 = 64;
 /// The kernel follows no longer list of robust mutexes, and takes no more ids for a child.
 const ROBUST_MAX: usize = 2048;
 const CHOSEN_IDS_MAX: u64 = 32;
@@ -45,7 +47,10 @@ impl Request {
 impl Visit<'_> {
     /// `clone`, `clone3`, `fork` and `vfork`. Returns the result, in a forked child too.
     pub fn start_child(&mut self, call: &Call) -> i64 {
-        let request = self.read_request(call);
+        let request = match self.read_request(call) {
+            Ok(request) => request,
+            Err(error) => return error,
+        };
         self.thread.has_children.set(self.thread.has_children.get() || !request.has(CLONE_THREAD));
         let pin =
             |flags, at| self.memory.pin(&self.thread.stub.pins, at, u64::from(request.has(flags)) * ID_BYTES, false);
@@ -60,8 +65,7 @@ impl Visit<'_> {
         result
     }
 
-    /// What cannot be read stays 0. The kernel refuses the call then.
-    fn read_request(&self, call: &Call) -> Request {
+    fn read_request(&self, call: &Call) -> Result<Request, i64> {
         let [first, second, parent_id_at, child_id_at, ..] = call.arguments;
         let mut request = Request::default();
         match call.number {
@@ -70,16 +74,15 @@ impl Visit<'_> {
                 let (flags, descriptor_at) = (u64::from(first as u32), parent_id_at);
                 request = Request { flags, stack: second, parent_id_at, descriptor_at, child_id_at, ..request };
             }
+            libc::SYS_clone3 if second < REQUEST_BYTES_MIN => return Err(-i64::from(libc::EINVAL)),
             libc::SYS_clone3 => {
                 self.memory.pin(&self.thread.stub.pins, first, second.min(PAGE), false);
                 // SAFETY: the copy is no longer than the request, which consists of integers.
-                let _ = unsafe {
-                    self.memory.copy(&raw mut request as u64, first, second.min(size_of::<Request>() as u64))
-                };
+                unsafe { self.memory.copy(&raw mut request as u64, first, second.min(size_of::<Request>() as u64)) }?;
             }
             _ => {}
         }
-        request
+        Ok(request)
     }
 
     /// Keeps the id of a child resident, which the kernel writes when the child begins and when it exits.
