@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use libc::{SA_NOCLDSTOP, SA_NOCLDWAIT, SA_ONSTACK, SA_RESETHAND, SA_RESTART, SA_SIGINFO, SIGBUS, SIGSEGV, SIGSYS};
 
+use weft_sys::spin_lock::Lock;
+
 use crate::assembly::{self, system_call};
 use crate::frame::{MASK_BYTES, UNBLOCKABLE, bit};
-use crate::spin_lock::SpinLock;
 
 pub const SIGNALS: c_int = 64;
 const SA_RESTORER: c_int = 0x0400_0000;
@@ -26,7 +27,7 @@ const BLOCKED_IN_TRAP: u64 = u64::MAX << 31;
 /// The address of the gate's signal handler.
 pub static HANDLER: AtomicU64 = AtomicU64::new(0);
 /// Those of the process. A child that shares its memory but not its actions has a copy.
-pub static OF_PROCESS: Actions = Actions(SpinLock::new([DEFAULT; SIGNALS as usize]));
+pub static OF_PROCESS: Actions = Actions(Lock::new([DEFAULT; SIGNALS as usize]));
 
 /// The kernel's `struct sigaction`.
 #[repr(C)]
@@ -41,7 +42,7 @@ pub struct Action {
 pub const DEFAULT: Action = Action { handler: libc::SIG_DFL as u64, flags: 0, restorer: 0, mask: 0 };
 
 /// All zeros is a valid value.
-pub struct Actions(SpinLock<[Action; SIGNALS as usize]>);
+pub struct Actions(Lock<[Action; SIGNALS as usize]>);
 
 impl Action {
     pub fn has(&self, flag: c_int) -> bool {

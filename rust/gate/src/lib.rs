@@ -33,7 +33,6 @@ mod pieces;
 mod program_memory;
 mod refusals;
 mod signal_calls;
-mod spin_lock;
 mod table;
 mod thread;
 

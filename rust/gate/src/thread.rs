@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use weft_sys::call_pins;
 use weft_sys::memory::PAGE_BYTES;
+use weft_sys::spin_lock::Lock;
 
 use crate::actions::{self, Actions};
 use crate::assembly::{self, StubState, system_call};
 use crate::frame::{Call, Context, Info, Stack, bit};
-use crate::spin_lock::SpinLock;
 
 /// Two signal frames of up to 12 KiB, the handler, and the hooks.
 const STACK_BYTES: u64 = 124 << 10;
@@ -58,7 +58,7 @@ pub struct Thread {
     /// The actions of a child that shares memory but not those.
     own_actions: Actions,
     /// In a leader: the signals that other threads have [passed on](crate::forwarding), by their numbers.
-    pub forwarded: SpinLock<[Info; 32]>,
+    pub forwarded: Lock<[Info; 32]>,
     /// The I/O vector of the current piece.
     pub vector: [Cell<[u64; 2]>; VECTOR_MAX],
 }

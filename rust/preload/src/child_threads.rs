@@ -14,9 +14,9 @@ use std::time::Duration;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::thread::futex;
 use weft_pager::{Announcement, MeetingPages, ParentLink, Unlinked};
+use weft_sys::spin_lock::Lock;
 use weft_sys::{clock, files};
 
-use crate::lock::Lock;
 use crate::{growth, next_function, obstacles, own_mappings, own_stacks, page_properties, reserved_range, threads};
 
 /// What a child has from further ancestors with pagers of their own stays in local memory, or cannot be announced.

@@ -28,7 +28,6 @@ mod growth;
 mod library_search;
 mod loaded_objects;
 mod locale_calls;
-mod lock;
 mod mapping_calls;
 mod memory_file_calls;
 mod messages;

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 
 use dlmalloc::{Allocator, Dlmalloc};
 use weft_sys::memory::PAGE_BYTES;
+use weft_sys::spin_lock::Lock;
 
-use crate::lock::Lock;
 use crate::{own_mappings, threads};
 
 /// Address space for the small allocations of each heap. Only what is used takes memory.

@@ -6,8 +6,8 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use weft_sys::memory::PAGE_BYTES;
+use weft_sys::spin_lock::Lock;
 
-use crate::lock::Lock;
 use crate::own_mappings;
 
 /// Addresses that are reserved at a time. Only what is taken becomes memory.

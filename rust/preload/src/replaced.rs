@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::lock::Lock;
+use weft_sys::spin_lock::Lock;
 
 const PARTS_MAX: usize = 1024;
 

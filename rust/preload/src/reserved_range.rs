@@ -9,8 +9,8 @@ use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
 use weft_sys::access_check;
 use weft_sys::memory::Span;
+use weft_sys::spin_lock::Lock;
 
-use crate::lock::Lock;
 use crate::obstacles::warn;
 use crate::own_mappings;
 use crate::replaced::{self, Part};

@@ -41,6 +41,7 @@ pub mod skipped_tests;
 pub mod socket;
 mod spilled_checksums;
 pub mod spin;
+pub mod spin_lock;
 pub mod swap;
 pub mod uffd;
 pub mod view;

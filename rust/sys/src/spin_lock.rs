@@ -3,7 +3,7 @@
 use std::cell::UnsafeCell;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Guards a value that is used for a moment.
+/// Guards a value that is used for a moment. With all zeros, it is free.
 pub struct Lock<T> {
     is_held: AtomicBool,
     value: UnsafeCell<T>,
@@ -13,6 +13,7 @@ pub struct Lock<T> {
 unsafe impl<T: Send> Sync for Lock<T> {}
 
 impl<T> Lock<T> {
+    /// A free lock.
     pub const fn new(value: T) -> Self {
         Self { is_held: AtomicBool::new(false), value: UnsafeCell::new(value) }
     }
