@@ -73,7 +73,12 @@ def test_calls_race_with_ordinary_eviction(pool, program):
 
 
 @pytest.mark.parametrize(
-    ("case", "cause"), [("reported_unknown_ioctl", "ioctl 0x8946 on socket:"), ("reported_raw_clone", "`clone`")]
+    ("case", "cause"),
+    [
+        ("reported_unknown_ioctl", "ioctl 0x8946 on socket:"),
+        ("reported_in_forked_child", "ioctl 0x8946"),
+        ("reported_raw_clone", "`clone`"),
+    ],
 )
 def test_what_cannot_be_pinned_brings_all_memory_back(pool, program, case, cause):
     lines = output_of(pool, program, case)

@@ -33,7 +33,8 @@ static PAGING: OnceLock<Paging> = OnceLock::new();
 pub struct Paging {
     pub is_own_memory: fn() -> bool,
     pub absent_bytes: fn() -> u64,
-    /// The follower must learn of an [`obstacle`].
+    /// The follower must learn of an [`obstacle`], and reports it. A forked child has none until it grows.
+    pub has_follower: fn() -> bool,
     pub wake_follower: fn(),
 }
 
@@ -167,5 +168,5 @@ fn end_paging(what: &str) {
         // SAFETY: this ends the process.
         unsafe { libc::syscall(libc::SYS_exit_group, STOPPED) };
     }
-    (paging.wake_follower)();
+    if (paging.has_follower)() { (paging.wake_follower)() } else { obstacles::report(&cause) }
 }

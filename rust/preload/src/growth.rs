@@ -89,7 +89,7 @@ pub fn begin(supervisor: String, token: String, local_bytes: u64) {
     ASKS_AT.store(local_bytes / ASKS_AT_PART, Ordering::Release);
     throttle::allow(local_bytes);
     reserved_range::tell(used);
-    gate::tell(gate::Paging { is_own_memory, absent_bytes, wake_follower });
+    gate::tell(gate::Paging { is_own_memory, absent_bytes, has_follower: has_begun, wake_follower });
 }
 
 /// The program uses the room up to `until` now. Called while its heap is locked.
@@ -168,7 +168,7 @@ pub fn handed_over_bytes() -> u64 {
     heap().map_or_else(inherited_bytes, |heap| heap.handed_over.load(Ordering::Acquire))
 }
 
-/// At least how much of the room has content that is not resident.
+/// An upper bound on the content of the room that is not resident.
 fn absent_bytes() -> u64 {
     let pager = heap().and_then(|heap| heap.served.get()).map(|served| &served.pager);
     let resident_bytes = |pager: &Pager| pager.own_bytes().saturating_sub(pager.compressed().memory_bytes);

@@ -36,6 +36,12 @@ CASE(reported_raw_clone) {
     wait(&status), SHOW(status);
 }
 
+/* The child has no pager of its own. */
+CASE(reported_in_forked_child) {
+    if (fork() == 0) SHOW(link_state((void *)ballast)), SHOW(digest(ballast, BALLAST)), _exit(0);
+    wait(0);
+}
+
 CASE(reported_too_large) {
     ballast = memset(malloc(128 * MIB), 1, 128 * MIB);
     SHOW(link_state(evicted(PAGE)));
