@@ -98,6 +98,8 @@ def main() -> int:
         return status, f"weft: {part} on Linux {series} {verdict} in {time.monotonic() - began_s:.0f} s"
 
     pairs = [pair for pair in product(commands, kernels) if pair != ("gate", _WITHOUT_DISPATCH)]
+    if not pairs:
+        parser.error(f"Linux {_WITHOUT_DISPATCH} has no gate; select another kernel")
     with ThreadPoolExecutor(options.jobs) as guests:
         results = list(guests.map(lambda pair: run(*pair), pairs))
     print(*(row for _, row in results), sep="\n")

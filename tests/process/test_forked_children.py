@@ -72,8 +72,10 @@ def test_child_gets_sigbus_when_weft_run_is_killed_with_its_parent(pool, program
 
 
 def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
-    # The gate ends paging instead.
-    assert [line for line in output_of(pool, program, "raw-clone") if "stays local" not in line] == ["right"]
+    lines = output_of(pool, program, "raw-clone")
+    # The gate ends paging instead, with one warning.
+    warnings = [line for line in lines if needs_gate() and "it uses `clone`" in line]
+    assert (len(warnings), [line for line in lines if line not in warnings]) == (int(needs_gate()), ["right"])
 
 
 def test_memory_that_is_taken_over_during_a_fork_has_one_pager_in_the_child(pool, program):

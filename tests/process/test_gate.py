@@ -119,16 +119,20 @@ def test_loaded_library_may_start_a_thread_past_the_wrapper(pool):
     assert output_of(pool, sys.executable, "-c", code, local="64MiB") == ["128"]
 
 
-def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path):
-    code = """
-    #include <stdlib.h>
-    #include <string.h>
-    #include <unistd.h>
-    int main(void) { return syscall(158, 0x1001, environ) || !memset(malloc(64 << 20), 1, 64 << 20); }  // ARCH_SET_GS
-    """
-    subprocess.run(["cc", "-D_GNU_SOURCE", "-xc", "-", "-o", tmp_path / "uses-gs"], input=code.encode(), check=True)
-    (warning,) = output_of(pool, str(tmp_path / "uses-gs"))
-    assert all(words in warning for words in ("stays local", "GS register", REMEDY)), warning
+@pytest.mark.parametrize(
+    ("obstacle", "cause"),
+    [
+        ("syscall(SYS_arch_prctl, ARCH_SET_GS, environ)", "GS register"),
+        ('((int (*)())dlsym(RTLD_DEFAULT, "thrd_create"))(&(long){0}, pause, 0)', "it has a thread"),
+    ],
+)
+def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path, obstacle, cause):
+    headers = ("asm/prctl.h", "dlfcn.h", "stdlib.h", "string.h", "sys/syscall.h", "unistd.h")
+    code = f"int main(void) {{ return {obstacle} || !memset(malloc(64 << 20), 1, 64 << 20); }}"
+    flags = ["-std=gnu11", "-D_GNU_SOURCE", *(f"-include{header}" for header in headers)]
+    subprocess.run(["cc", *flags, "-xc", "-", "-o", tmp_path / "program"], input=code.encode(), check=True)
+    (warning,) = output_of(pool, str(tmp_path / "program"))
+    assert all(words in warning for words in ("stays local", cause, REMEDY)), warning
 
 
 def test_kernel_without_dispatch_is_refused_with_a_remedy(pool):

@@ -51,15 +51,13 @@ static long zero_pages(volatile unsigned *at, long bytes) {
 }
 
 /* An eviction may pass over a page, and tries again only when room runs short again. */
-static void await_eviction_for(void *at, int looks) {
+static void await_eviction(void *at) {
     unsigned char is_resident;
-    for (int look = 1; CHECK(mincore((void *)((long)at / PAGE * PAGE), PAGE, &is_resident) == 0), is_resident & 1 && look != looks; look++) {
+    for (int look = 1; CHECK(mincore((void *)((long)at / PAGE * PAGE), PAGE, &is_resident) == 0), is_resident & 1; look++) {
         if (look % 20 == 0) CHECK(zero_pages(data, BYTES) == 0);
         usleep(5000);
     }
 }
-
-static void await_eviction(void *at) { await_eviction_for(at, 0); }
 
 static void await_children(void) {
     for (int status; wait(&status) > 0;) CHECK(status == 0);
@@ -247,6 +245,8 @@ static void stall_parent(int channel) {
     long threads[64], count = 0;
     for (char **path = found.gl_pathv; *path; path++)
         if (read(open(*path, O_RDONLY), name, 10) == 10 && !memcmp(name, "weft-fault", 10)) sscanf(*path, "/proc/%*d/task/%ld", &threads[count++]);
+    /* The gate fetches all memory at the first ptrace, which would take too long later. This one fails. */
+    ptrace(PTRACE_INTERRUPT, getpid(), 0, 0);
     CHECK(count > 0 && write(channel, "", 1) == 1 && read(channel, name, 1) == 1);
     while (count--) CHECK(ptrace(PTRACE_SEIZE, threads[count], 0, 0) == 0 && ptrace(PTRACE_INTERRUPT, threads[count], 0, 0) == 0);
     CHECK(write(channel, "", 1) == 1);
@@ -269,8 +269,7 @@ static void late_event(void) {
     CHECK(write(ends[0], "", 1) == 1 && read(ends[0], &byte, 1) == 1);
     if (fork()) return await_children();
     data = filled(BYTES);
-    /* On a busy machine the parent has taken it over before the fork. Then it is shared, and stays. */
-    await_eviction_for((char *)newest + MIB - PAGE, 200);
+    await_eviction((char *)newest + MIB - PAGE);
     /* The parent's pager answers a fault with the pages after it too. Faults in the child's own part come later. */
     for (char *at = (char *)newest - PAGE; at < (char *)newest + MIB - 8 * PAGE; at += 8 * PAGE) {
         CHECK(madvise(at, PAGE, MADV_DONTNEED) == 0 && zero_pages((unsigned *)at, PAGE) == 1);
