@@ -13,7 +13,7 @@ use crate::array::pipeline::Pipeline;
 use crate::array::selection::Selection;
 use crate::region::attached_region::place;
 use crate::region::heat::ExtentHeat;
-use crate::region::lender_connections::Links;
+use crate::region::homes::Links;
 use crate::region::replicas::{ExtentHomes, Placement};
 use crate::{ConnectOptions, Identity, RegionSpec};
 

@@ -10,7 +10,7 @@ use weft_wire::{Kind, RANGES_MAX, Range, STRIPE_DIGEST_TOPIC, UnflushedExtents};
 use crate::array::error::ArrayError;
 use crate::connections::batch::{Batch, complete};
 use crate::connections::lane::answer;
-use crate::region::lender_connections::{Links, fetch_error};
+use crate::region::homes::{Links, fetch_error};
 use crate::{Lane, Request, TransportError, question};
 
 /// Most bytes of one frame. Lenders take turns by frames, so a larger one would leave the others idle.

@@ -15,11 +15,11 @@ use crate::connections::retry::Retry;
 use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::flush_writes::RegionSink;
 use crate::region::heat::ExtentHeat;
+use crate::region::homes::{ExtentHome, Homes, Links};
 use crate::region::keep_old_content::is_torn;
-use crate::region::lender_connections::{ExtentHome, Homes, Links};
+use crate::region::lender_connection::{Continuity, LenderConnection};
 use crate::region::lender_link::Link;
 use crate::region::page_channel::Channel;
-use crate::region::read_connection::{Continuity, ReadConnection};
 use crate::region::replicas::{ExtentLenders, Placement, Placements, RegionRouter};
 use crate::region::router::Router;
 use crate::{Identity, Upgrade};
@@ -165,11 +165,15 @@ impl PageSource for RegionSource {
 }
 
 /// Connects to a lender, and tries again while its error may pass.
-fn dial_patiently(homes: &Homes, lender: usize, deadline: Instant) -> Result<(ReadConnection, Continuity), FetchError> {
+fn dial_patiently(
+    homes: &Homes,
+    lender: usize,
+    deadline: Instant,
+) -> Result<(LenderConnection, Continuity), FetchError> {
     let (mut continuity, mut retry) = (Continuity::new(), Retry::until(deadline));
     loop {
         continuity.epoch += 1;
-        match ReadConnection::dial(homes, lender, continuity, deadline) {
+        match LenderConnection::dial(homes, lender, continuity, deadline) {
             Err(error) if error.temporary && retry.wait(error.code) => {}
             dialed => return dialed.map(|connection| (connection, continuity)),
         }

@@ -12,8 +12,8 @@ use weft_wire::{Kind, PAGE_BYTES, Range};
 
 use crate::TransportError;
 use crate::connections::batch::{Batch, complete};
+use crate::region::homes::{Links, fetch_error};
 use crate::region::keep_old_content::UnflushedWrites;
-use crate::region::lender_connections::{Links, fetch_error};
 use crate::region::replicas::{InUse, Placement, Placements};
 use crate::region::router::Router;
 use crate::transport_error::GRANT_EXPIRED;

@@ -10,7 +10,7 @@ use weft_sys::clock::halfway;
 use weft_wire::{Code, STRIPE_BYTES, Unflushed, UnflushedExtents};
 
 use crate::TransportError;
-use crate::region::lender_connections::{Homes, Links, fetch_error};
+use crate::region::homes::{Homes, Links, fetch_error};
 
 /// Stripes of which a lender is told at once, so that a far one costs fewer round trips. It answers nobody else while it
 /// copies them, which takes a few milliseconds.

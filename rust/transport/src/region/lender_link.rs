@@ -18,8 +18,8 @@ use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::readiness::Interest;
 use weft_wire::{Flags, Header, Kind, Range, WireError};
 
-use crate::region::lender_connections::{GREET_DEADLINE, Homes, fetch_error};
-use crate::region::read_connection::{Continuity, ReadConnection};
+use crate::region::homes::{GREET_DEADLINE, Homes, fetch_error};
+use crate::region::lender_connection::{Continuity, LenderConnection};
 use crate::transport_error::GRANT_EXPIRED;
 use crate::{Finished, Forgotten, Outcome, Payload, Submission, TransportError};
 
@@ -45,9 +45,9 @@ pub(super) type Ended = (u64, Result<u64, FetchError>);
 
 enum State {
     Closed,
-    Dialing(Arc<Mutex<Option<Result<ReadConnection, FetchError>>>>),
+    Dialing(Arc<Mutex<Option<Result<LenderConnection, FetchError>>>>),
     /// Its descriptor is watched from the first `advance` on.
-    Connected(ReadConnection, Option<Watch>),
+    Connected(LenderConnection, Option<Watch>),
 }
 
 pub(super) struct Link {
@@ -74,7 +74,7 @@ impl Link {
         homes: Arc<Homes>,
         lender: usize,
         is_bulk: bool,
-        connected: Option<(ReadConnection, Continuity)>,
+        connected: Option<(LenderConnection, Continuity)>,
     ) -> Self {
         let (state, continuity) = connected.map_or_else(
             || (State::Closed, Continuity::new()),
@@ -151,7 +151,7 @@ impl Link {
         let (result, deadline) = (Arc::new(Mutex::new(None)), reactor.now() + GREET_DEADLINE);
         let dialed = Arc::clone(&result);
         let dial = move || {
-            let connection = ReadConnection::dial(&homes, lender, continuity, deadline);
+            let connection = LenderConnection::dial(&homes, lender, continuity, deadline);
             *dialed.lock_unpoisoned() = Some(connection);
         };
         if let Err(cause) = reactor.dial(dial) {
@@ -232,7 +232,7 @@ impl Link {
     }
 
     fn receive(&mut self, reactor: &mut Reactor, has_sent: bool, ended: &mut Vec<Ended>) -> Result<(), FetchError> {
-        let State::Connected(ReadConnection { lane, .. }, watch) = &mut self.state else { return Ok(()) };
+        let State::Connected(LenderConnection { lane, .. }, watch) = &mut self.state else { return Ok(()) };
         let is_polled = reactor.is_polling() && !self.is_bulk && lane.outstanding() > 0;
         if !has_sent && !self.has_more && !is_polled && watch.as_ref().is_some_and(|watch| !reactor.is_ready(watch)) {
             return Ok(());

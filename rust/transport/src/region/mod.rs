@@ -1,21 +1,21 @@
 //! The borrower's side of a region: where its pages are, and how they are read and written.
 //!
 //! `attached_region` and `flush_writes` implement the pager's traits. They find a page's lenders with `replicas`.
-//! Reads go through `page_channel` and its `lender_link`s without blocking, writes through `lender_connections`.
+//! Reads go through `page_channel` and its `lender_link`s without blocking, writes through `homes`.
 //! `keep_old_content` tells lenders which writes may still have to be undone.
 
 pub(crate) mod attached_region;
 pub(crate) mod flush_writes;
 pub(crate) mod heat;
+pub(crate) mod homes;
 pub(crate) mod keep_old_content;
 pub(crate) mod layout_records;
-pub(crate) mod lender_connections;
+mod lender_connection;
 mod lender_link;
 pub(crate) mod own_pages_for_others;
 mod page_channel;
 pub(crate) mod pages_of_other_programs;
 pub(crate) mod pinned_parts;
-mod read_connection;
 pub(crate) mod replicas;
 mod router;
 mod routes;

@@ -19,7 +19,7 @@ use weft_wire::Code;
 
 use crate::TransportError;
 use crate::connections::retry::Retry;
-use crate::region::lender_connections::fetch_error;
+use crate::region::homes::fetch_error;
 use crate::region::lender_link::{Ended, Link, Part};
 use crate::region::routes::{Route, Routes};
 use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};

@@ -14,7 +14,7 @@ use weft_paging::directory::{Owner, PageDirectory};
 use weft_wire::{Grant, Mode, PAGE_BYTES, Rights};
 
 use crate::connections::tcp_connect::ConnectOptions;
-use crate::region::lender_connections::{ExtentHome, Homes};
+use crate::region::homes::{ExtentHome, Homes};
 use crate::region::own_pages_for_others::region_id;
 use crate::region::page_channel::Channel;
 use crate::region::pinned_parts::PinnedParts;

@@ -16,7 +16,7 @@ use weft_sys::lock::RwLockExt;
 use weft_wire::PAGE_BYTES;
 
 use crate::region::heat::ExtentHeat;
-use crate::region::lender_connections::Homes;
+use crate::region::homes::Homes;
 use crate::region::router::{Place, Router};
 
 /// The lenders of one extent, each with its incarnation.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_pager::FetchError;
 
-/// Where pages are stored: an extent, by its index in [`crate::region::lender_connections::Homes::extents`], and the
+/// Where pages are stored: an extent, by its index in [`crate::region::homes::Homes::extents`], and the
 /// offset in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::region::lender_connections::Homes;
+use crate::region::homes::Homes;
 use crate::region::replicas::{InUse, Placements};
 use crate::region::router::Router;
 

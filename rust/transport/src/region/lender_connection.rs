@@ -7,7 +7,7 @@ use weft_pager::FetchError;
 use weft_sys::clock;
 use weft_wire::open_request;
 
-use crate::region::lender_connections::{Homes, fetch_error};
+use crate::region::homes::{Homes, fetch_error};
 use crate::{Driven, Lane, Outcome, SLEEP_SLICE, Submission, TcpDriven, TcpLane, TransportError, Upgrade};
 
 /// What identifies the successive connections of one link to its lender.
@@ -27,7 +27,7 @@ impl Continuity {
 }
 
 /// A connection on which all of a lender's extents were opened or refused.
-pub(crate) struct ReadConnection {
+pub(crate) struct LenderConnection {
     pub lane: Box<dyn Driven>,
     /// By the number of each extent, ascending: its handle, or the lender's final refusal.
     handles: Vec<(usize, Result<u64, FetchError>)>,
@@ -37,7 +37,7 @@ pub(crate) struct ReadConnection {
     pub upgrade: Option<Arc<dyn Upgrade>>,
 }
 
-impl ReadConnection {
+impl LenderConnection {
     /// Connects to a lender and opens its extents, all in one round trip.
     ///
     /// # Errors
