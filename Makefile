@@ -159,7 +159,17 @@ $(BUILD)/capture:
 $(BUILD)/allocators:
 	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
 
-floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so
+floors: $(BUILD)/floor/net $(BUILD)/floor/paging $(BUILD)/floor/http $(BUILD)/floor/unpack $(BUILD)/floor/copy $(BUILD)/floor/threads.so $(BUILD)/floor/gcm
+
+HAS_OPENSSL := cc -E -include openssl/evp.h -x c /dev/null
+
+$(BUILD)/openssl:
+	@$(call NEED,$(HAS_OPENSSL),libssl-dev,encrypted throughput)
+
+# Without OpenSSL's headers, this floor is not built, and the suite `arrays` reports that.
+$(BUILD)/floor/gcm: benches/floor/gcm.c benches/floor/floor.h | $(BUILD)/openssl
+	@mkdir -p $(BUILD)/floor
+	@if $(HAS_OPENSSL) >/dev/null 2>&1; then cc -O2 -Wall -Wextra -Werror $< -o $@ -lcrypto; fi
 
 $(BUILD)/floor/threads.so: benches/floor/threads.c benches/floor/floor.h
 	@mkdir -p $(BUILD)/floor
@@ -377,7 +387,11 @@ $(BUILD)/fastapi/made: benches/fastapi.txt constraints.txt
 bench: build $(BUILD)/tools floors $(BUILD)/engines $(BUILD)/fastapi/made  ## the figures, each beside its floor, in one run
 	@WEFT_BENCH_FASTAPI=$${WEFT_BENCH_FASTAPI:-$(BUILD)/fastapi/bin/python} $(PYTHON) -m benches
 
-bench-peers: build $(BUILD)/tools floors $(ARRAYS)/made  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray and zarr
+$(ARRAYS)/mpi: benches/arrays/requirements.txt $(ARRAYS)/made
+	@$(UV) pip install --python $(ARRAYS) -r $<
+	@touch $@
+
+bench-peers: build $(BUILD)/tools floors $(ARRAYS)/mpi  ## transfers compared with NIXL, Mooncake, redis and memcached, and arrays with Ray, zarr and MPI
 	@status=0; $(ARRAYS)/bin/python -m benches.arrays || status=$$?; \
 	  WEFT_PEERS=$(BUILD)/peers WEFT_NIXL_PLUGINS="$(CURDIR)/$(NIXL)/plugins" $(PYTHON) -m benches.peers; exit $$status
 

@@ -1,6 +1,6 @@
 """`make bench`: paging, many threads, far memory, transfers under both congestion controls, under TLS and between
-neighbours, the registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender, unpacking
-and slow links.
+neighbours, the registry, the control plane, journals, commitments, receipts, replicas, the owner of a lender,
+unpacking, slow links, arrays and many hosts.
 
 It prints a table and writes all samples as JSON.
 
@@ -27,8 +27,10 @@ from benches import (
     tls,
     unpack,
 )
+from benches.arrays import suite as arrays
 from benches.far import compressed, orders, unchanged
 from benches.far import suite as far
+from benches.hosts import suite as hosts
 from benches.links import suite as links
 from benches.rounds import ROUNDS, Row, busy_process, end_run, floor_program, heading, in_turn, weft_program
 from benches.threads import suite as threads
@@ -114,6 +116,8 @@ SUITES = {
     "compressed": compressed.run,
     "orders": orders.run,
     "links": links.run,
+    "arrays": arrays.run,
+    "hosts": hosts.run,
 }
 
 

@@ -12,7 +12,7 @@ import statistics
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -63,6 +63,14 @@ def in_turn(rows: dict[str, Row], floor: Callable[[], Sample], weft: Callable[[]
             row.floor.append(samples[0][key])
             row.weft.append(samples[1][key])
     return shown(*rows.values())
+
+
+def selected(variable: str, known: Collection[str]) -> list[str]:
+    """The names that an environment variable lists, or all of them."""
+    names = os.environ.get(variable, "").split() or list(known)
+    if unknown := [name for name in names if name not in known]:
+        raise SystemExit(f"{variable} has the unknown name {unknown[0]}; choose from {', '.join(known)}")
+    return names
 
 
 def floor_program(name: str, *arguments: object) -> Sample:

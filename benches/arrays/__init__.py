@@ -1,1 +1,1 @@
-"""Named arrays and shared tables, compared with raw transfers, Ray and zarr."""
+"""Named arrays and shared tables, compared with floors, raw transfers, Ray, zarr and MPI."""

@@ -1,6 +1,7 @@
 """`python -m benches.arrays [MIB]`: an array of 1 GiB in rows of 4 KiB, over TCP. Needs root, for network namespaces.
 
 Ray probes outside addresses when it starts, so the comparison runs in a namespace that has only a loopback interface.
+`WEFT_BENCH_ARRAY_PEERS` selects comparisons.
 """
 
 import json
@@ -8,10 +9,11 @@ import subprocess
 import sys
 from dataclasses import asdict
 
+from benches.arrays import mpi_rows, ray_broadcast
 from benches.far.unavailable import if_available
 from benches.links import network
 from benches.links.lender import lenders
-from benches.rounds import ROUNDS, Row, end_run, heading, measured, shown
+from benches.rounds import ROUNDS, Row, end_run, heading, measured, selected, shown
 
 _ISOLATED = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 _ROUND_TRIP_MS = 4
@@ -38,7 +40,15 @@ def batch() -> list[Row]:
 
 
 if __name__ == "__main__":
-    rows = compared(int(sys.argv[1]) if sys.argv[1:] else 1_024)
-    with if_available("a link with delay"):
-        rows += batch()
+    size_mib = int(sys.argv[1]) if sys.argv[1:] else 1_024
+    parts = {
+        "reads": lambda: compared(size_mib),
+        "delay": batch,
+        "broadcast": ray_broadcast.compared,
+        "mpi": lambda: mpi_rows.compared(max(1, size_mib // 4)),
+    }
+    rows: list[Row] = []
+    for part in selected("WEFT_BENCH_ARRAY_PEERS", parts):
+        with if_available(f"the comparison `{part}`"):
+            rows += parts[part]()
     end_run("arrays.json", {"rows": list(map(asdict, rows))}, [row.name for row in rows if row.kept is False])

@@ -3,16 +3,16 @@
  *   net read|write BYTES COUNT CONGESTION BUFFER_KIB     (0: the kernel's own buffer sizes)
  *
  * A read is a request of 32 bytes and an answer of BYTES; a write is a request with BYTES and an answer of 32. Both walk
- * over 64 MiB on both sides. */
+ * over 64 MiB on both sides, or over BYTES if that is more. */
 #include "floor.h"
 
 enum { READ = 1, WRITE = 2 };
-#define WALK (64ul << 20)
+static size_t walk = 64ul << 20;
 
 static void serve(int listener) {
     pin(1);
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    char *memory = touched(WALK);
+    char *memory = touched(walk);
     int fd = accept(listener, 0, 0);
     socket_options(fd);
     struct request q;
@@ -34,6 +34,7 @@ int main(int argc, char **argv) {
     }
     int operation = strcmp(argv[1], "read") ? WRITE : READ;
     size_t bytes = strtoul(argv[2], 0, 10), count = strtoul(argv[3], 0, 10);
+    if (bytes > walk) walk = bytes;
     congestion = argv[4];
     buffer_bytes = atoi(argv[5]) * 1024;
     struct sockaddr_in address;
@@ -42,11 +43,11 @@ int main(int argc, char **argv) {
     if (!server) serve(listener);
     pin(0);
     int fd = connected(&address);
-    char *memory = touched(WALK);
+    char *memory = touched(walk);
     uint64_t *took = malloc(count * sizeof *took);
     size_t warm = count / 10 + 1;
     for (size_t i = 0; i < count + warm; i++) {
-        struct request q = {(uint64_t)operation, (i * bytes) % WALK, bytes, 0};
+        struct request q = {(uint64_t)operation, (i * bytes) % walk, bytes, 0};
         uint64_t started = now_ns();
         if (operation == READ) {
             send_all(fd, &q, sizeof q, 1);

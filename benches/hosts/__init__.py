@@ -1,0 +1,1 @@
+"""Arrays and shared values on many hosts, each behind a link of limited speed."""
