@@ -14,7 +14,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
 # `dev` compiles sooner, and `release` is what wheels have.
 PROFILE := dev
-wheel bench bench-peers bench-caches bench-jobs: PROFILE := release
+wheel test-gate bench bench-peers bench-caches bench-jobs: PROFILE := release
 # Tests start hundreds of processes; each would compile Weft anew where the environment forbids to keep what it compiled.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.
@@ -258,6 +258,7 @@ test-programs: build $(BUILD)/tools $(BUILD)/programs  ## over 200 Debian progra
 	@$(PYTHON) -m tests.suites.half_memory
 
 test-gate: build $(BUILD)/tools $(BUILD)/programs  ## the sweep and suites of system calls without privileges, evicting all memory before each call; as root, on Debian; LTP=FOLDER adds the Linux Test Project, PARTS="sweep test_os ltp" selects
+	@test -n "$(PARTS)" || $(PYTHON) -m pytest -q tests/process/test_unprivileged_forks.py  # Optimization has broken these before.
 	@$(PYTHON) -m tests.suites.without_privileges $(PARTS)
 
 $(BUILD)/suites/installed: $(BUILD)/venv

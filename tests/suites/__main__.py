@@ -3,7 +3,7 @@
     python -m tests.suites [cpython perl php sqlite redis glibc]
 
 Under `weft run`, each program begins with more memory than may be on this machine, so that its own leaves. The status
-is 1 if a test ended otherwise there.
+is 1 if a test ended otherwise there, and was not refused with a message.
 """
 
 import os
@@ -62,6 +62,7 @@ def main(names: list[str]) -> int:
             preloaded = {"LD_PRELOAD": str(ballast)} if suite.needs_ballast else {}
             served, served_s = attempt(suite, under, served_environment | preloaded)
             differs = {test for test in ordinary | served if ordinary.get(test) != served.get(test)}
+            refused = {test for test in differs if served.get(test) == system_calls.REFUSED}
             passed = sum(outcome == "ok" for outcome in served.values())
             print(
                 f"{suite.name} {suite.version}: {len(ordinary)} tests, {passed} passed under weft run, {len(differs)} "
@@ -73,7 +74,7 @@ def main(names: list[str]) -> int:
                     f"  {test}: {ordinary.get(test, 'not run')}, under weft run {served.get(test, 'not run')}",
                     flush=True,
                 )
-            differing += len(differs) + (not ordinary)
+            differing += len(differs - refused) + (not ordinary)
     return int(differing > 0)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.suites.programs import Outcomes, Suite
 
 CPYTHON_FILES = ("test_os", "test_io", "test_socket", "test_signal", "test_threading", "test_subprocess")
+REFUSED = "refused"
 TABLE = Path(__file__).parents[2] / "rust/gate/src"
 # The interpreters that tests start get neither the ballast nor the stress mode, with which some would take hours.
 _RUN_PAGED = """
@@ -24,6 +25,8 @@ _OTHER_FOLDERS = (
     "sigtimedwait sigwait sigwaitinfo wait waitpid"
 )
 _QUICK_S = 2
+# They fail in library mode with privileges too; `docs/reference/library-mode.md` has both limits.
+_LEFT_OUT = {"mmap18", "munlockall01"}
 # Some tests run a program that lies beside them, and some leave processes behind.
 _RUN_EACH = """
 for test; do
@@ -57,7 +60,7 @@ def ltp(_: Path) -> Suite:
     listed = {
         line.split()[1] for line in (root / "runtest/syscalls").read_text().splitlines() if len(line.split()) == 2
     }
-    built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed]
+    built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed - _LEFT_OUT]
     quick = subprocess.run(["bash", "-c", _RUN_EACH, str(_QUICK_S), *built], capture_output=True, check=True).stdout
     passing = _read_statuses(quick.decode(errors="replace"))
     tests = [str(path) for path in built if passing.get(path.name) == "ok"]
@@ -66,8 +69,13 @@ def ltp(_: Path) -> Suite:
 
 
 def _read_statuses(text: str) -> Outcomes:
-    found = re.findall(r"(\S+): status (\d+)$", text, re.MULTILINE)
-    return {name: {"0": "ok", "32": "skipped"}.get(status, "failed") for name, status in found}
+    """A test is refused if it did not pass after Weft had named the cause and the remedy."""
+    outcomes, begin = {}, 0
+    for found in re.finditer(r"(\S+): status (\d+)$", text, re.MULTILINE):
+        is_refused = re.search(r"weft: .*ask an administrator", text[begin : found.start()]) is not None
+        failure = REFUSED if is_refused else "skipped" if found[2] == "32" else "failed"
+        outcomes[found[1]], begin = "ok" if found[2] == "0" else failure, found.end()
+    return outcomes
 
 
 SUITES = {**{name: partial(cpython_file, name) for name in CPYTHON_FILES}, "ltp": ltp}

@@ -142,6 +142,7 @@ fn describe(unknown: weft_gate::Unknown) -> String {
             .map_or_else(|_| format!("file descriptor {file}"), |path| path.display().to_string())
     };
     match unknown {
+        Unknown::Call(libc::SYS_ptrace, _) => "ptrace (a tracer sees SIGSYS at each system call)".to_owned(),
         Unknown::Call(_, Some(name)) => format!("the system call {name}"),
         Unknown::Call(number, None) => format!("system call {number}"),
         Unknown::Command(call, command, None) => format!("{call} {command:#x}"),
