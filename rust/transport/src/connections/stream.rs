@@ -93,13 +93,36 @@ impl Stream {
         }
     }
 
-    /// The records that arrive, if their content may be used in place.
-    pub fn checksummed(&mut self) -> Option<&mut ChecksummedStream> {
+    /// Whether records arrive whose content can be [used in place](Self::receive_in_place).
+    pub fn has_records(&self) -> bool {
         match self {
-            Self::Checksummed(checksummed) => Some(checksummed),
-            Self::Compressed(compressed) if !compressed.receives_records() => compressed.inner.checksummed(),
-            _ => None,
+            Self::Checksummed(_) | Self::Tls(_) => true,
+            Self::Compressed(compressed) => !compressed.receives_records() && compressed.inner.has_records(),
+            Self::Plain(_) | Self::Gone => false,
         }
+    }
+
+    /// Passes the next verified bytes to `take`, which returns how many it has used. That saves a copy.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive); `UnexpectedEof` if the peer closed.
+    pub fn receive_in_place<T>(&mut self, take: impl FnOnce(&[u8]) -> (usize, T)) -> io::Result<T> {
+        let content = match self {
+            Self::Checksummed(checksummed) => checksummed.peek(Wait::No)?,
+            Self::Tls(tls) => tls.peek(Wait::No)?,
+            Self::Compressed(compressed) => return compressed.inner.receive_in_place(take),
+            Self::Plain(_) | Self::Gone => unreachable!("it has no records"),
+        };
+        if content.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let (used, result) = take(content);
+        match self {
+            Self::Checksummed(checksummed) => checksummed.consume(used),
+            Self::Tls(tls) => tls.consume(used),
+            _ => {}
+        }
+        Ok(result)
     }
 
     /// Receives into `spans`, in order. Zero means that the peer closed.

@@ -223,6 +223,27 @@ impl TlsStream {
         }
     }
 
+    /// The next authenticated bytes, which stay until they are [consumed](Self::consume). Empty if the peer closed.
+    ///
+    /// # Errors
+    /// As [`receive`](Self::receive).
+    pub fn peek(&mut self, wait: Wait) -> io::Result<&[u8]> {
+        // One system call at most, because waiting callers check their deadline in between.
+        if !self.has_content()? && !self.over {
+            self.pull(wait)?;
+            if !self.has_content()? && !self.over {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+        }
+        Ok(&self.input[self.surplus.clone()])
+    }
+
+    /// Drops the first bytes of those that [`peek`](Self::peek) returned.
+    pub fn consume(&mut self, bytes: usize) {
+        assert!(bytes <= self.surplus.len(), "only authenticated bytes are consumed");
+        self.surplus.start += bytes;
+    }
+
     /// Accepts bytes from the start of `spans`; returns how many. They need not have been sent yet.
     ///
     /// # Errors
@@ -314,14 +335,18 @@ impl TlsStream {
 
     /// Decrypts received bytes into `room`, and stops when that is full.
     fn decrypt(&mut self, room: &mut Room<'_>) -> io::Result<()> {
-        let Phase::Traffic(records) = &mut self.phase else { return Err(io::ErrorKind::NotConnected.into()) };
-        loop {
+        while !room.is_full() && self.has_content()? {
             self.surplus.start += room.put(&self.input[self.surplus.clone()]);
-            if room.is_full() || self.over {
-                return Ok(());
-            }
+        }
+        Ok(())
+    }
+
+    /// Decrypts the next records until one has data, if the current one is used up. Returns whether there is data.
+    fn has_content(&mut self) -> io::Result<bool> {
+        let Phase::Traffic(records) = &mut self.phase else { return Err(io::ErrorKind::NotConnected.into()) };
+        while self.surplus.is_empty() && !self.over {
             match records.open(&mut self.input[self.start..self.end]) {
-                Ok(None) => return Ok(()),
+                Ok(None) => break,
                 Ok(Some((Opened::Data(data), length))) => {
                     self.surplus = self.start + data.start..self.start + data.end;
                     self.start += length;
@@ -330,6 +355,7 @@ impl TlsStream {
                 Err(error) => return Err(self.fail(error)),
             }
         }
+        Ok(!self.surplus.is_empty())
     }
 
     /// Ends the connection and drops its keys. The peer gets an alert, if that is possible without waiting.

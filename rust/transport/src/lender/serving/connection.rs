@@ -427,23 +427,17 @@ impl Connection {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
             self.has_all &= self.stream.plain().is_some();
-            let has_records = self.stream.checksummed().is_some();
+            let has_records = self.stream.has_records();
             match &mut self.phase {
-                // Under TLS, bytes pass through the input buffer and are copied. Neither way tears a page.
+                // Records are verified in the stream's buffer, and copied from there. Neither way tears a page.
                 Phase::Land { landing, .. } if self.stream.plain().is_some() && landing.is_in_place() => {
                     let landed = landing.receive(self.stream.plain().expect("looked at just now"))?;
                     self.landed(shared, landed);
                     return Ok(true);
                 }
                 Phase::Land { landing, .. } if has_records => {
-                    let records = self.stream.checksummed().expect("looked at just now");
-                    let content = records.peek(Wait::No)?;
-                    if content.is_empty() {
-                        return Err(io::ErrorKind::UnexpectedEof.into());
-                    }
-                    let (used, landed) = landing.take(content);
-                    records.consume(used);
-                    self.has_all = records.is_drained();
+                    let landed = self.stream.receive_in_place(|content| landing.take(content))?;
+                    self.has_all = self.stream.is_drained();
                     self.landed(shared, landed);
                     return Ok(true);
                 }
