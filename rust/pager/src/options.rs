@@ -94,6 +94,8 @@ pub struct Options {
     pub spin: Duration,
     /// What is fetched ahead.
     pub readahead: Readahead,
+    /// Over how many lenders a scan may read ahead at once; see [`weft_paging::readahead::AcrossLenders`].
+    pub scanned_lenders: usize,
     /// How much of the window may be in local memory.
     pub local: LocalBudget,
     /// Whether pages that leave the window are compressed, and stay in a part of its local memory while there is room. By
@@ -154,6 +156,7 @@ impl Default for Options {
             fault_deadline: Duration::from_secs(5),
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,
+            scanned_lenders: 0,
             local: LocalBudget::Whole,
             compresses: !["off", "false", "no", "0"].contains(&tier.as_str()),
             always_compresses: tier == "always",

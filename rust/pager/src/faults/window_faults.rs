@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft_paging::directory::Owner;
 use weft_paging::faults::{Event, Fault, LoadSplit, Memory, Need, Read};
 use weft_paging::inflight::{Slot, low_bits};
-use weft_paging::readahead::{Advice, BATCHES_AHEAD, Run, Touch};
+use weft_paging::readahead::{AcrossLenders, Advice, BATCHES_AHEAD, Run, Touch};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
@@ -41,6 +41,7 @@ pub(crate) struct WindowFaults {
     landings: Vec<(u32, Landing)>,
     /// Lost pages whose lender responds again.
     recovering: VecDeque<Run>,
+    across_lenders: Option<AcrossLenders>,
 }
 
 impl WindowFaults {
@@ -63,6 +64,14 @@ impl WindowFaults {
             restorer: Restorer::default(),
             landings: Vec::new(),
             recovering: VecDeque::new(),
+            // Inline faults have no thread that would receive it.
+            across_lenders: index.filter(|_| options.scanned_lenders > 0).map(|_| {
+                AcrossLenders::new(
+                    options.scanned_lenders,
+                    target.pages(),
+                    weft_sys::random::number().unwrap_or(0) as u32,
+                )
+            }),
         };
         let channel =
             target.origin().source().map_or_else(|| Refusing::channel(no_source()), |source| source.channel());
@@ -235,14 +244,18 @@ impl Memory for WindowFaults {
         let target = &self.target;
         let limit = &|page| target.run_here_or_at(page);
         let is_resident = &|pages: std::ops::Range<u64>| target.share().trim(pages.start, pages.end).is_empty();
-        target.prefetcher().advise_touch(&Touch {
+        let advice = target.prefetcher().advise_touch(&Touch {
             page: fault.page,
             thread: fault.thread,
             under_way,
             limit,
             is_resident,
             is_thrashing: &|| target.local().is_some_and(|local| local.policy.lock_unpoisoned().is_thrashing()),
-        })
+        });
+        if let Some(across_lenders) = &mut self.across_lenders {
+            across_lenders.note(fault.page, &advice, target.limit().unwrap_or(u64::MAX));
+        }
+        advice
     }
 
     fn may_read_around(&mut self) -> bool {
@@ -254,7 +267,7 @@ impl Memory for WindowFaults {
     }
 
     fn next_wanted(&mut self) -> Option<Run> {
-        self.recovering.pop_front()
+        self.recovering.pop_front().or_else(|| self.across_lenders.as_mut()?.next_run())
     }
 
     fn take_room(&mut self, pages: u32, need: Need) -> bool {

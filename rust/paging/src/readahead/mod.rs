@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+mod across_lenders;
 mod dense;
 mod none;
 mod per_thread;
@@ -13,6 +14,7 @@ mod recorded;
 mod sequential;
 mod strided;
 
+pub use across_lenders::AcrossLenders;
 pub use dense::DenseReadahead;
 pub use none::NoReadahead;
 pub use recorded::RecordedReadahead;
