@@ -1,19 +1,23 @@
 """Named arrays while lenders, writers and the coordinator fail."""
 
+import _thread
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing
 from pathlib import Path
 
 import numpy as np
 import pytest
+from msgspec import structs
 
 import weft
 from tests.process import array_run
-from tests.process.conftest import MIB, PROGRAMS, Pool, stop, stopped
+from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
+from tests.process.programs.one_replica import read_avoiding
 from tests.process.recording_proxy import RecordingProxy
 from tests.waiting import wait_until
 from weft import errors
@@ -33,12 +37,6 @@ def filled(pool: Pool, replicas: int) -> weft.Array:
     return array
 
 
-def read_avoiding(array: weft.Array, lender: str) -> np.ndarray:
-    link = array._link
-    link._access = link._native(link.refresh(), frozenset({lender}))
-    return array[:]
-
-
 @pytest.mark.timeout(400)
 def test_acknowledged_writes_survive_kills_and_drains(tmp_path: Path) -> None:
     """`make chaos` has the long form."""
@@ -46,11 +44,7 @@ def test_acknowledged_writes_survive_kills_and_drains(tmp_path: Path) -> None:
     assert counts["acknowledged writes"] > 3 * array_run.WRITERS
 
 
-@pytest.mark.parametrize("part_bytes", [MIB, 64 * MIB], ids=["two threads", "one thread"])
-def test_lost_memory_raises_and_the_rest_stays_usable(
-    pool: Pool, monkeypatch: pytest.MonkeyPatch, part_bytes: int
-) -> None:
-    monkeypatch.setattr("weft.client.arrays.copying._PART_BYTES_MAX", part_bytes)
+def test_lost_memory_raises_and_the_rest_stays_usable(pool: Pool) -> None:
     x = filled(pool, 1)
     lost = x.region.layout.bands[0].extents[1].replicas[0].node_id
     pool.nodes[lost].child.kill()
@@ -69,10 +63,74 @@ def test_sealed_array_is_read_from_another_replica_without_the_coordinator(pool:
     # The other replica was silent for a moment when the grant was given.
     granted = x._link.refresh()
     granted.region.silent.append({"a": "b", "b": "a"}[first])
-    x._link._access = x._link._native(granted, frozenset())
+    x._link._access = x._link._native(granted)
     pool.crew._children[0].kill()
     pool.nodes[first].child.kill()
     assert np.array_equal(x, CONTENT)
+
+
+@pytest.mark.parametrize("is_sealed", [True, False], ids=["sealed", "unsealed"])
+def test_read_passes_a_stopped_replica_and_keeps_it(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch, is_sealed: bool
+) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
+    x = filled(pool, 2).seal() if is_sealed else filled(pool, 2)
+    assert np.array_equal(x, CONTENT)
+    used = x._link._access
+    with stopped(pool, "a"):
+        assert np.array_equal(x, CONTENT)
+        assert [x[index] for index in range(0, MIB, MIB // 8)] == CONTENT[:: MIB // 8].tolist()
+    assert x._link._access is used, "a lender was reported as failed"
+
+
+def test_unconfirmed_read_is_repeated_if_the_layout_has_changed(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
+    x = filled(pool, 2)
+    read_avoiding(x, "b")
+    link, grant, asked = x._link, x._link._grant, []
+
+    def newer_at_first(*arguments: object) -> object:
+        asked.append(granted := grant(*arguments))
+        return structs.replace(granted, generation=granted.generation + 1) if len(asked) == 1 else granted
+
+    monkeypatch.setattr(link, "_grant", newer_at_first)
+    used = link._access
+    with stopped(pool, "b"):
+        assert x[5] == 5
+    assert link._access is not used, "the read was accepted under the old grant"
+
+
+def test_unconfirmed_read_waits_for_the_lender_if_the_coordinator_may_be_deposed(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
+    x = filled(pool, 2)
+    read_avoiding(x, "b")
+    granted, is_asked = structs.replace(x._link._grant(), is_current=False), threading.Event()
+    monkeypatch.setattr(x._link, "_grant", lambda: is_asked.set() or granted)
+    with ThreadPoolExecutor() as threads:
+        with stopped(pool, "b"):
+            read = threads.submit(x.__getitem__, 5)
+            assert is_asked.wait(DEADLINE_S)
+            assert not wait([read], 0.3).done
+        assert read.result(DEADLINE_S) == 5
+
+
+def test_signal_handler_ends_a_transfer_that_waits(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
+    x, data = pool.cluster.array("x", 32 * MIB, "u1"), np.ones(32 * MIB, "u1")
+    x[:] = 0
+    if threading.current_thread() is not threading.main_thread():
+        pytest.skip("only the main thread handles signals")
+    for call in (lambda: x[:], lambda: x.__setitem__(..., data)):
+        with stopped(pool, "a"):
+            threading.Timer(0.5, _thread.interrupt_main).start()
+            with pytest.raises(KeyboardInterrupt) as raised:
+                call()
+        names = {entry.name for entry in raised.traceback}
+        assert not names & {"from_native", "_recover"}, "it has waited for the lender's timeout"
+    x[:] = 2 * data
+    assert (x[:] == 2).all()
 
 
 def test_unsealed_array_names_the_coordinator_that_it_needs_to_fail_over(
@@ -123,7 +181,7 @@ def test_seal_makes_replicas_equal(pool: Pool) -> None:
     for band in granted.region.layout.bands:
         for extent in band.extents:
             del extent.replicas[1:]
-    x._link._access = x._link._native(granted, frozenset())
+    x._link._access = x._link._native(granted)
     x[::100_000] = -1
     assert not np.array_equal(read_avoiding(x, "a"), read_avoiding(x, "b"))
     x.seal()

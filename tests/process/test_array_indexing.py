@@ -173,7 +173,7 @@ def test_values_are_cast_and_broadcast_as_by_numpy(pool: Pool) -> None:
 
 def test_selections_span_lenders_frames_and_parts(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("weft.client.arrays.copying._PART_BYTES_MAX", 1_000_003)
-    monkeypatch.setattr("weft.client.arrays.copying._SPANNED_BYTES_MAX", 100_003)
+    monkeypatch.setattr("weft.client.arrays.spans._WINDOW_BYTES", 100_003)
     chance, shape = np.random.default_rng(1), (41, 3_001, 23)
     remote, local = pool.cluster.array("x", shape, "i4", replicas=2), np.zeros(shape, "i4")
     rows = chance.integers(-3_001, 3_001, size=2_000)
@@ -189,3 +189,70 @@ def test_selections_span_lenders_frames_and_parts(pool: Pool, monkeypatch: pytes
     flat[:] = expected = chance.integers(1 << 16, size=len(flat))
     for index in (np.s_[::-1], np.s_[5::7], np.s_[-2::-31]):
         assert np.array_equal(flat[index], expected[index])
+
+
+@pytest.mark.parametrize("run_cost_bytes", [16, 200, 1e9])
+def test_spans_give_what_named_runs_give(pool: Pool, monkeypatch: pytest.MonkeyPatch, run_cost_bytes: float) -> None:
+    """Whichever axes are covered by spans, and however often those are split."""
+    monkeypatch.setattr("weft.client.arrays.spans._run_cost_bytes", lambda _: run_cost_bytes)
+    monkeypatch.setattr("weft.client.arrays.spans._RUNS_MIN", 1)
+    monkeypatch.setattr("weft.client.arrays.spans._WINDOW_BYTES", 256)
+    monkeypatch.setattr("weft.client.arrays.spans._SPANNED_RUN_BYTES_MAX", 100)
+    monkeypatch.setattr("weft.client.arrays.spans._TAKEN_MAX", 7)
+    shape, chance, every = (5, 7, 4, 6), np.random.default_rng(2), np.s_[:]
+    for number, dtype in enumerate(["u1", "V3", "f8", "c16"]):
+        remote, local = pool.cluster.array(f"x{number}", shape, dtype), random_array(shape, np.dtype(dtype), chance)
+        remote[...] = local
+        for _ in range(60):
+            listed = chance.integers(-4, 4, size=(4, chance.integers(1, 9)))
+            choices = [[every, np.s_[::-1], np.s_[1::2], np.s_[::-3], 2, positions] for positions in listed]
+            index = tuple(items[chance.integers(len(items))] for items in choices)
+            assert_same(remote[index], local[index])
+        for axes in range(1, 5):
+            mask = chance.random(shape[:axes]) < chance.random()
+            assert_same(remote[mask], local[mask])
+            assert_same(remote[np.asfortranarray(mask), ...], local[mask])
+
+
+def test_dense_selections_take_few_requests_and_sparse_ones_few_bytes(
+    pool: Pool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    remote, local = pool.cluster.array("x", (1 << 19, 4), "i4"), np.arange(1 << 21, dtype="i4").reshape(-1, 4)
+    remote[...] = local
+    link, read, reads, chance = remote._link, remote._link.read, [], np.random.default_rng(3)
+
+    def counted(ranges: Any, start: int, into: memoryview) -> None:
+        reads.append((len(into) // ranges[2], len(into)))
+        read(ranges, start, into)
+
+    def cost(index: Any, bytes_per_s: float) -> list[int]:
+        """The named runs, and the bytes."""
+        reads.clear()
+        link.bytes_per_s = bytes_per_s
+        assert np.array_equal(remote[index], local[index])
+        return np.sum(reads, axis=0).tolist()
+
+    monkeypatch.setattr(link, "read", counted)
+    shuffled = chance.permutation(len(local))
+    for index in (local % 2 == 0, shuffled, (shuffled, 1), np.s_[:, [3, 0]], np.s_[::2, ::2], np.s_[::-1]):
+        runs, size_bytes = cost(index, 1e9)
+        assert runs == 1
+        assert size_bytes <= local.nbytes
+    assert cost(shuffled[:1000], 1e9) == [1000, 16_000]
+    assert cost(np.s_[::8, 0], 1e9)[0] == 1
+    assert cost(np.s_[::8, 0], 1e7) == [1 << 16, 4 << 16], "on a slow link, the gaps cost more than the names"
+
+
+def test_scalars_are_stored_without_sending_their_bytes(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent, not_periodic = [], [("S3", b"abc"), ("c16", 1j)]
+    for number, (dtype, value) in enumerate([("u1", 7), (">i2", -2), ("f8", 1.5), ("S3", b""), *not_periodic]):
+        is_sent = (dtype, value) in not_periodic
+        remote = pool.cluster.array(f"x{number}", (3_001, 101), dtype, replicas=2)
+        remote[...] = local = random_array(remote.shape, remote.dtype, np.random.default_rng(number))
+        write = remote._link.write
+        monkeypatch.setattr(remote._link, "write", lambda *arguments, write=write: sent.append(write(*arguments)))
+        for index in (np.s_[7::3, 5:90], np.s_[[9, 2], ::-2], np.s_[1_000:]):
+            sent.clear()
+            local[index] = remote[index] = value
+            assert (remote[...].tobytes() == local.tobytes(), bool(sent)) == (True, is_sent), (dtype, index)
+        remote.delete()

@@ -8,6 +8,7 @@ import re
 import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 import weft
 from tests.process.conftest import DEADLINE_S, PROGRAMS
 from tests.process.releases import python_of
+from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
 from weft.cli.demo.crew import Child, Crew
 from weft.client.regions.region_layout import lenders_of
@@ -43,11 +45,13 @@ class Mixed:
         before = ("-c", _REPLACE_PYTHON, str(self.earlier), "-u") if earlier else ()
         return self.crew.start(name, *before, *arguments, environment=environment)
 
-    def lend(self, name: str, *, earlier: bool) -> None:
+    def lend(self, name: str, *, earlier: bool) -> Child:
         """Start a node."""
         own = ("--name", name, "--objects", str(self.crew.folder / name), *self.crew.ports.flags())
         lent = ("--lend", "64MiB", "--coordinator", self.url, "--drain-ms", "0")
-        self.start(name, "-m", "weft.agent", *lent, *own, earlier=earlier).line_with("lending", DEADLINE_S)
+        node = self.start(name, "-m", "weft.agent", *lent, *own, earlier=earlier)
+        node.line_with("lending", DEADLINE_S)
+        return node
 
 
 @pytest.fixture(params=RELEASES)
@@ -83,6 +87,32 @@ def test_arrays_leave_out_an_earlier_lender(mixed: Mixed) -> None:
         with pytest.raises(MemoryError, match="older versions cannot hold arrays: upgrade Weft on a"):
             cluster.array("x", 8 << 20, "u1", replicas=2)
         assert set(lenders_of(cluster.array("x", 8 << 20, "u1").region.layout)) == {"b"}
+
+
+def test_arrays_work_throughout_a_rolling_upgrade() -> None:
+    """Each program checks what the one before wrote, with lenders of the last release, of both, and of this one."""
+    settings = {"WEFT_SECRET": secrets.token_hex(32), "WEFT_TRANSPORT": "tcp", "WEFT_ENCRYPTION": "on"}
+    with Crew(settings, without=OWN_SETTINGS) as crew:
+        mixed, steps = Mixed(crew, start_coordinator(crew), python_of("8dc9413c"), settings["WEFT_SECRET"]), count()
+
+        def use_with_both_releases() -> None:
+            for earlier in (False, True):
+                program = mixed.start("step", str(PROGRAMS / "array_step.py"), str(next(steps)), earlier=earlier)
+                assert (program.wait(2 * DEADLINE_S), program.lines) == (0, ["right"])
+
+        lenders = {name: mixed.lend(name, earlier=True) for name in "abc"}
+        use_with_both_releases()
+        with weft.connect(mixed.url, secret=mixed.secret) as cluster:
+            for name, lender in lenders.items():
+                lender.end()
+                wait_until(lambda name=name: is_replicated_without(cluster.region("x"), name), deadline_s=90)
+                mixed.lend(name, earlier=False)
+                use_with_both_releases()
+
+
+def is_replicated_without(region: weft.Region, lender: str) -> bool:
+    extents = [extent for band in region.layout.bands for extent in band.extents]
+    return lender not in lenders_of(region.layout) and all(len(extent.replicas) == 2 for extent in extents)
 
 
 def test_earlier_coordinator_refuses_arrays_clearly(mixed: Mixed) -> None:

@@ -27,13 +27,17 @@ class ArrayGrantBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
 
 
 class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
-    """A grant, with the layout in which it is valid. That lists only the copies that writers have to write to."""
+    """A grant, with the layout in which it is valid. That lists only the copies that writers have to write to.
+
+    `is_current` tells that no other coordinator can have given a newer one.
+    """
 
     grant: bytes
     generation: int
     cluster_id: str
     region: RegionInfo
     endpoints: dict[str, EndpointInfo]
+    is_current: bool = False
 
 
 class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use weft_engine::{IpcServer, IpcUpgrade};
 use weft_sys::memory::Span;
 use weft_transport::{
-    ConnectOptions, Identity, Lane, Reply, Request, Server, ServerConfig, TcpLane, TransportError, Upgrade,
+    ConnectOptions, Driven, Identity, Outcome, Payload, Server, ServerConfig, Submission, TcpLane, Upgrade,
 };
-use weft_wire::{Flags, Grant, Header, Kind, Mode, Rights, encode_opening, grant_key};
+use weft_wire::{Flags, Grant, Header, Kind, Mode, Rights, encode_opening, grant_key, open_request};
 use world::{SECRET, now_ms, pattern, soon, until};
 
 const CLUSTER: [u8; 16] = *b"a test's cluster";
@@ -52,7 +52,7 @@ impl Lending {
 
 /// A lane to a lender, and the counters of its mapped reads.
 struct Reader {
-    lane: Box<dyn Lane>,
+    lane: Box<dyn Driven>,
     upgrade: IpcUpgrade,
 }
 
@@ -62,7 +62,7 @@ impl Reader {
         let borrower = identity("borrower", 5);
         let tcp = TcpLane::connect(address, name, &borrower, &options).expect("the lender is up");
         let upgrade = IpcUpgrade::new(Arc::new(borrower), now_ms, None).expect("descriptors");
-        let lane = upgrade.upgrade(Box::new(tcp), soon()).expect("the lender is up");
+        let lane = upgrade.drive(tcp, soon()).expect("the lender is up");
         Self { lane, upgrade }
     }
 
@@ -82,36 +82,38 @@ impl Reader {
             expires_at_ms: now_ms() + lasts_ms,
         }
         .mint(&grant_key(SECRET));
-        let mut header = Header::new(Kind::Open, 0);
-        header.tag = 77;
-        let writer = encode_opening(generation, 1);
-        header.length = (writer.len() + grant.len()) as u64;
-        let payload = [Span::of_const(&writer), Span::of_const(&grant)];
-        let posted = self.lane.post(Request { header, ranges: &[], payload: &payload }, soon());
-        let reply = posted.and_then(|()| self.lane.begin(&[], soon())).map_err(|error| error.code())?;
-        Ok(reply.header.handle)
+        let (header, payload) = open_request(0, 77, generation, 1, &grant);
+        Ok(self.call(Submission::owning(0, header, payload))?.handle)
     }
 
-    fn post(&mut self, handle: u64, offset: u64, length: usize, flags: Flags) -> Result<(), TransportError> {
-        let header = Header { handle, offset, length: length as u64, flags, ..Header::new(Kind::Read, 0) };
-        self.lane.post(Request { header, ranges: &[], payload: &[] }, soon())
+    /// Submits requests together, and returns how each ended, by id.
+    fn call_all(&mut self, submissions: Vec<Submission>) -> Result<Vec<Result<Header, &'static str>>, &'static str> {
+        let (mut finished, deadline) = (Vec::new(), soon());
+        submissions.into_iter().for_each(|submission| self.lane.submit(submission));
+        self.lane.advance(&mut finished).map_err(|error| error.code())?;
+        while self.lane.outstanding() > 0 {
+            assert!(Instant::now() < deadline, "the requests did not finish");
+            self.lane.advance_sleeping(&mut finished, Duration::from_millis(20)).map_err(|error| error.code())?;
+        }
+        finished.sort_by_key(|finished| finished.id);
+        let result = |outcome| match outcome {
+            Outcome::Done(header, _) => Ok(header),
+            Outcome::Refused(refusal) => Err(refusal.code.name()),
+        };
+        Ok(finished.into_iter().map(|finished| result(finished.outcome)).collect())
+    }
+
+    fn call(&mut self, submission: Submission) -> Result<Header, &'static str> {
+        self.call_all(vec![submission])?.remove(0)
     }
 
     fn read(&mut self, handle: u64, offset: u64, length: usize) -> Result<Vec<u8>, &'static str> {
-        let mut bytes = vec![0; length];
-        let into = [Span::of(&mut bytes)];
-        let done = self.post(handle, offset, length, Flags::NONE).and_then(|()| {
-            let reply = self.lane.begin(&into, soon())?;
-            self.lane.fill(&into, reply.filled, reply.bytes(), soon())
-        });
-        done.map(|_| bytes).map_err(|error| error.code())
+        let mut bytes = vec![9; length];
+        self.call(reading(0, handle, offset, &mut bytes)).map(|_| bytes)
     }
 
-    fn write(&mut self, handle: u64, offset: u64, bytes: &[u8]) -> Result<Reply, &'static str> {
-        let header = Header { handle, offset, length: bytes.len() as u64, ..Header::new(Kind::Write, 0) };
-        let payload = [Span::of_const(bytes)];
-        let posted = self.lane.post(Request { header, ranges: &[], payload: &payload }, soon());
-        posted.and_then(|()| self.lane.begin(&[], soon())).map_err(|error| error.code())
+    fn write(&mut self, handle: u64, offset: u64, bytes: &[u8]) -> Result<Header, &'static str> {
+        self.call(writing(0, handle, offset, bytes))
     }
 
     /// Bytes read out of mappings, and reads that fell back to TCP.
@@ -119,6 +121,16 @@ impl Reader {
         let counters = self.upgrade.counters();
         (counters.read_bytes.load(Ordering::Relaxed), counters.fallbacks.load(Ordering::Relaxed))
     }
+}
+
+fn reading(id: u64, handle: u64, offset: u64, into: &mut [u8]) -> Submission {
+    let header = Header { handle, offset, length: into.len() as u64, ..Header::new(Kind::Read, 0) };
+    Submission { id, header, ranges: Arc::default(), payload: Payload::Empty, into: vec![Span::of(into)].into() }
+}
+
+fn writing(id: u64, handle: u64, offset: u64, bytes: &[u8]) -> Submission {
+    let header = Header { handle, offset, length: bytes.len() as u64, ..Header::new(Kind::Write, 0) };
+    Submission::owning(id, header, bytes.to_vec())
 }
 
 /// How many read-only mappings of its own extents this process has.
@@ -146,14 +158,12 @@ fn mapped_extent_reads_written_and_zero_pages() {
     assert_eq!(reader.read(handle, 5000, 10_000).unwrap(), bytes);
     assert_eq!(reader.counted(), (10_000, 0));
     // Pages 1, 2 and 3 have content, the others none.
-    reader.post(handle, 0, 8 * 4096, Flags::SPARSE).unwrap();
-    let mut back = vec![9; 3 * 4096];
-    // A fault first has room only for its own page.
-    let reply = reader.lane.begin(&[Span::of(&mut back[..4096])], soon()).unwrap();
-    assert_eq!((reply.header.tag, reply.bytes(), reply.filled), (0b1111_0001, 3 * 4096, 4096));
-    let whole = [Span::of(&mut back)];
-    assert_eq!(reader.lane.fill(&whole, reply.filled, reply.bytes(), soon()).unwrap(), 3 * 4096);
-    assert!(back[904..10_904] == bytes && back[10_904..].iter().chain(&back[..904]).all(|byte| *byte == 0));
+    let mut back = vec![9; 8 * 4096];
+    let mut sparse = reading(0, handle, 0, &mut back);
+    sparse.header.flags = Flags::SPARSE;
+    let reply = reader.call(sparse).unwrap();
+    assert_eq!((reply.tag, reply.length), (0b1111_0001, 3 * 4096));
+    assert!(back[904..10_904] == bytes && back[10_904..3 * 4096].iter().chain(&back[..904]).all(|byte| *byte == 0));
     assert_eq!(reader.lane.outstanding(), 0);
     assert_eq!(views(), 1);
 }
@@ -239,28 +249,24 @@ fn closed_ipc_lender_is_read_over_tcp() {
     assert_eq!(later.counted(), (0, 0));
 }
 
-/// Requests over both transports, posted together, are answered in order.
+/// Requests over both transports are submitted together. A read sees the writes that have ended, and no later one.
 #[test]
-fn mapped_reads_and_tcp_requests_keep_order() {
+fn mapped_reads_and_tcp_requests_get_their_own_replies() {
     let _turn = alone();
     let lending = Lending::start("ordered");
     let mut reader = Reader::meet("ordered", lending.server.address());
     let handle = reader.open(1, Mode::Exclusive, MINUTE_MS);
     reader.write(handle, 0, &[1; 4096]).unwrap();
     for round in 2..40u8 {
-        reader.post(handle, 0, 1, Flags::NONE).unwrap();
-        let bytes = [round; 4096];
-        let header = Header { handle, length: 4096, ..Header::new(Kind::Write, 0) };
-        reader.lane.post(Request { header, ranges: &[], payload: &[Span::of_const(&bytes)] }, soon()).unwrap();
-        reader.post(handle, 4095, 1, Flags::NONE).unwrap();
-        reader.post(handle, EXTENT_BYTES, 1, Flags::NONE).unwrap();
-        let mut seen = [0; 1];
-        reader.lane.begin(&[Span::of(&mut seen)], soon()).unwrap();
-        assert_eq!(seen[0], round - 1, "a read saw what was posted after it");
-        reader.lane.begin(&[], soon()).unwrap();
-        reader.lane.begin(&[Span::of(&mut seen)], soon()).unwrap();
-        assert_eq!(seen[0], round, "a read did not see what was posted before it");
-        assert_eq!(reader.lane.begin(&[], soon()).unwrap_err().code(), "out_of_range");
+        let (mut seen, mut outside) = ([0], [0]);
+        let ended = reader.call_all(vec![
+            reading(0, handle, 0, &mut seen),
+            writing(1, handle, 0, &[round; 4096]),
+            reading(2, handle, EXTENT_BYTES, &mut outside),
+        ]);
+        assert_eq!(ended.unwrap().into_iter().map(Result::err).collect::<Vec<_>>(), [None, None, Some("out_of_range")]);
+        assert_eq!(seen[0], round - 1, "a read saw what was submitted after it");
+        assert_eq!(reader.read(handle, 4095, 1).unwrap(), [round], "a read did not see a write that had ended");
     }
     assert!(reader.counted().0 > 30, "nothing came out of the mapping");
 }

@@ -51,7 +51,7 @@ impl CacheClient {
         earlier: Vec<EarlierWeights>,
     ) {
         let lender = |(node, host, port, weight, share_bytes): (String, String, u16, u64, u64)| {
-            let address = resolve(&node, &host, port).ok().map(|resolved| resolved.address);
+            let address = resolve(&node, &host, port).ok();
             CacheLender { address, node, weight, share_bytes }
         };
         py.detach(|| self.0.set_lenders(cache, lenders.into_iter().map(lender).collect(), epoch, &earlier));

@@ -1,5 +1,6 @@
 //! How this process connects: its identity, deadlines, and the lifetime of a link.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,8 @@ use crate::number::Timeout;
 
 /// How long windows and caches spin for an answer before they sleep.
 pub const SPIN_US: u64 = 50;
+/// The highest limit for the threads of transfers.
+const THREADS_MAX: usize = 1024;
 
 /// A link that is closed when neither its peer object nor a transfer over it exists any more.
 pub struct LinkHandle {
@@ -43,11 +46,23 @@ pub fn identity(cluster_id: &[u8], secret: &[u8], name: String, incarnation: u64
     weft_sys::guarded_copy::enable();
     let compression = Compression::parse(&std::env::var(Compression::VARIABLE).unwrap_or_default())
         .map_err(|what| errors::raise("misconfigured", &what, &[("variable", Compression::VARIABLE.to_owned())]))?;
+    let threads_max = threads_max()?;
     Ok(Identity::new(cluster_id, secret, name, incarnation)
         .with_tls(crate::tls::current())
         .with_process_encryption()
         .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"))
-        .with_compression(compression))
+        .with_compression(compression)
+        .with_threads_max(threads_max))
+}
+
+fn threads_max() -> PyResult<Option<NonZeroUsize>> {
+    let (variable, most) = (Identity::THREADS_VARIABLE, THREADS_MAX);
+    let Some(text) = std::env::var(variable).ok().filter(|text| !text.is_empty()) else { return Ok(None) };
+    let count = text.trim().parse().ok().filter(|count: &NonZeroUsize| count.get() <= most);
+    count.map(Some).ok_or_else(|| {
+        let message = format!("{variable} must be a number from 1 to {most}, not {text:?}; unset it for the default");
+        errors::raise("misconfigured", &message, &[("variable", variable.to_owned())])
+    })
 }
 
 pub fn connect_options(congestion: Option<String>, spin_us: u64, timeout: Duration) -> ConnectOptions {

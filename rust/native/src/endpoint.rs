@@ -145,7 +145,7 @@ impl Endpoint {
         let this = slf.get();
         let timeout = timeout_ms.unwrap_or(Timeout(this.connect_timeout));
         let link = py.detach(|| {
-            let address = resolve(&format!("{host}:{port}"), host, port)?.address;
+            let address = resolve(&format!("{host}:{port}"), host, port)?;
             let connect = if plain { Engine::connect_tcp } else { Engine::connect };
             answer(connect(&this.engine, address, timeout.end()))
         })?;
@@ -160,7 +160,7 @@ impl Endpoint {
         timeout_ms: Timeout,
     ) -> PyResult<(f64, &'static str, PyFacts)> {
         let (rtt, facts) = py.detach(|| {
-            let address = resolve(&format!("{host}:{port}"), host, port)?.address;
+            let address = resolve(&format!("{host}:{port}"), host, port)?;
             self.engine.measure(address, timeout_ms.end()).map_err(errors::failure)
         })?;
         Ok((rtt.as_secs_f64() * 1e6, Tier::of(rtt).name(), py_facts(facts)))

@@ -143,7 +143,7 @@ impl BounceConnection {
         let tcpx = TcpxOptions { bounce_bytes, order: shuffle.map_or(Order::InTurn, Order::Shuffled) };
         let label = format!("{host}:{port}");
         py.detach(|| {
-            let address = resolve(&label, host, port)?.address;
+            let address = resolve(&label, host, port)?;
             let lane = TcpxLane::connect(address, &label, &identity, &options, tcpx).map_err(errors::transport)?;
             Ok(Self { bounce: lane.bounce(), lane: Mutex::new(lane) })
         })

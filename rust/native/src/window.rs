@@ -161,6 +161,10 @@ impl Window {
         pager_options.local = local_bytes.map_or(LocalBudget::Share, LocalBudget::Bytes);
         pager_options.inline_faults = inline_faults;
         pager_options.reuses_pages = reuse_pages;
+        if mode != RegionMode::Exclusive && touch_order.is_none() {
+            let first_replicas = extents.iter().filter_map(|extent| extent.replicas.first());
+            pager_options.scanned_lenders = first_replicas.collect::<std::collections::BTreeSet<_>>().len();
+        }
         if let Some(bytes) = touch_order {
             let order = touch_order::parse(bytes)
                 .ok_or_else(|| errors::argument("touch_order is not what `touch_order()` of an attachment returned"))?;
@@ -523,7 +527,7 @@ impl Window {
 
     fn set_peer(&self, py: Python<'_>, node_id: &str, host: &str, port: u16, rdma: Option<PyRecord>) -> PyResult<()> {
         let record = rdma.map(rdma::record).transpose()?;
-        let address = py.detach(|| resolve(node_id, host, port))?.address;
+        let address = py.detach(|| resolve(node_id, host, port))?;
         match &self.homes {
             Homes::Region(source) => {
                 let source = locked(source);

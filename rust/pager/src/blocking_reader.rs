@@ -11,7 +11,7 @@ use weft_sys::spin::Spin;
 use crate::FetchError;
 use crate::dialers::Dialers;
 use crate::page_source::{Completion, PAGE, PageChannel, PageRead};
-use crate::reactor::Reactor;
+use crate::reactor::{Dialing, Reactor};
 
 /// How long a wait may poll before it sleeps: the cost of a wake-up.
 const SPIN: Duration = Duration::from_micros(50);
@@ -35,7 +35,7 @@ impl BlockingReader {
     }
 
     pub(crate) fn with_dialers(channel: Box<dyn PageChannel>, dialers: Option<Arc<Dialers>>) -> io::Result<Self> {
-        let reactor = Reactor::new(Arc::new(Waker::new()?), dialers)?;
+        let reactor = Reactor::new(Arc::new(Waker::new()?), dialers.map_or(Dialing::Threads, Dialing::Dialers))?;
         Ok(Self { channel, reactor, spin: Spin::new(SPIN), done: Vec::new(), outstanding: 0 })
     }
 

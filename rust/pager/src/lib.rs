@@ -69,7 +69,7 @@ pub use page_operations::{Installer, SameProcess};
 pub use private_pages::source::PrivateSource;
 pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
-pub use reactor::{Reactor, Watch};
+pub use reactor::{Dialing, Reactor, Watch};
 pub use refusing_lenders::RefusingLenders;
 pub use residency::share_of_free_memory::fitting_limit;
 pub use stall_clock::StallClock;

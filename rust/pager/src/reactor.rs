@@ -2,10 +2,11 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use weft_sys::clock;
+use weft_sys::lock::MutexExt;
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_sys::spin::Spin;
 
@@ -17,11 +18,22 @@ const READY_MAX: usize = 64;
 /// Direct receives between two calls of epoll, which finds all other events.
 const RECEIVES_PER_POLL: u32 = 8;
 
+/// Where the blocking handshakes of new connections run.
+#[derive(Clone)]
+pub enum Dialing {
+    /// In the threads of a pager.
+    Dialers(Arc<Dialers>),
+    /// Each in a new thread.
+    Threads,
+    /// In the waiting thread, which may not start another; see [`Dialers`].
+    Inline,
+}
+
 /// The events of one thread.
 pub struct Reactor {
     poller: Arc<Poller>,
     waker: Arc<Waker>,
-    dialers: Option<Arc<Dialers>>,
+    dialing: Dialing,
     ready: Ready,
     next_token: u64,
     /// When the last wait ended, and when the next one must.
@@ -57,15 +69,18 @@ impl Watch {
 }
 
 impl Reactor {
-    /// A reactor whose waits `waker` ends. Without `dialers`, it starts a thread for each new connection.
-    pub(crate) fn new(waker: Arc<Waker>, dialers: Option<Arc<Dialers>>) -> io::Result<Self> {
+    /// A reactor whose waits `waker` ends.
+    ///
+    /// # Errors
+    /// Out of descriptors.
+    pub fn new(waker: Arc<Waker>, dialing: Dialing) -> io::Result<Self> {
         let poller = Arc::new(Poller::new()?);
         poller.add(&*waker, WAKER, Interest::READ)?;
         let ready = Ready::with_capacity(READY_MAX);
         Ok(Self {
             poller,
             waker,
-            dialers,
+            dialing,
             ready,
             next_token: WAKER + 1,
             now: clock::now(),
@@ -110,25 +125,28 @@ impl Reactor {
         &self.waker
     }
 
-    /// Runs a blocking handshake in another thread, and ends the wait afterwards.
-    ///
-    /// # Errors
-    /// No thread could be started.
-    pub fn dial(&self, job: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    /// Runs a blocking handshake, and ends the wait afterwards. If no thread can be started, this one runs it.
+    pub fn dial(&self, job: impl FnOnce() + Send + 'static) {
         let waker = Arc::clone(&self.waker);
         let job = move || {
             job();
             waker.wake();
         };
-        match &self.dialers {
-            Some(dialers) => dialers.run(Box::new(job)),
-            None => drop(crate::spawn("weft-dial", job).map_err(io::Error::other)?),
+        match &self.dialing {
+            Dialing::Dialers(dialers) => dialers.run(Box::new(job)),
+            Dialing::Inline => job(),
+            Dialing::Threads => {
+                let job = Arc::new(Mutex::new(Some(job)));
+                let run = move || job.lock_unpoisoned().take().map_or((), |job| job());
+                if crate::spawn("weft-dial", run.clone()).is_err() {
+                    run();
+                }
+            }
         }
-        Ok(())
     }
 
     /// Starts a step without waiting: nothing counts as ready.
-    pub(crate) fn skip_wait(&mut self) {
+    pub fn skip_wait(&mut self) {
         self.ready.clear();
         self.now = clock::now();
     }
@@ -138,9 +156,12 @@ impl Reactor {
         self.wait_or_receive(spin, None)
     }
 
-    /// As [`wait`](Self::wait), but it polls mostly by calling `receive`, and ends when that returns `true`. A reply is in
+    /// As `wait`, but it polls mostly by calling `receive`, and ends when that returns `true`. A reply is in
     /// hand about 5 µs sooner than if epoll has to report it first.
-    pub(crate) fn wait_or_receive(
+    ///
+    /// # Errors
+    /// The program has closed the poller.
+    pub fn wait_or_receive(
         &mut self,
         mut spin: Option<&mut Spin>,
         mut receive: Option<&mut dyn FnMut(&mut Self) -> bool>,

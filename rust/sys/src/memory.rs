@@ -167,6 +167,11 @@ impl Span {
         }
     }
 
+    /// This range and `next` as one, if `next` begins where this one ends.
+    pub fn joined(self, next: Self) -> Option<Self> {
+        (self.base.wrapping_add(self.len) == next.base).then_some(Self { base: self.base, len: self.len + next.len })
+    }
+
     /// The range as a slice, for memory that only the caller uses just now.
     ///
     /// # Safety

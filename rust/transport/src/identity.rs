@@ -1,11 +1,15 @@
 //! The identity of this process and of its peers: cluster, keys, name and incarnation.
 
 use std::fmt;
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use weft_wire::{grant_key, hello_key, ipc_socket};
 
 use crate::{Compression, Encryption, Tls};
+
+/// Most threads of a transfer or a server, unless the user sets another limit. They encrypt more than 100 Gbit/s.
+pub(crate) const THREADS_DEFAULT_MAX: usize = 16;
 
 /// This process as its peers know it. Only keys derived from the secret are kept, not the secret itself.
 #[derive(Clone)]
@@ -23,11 +27,15 @@ pub struct Identity {
     pub(crate) encryption: Arc<Encryption>,
     pub(crate) compression: Compression,
     pub(crate) has_checksums: bool,
+    /// Most threads that carry its transfers; `None` leaves that to the number of CPUs.
+    pub(crate) threads_max: Option<NonZeroUsize>,
 }
 
 impl Identity {
     /// The variable that turns checksums `off`.
     pub const CHECKSUMS_VARIABLE: &str = "WEFT_CHECKSUMS";
+    /// The variable that limits the threads of transfers.
+    pub const THREADS_VARIABLE: &str = "WEFT_TRANSFER_THREADS";
 
     /// An identity whose keys come from the cluster's `secret`.
     pub fn new(cluster_id: [u8; 16], secret: &[u8], name: impl Into<String>, incarnation: u64) -> Self {
@@ -43,6 +51,7 @@ impl Identity {
             encryption,
             compression,
             has_checksums: true,
+            threads_max: None,
         }
     }
 
@@ -77,6 +86,12 @@ impl Identity {
     #[must_use]
     pub fn with_checksums(self, has_checksums: bool) -> Self {
         Self { has_checksums, ..self }
+    }
+
+    /// The same identity, whose transfers use at most so many threads.
+    #[must_use]
+    pub fn with_threads_max(self, threads_max: Option<NonZeroUsize>) -> Self {
+        Self { threads_max, ..self }
     }
 
     /// The same identity, which requires encryption whenever [this process](Encryption::of_process) does.

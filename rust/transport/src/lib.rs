@@ -1,8 +1,8 @@
 //! The transport: one wire protocol for pages, buffers and objects, over TCP and faster lanes.
 //!
 //! Reading order: [`Driven`] is one connection for a thread that never blocks on it, and [`Lane`] the same for a thread
-//! that waits; both record requests in the same table. [`FastLane`] puts a faster path beside a lane: a queue pair, or
-//! memory that both processes map. [`Peer`] is a lane that reconnects by itself and remembers the grants it opened.
+//! that waits; both record requests in the same table. An [`Upgrade`] puts a faster path beside a lane: a queue pair, or
+//! memory that both processes map.
 //! [`Server`] is the other end and checks every request against what it serves. [`RegionSource`] connects the pager.
 //! Threads are std threads, and each socket is driven by the thread that waits on it. Nothing here knows Python or
 //! HTTP, and every wait has a deadline.
@@ -17,17 +17,15 @@ mod lender;
 mod region;
 mod transport_error;
 
-pub use array::channel::{ArrayAccess, ArrayChannel};
+pub use array::channel::{ArrayAccess, ArrayChannel, Unconfirmed};
 pub use array::error::ArrayError;
 pub use array::selection::{Axis, Ranges, Selection};
 pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
 pub use cache::index::{CacheCounts, Caches};
 pub use cache::placement::EarlierWeights;
 pub use connections::compression::Compression;
-pub use connections::fast_path::{FastLane, FastPath, PathError, Posted, Upgrade};
 pub use connections::lane::{Lane, Reply, Request, ask, question};
 pub use connections::nonblocking_lane::{Driven, Finished, Forgotten, Outcome, Payload, Submission};
-pub use connections::peer::{Opened, Peer, PeerAddress};
 pub use connections::retry::Retry;
 pub use connections::round_trip_tiers::Tier;
 pub use connections::spans::{gather, parts, scatter, zero};
@@ -37,6 +35,7 @@ pub use connections::tcpx::{PARTS_HELD_MAX, Taken, TcpxDriven, TcpxLane, TcpxOpt
 pub use connections::tls::{
     Authority, COORDINATOR_NAME, CertificateFault, Derived, Encryption, Issued, Tls, TlsConfigError, TlsFault, TlsPart,
 };
+pub use connections::upgrade::Upgrade;
 pub use identity::{Identity, PeerIdentity};
 pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::partial_pages::FILL_BYTES_MAX;
@@ -50,6 +49,7 @@ pub use region::attached_region::{RegionSource, RegionSpec};
 pub use region::flush_writes::RegionSink;
 pub use region::homes::GREET_DEADLINE;
 pub use region::layout_records::{BandRecord, LenderRecord, read_layout};
+pub use region::lender_error::LenderError;
 pub use region::own_pages_for_others::ClaimedPages;
 pub use region::pages_of_other_programs::{ClaimedSource, NODES_MAX};
 pub use region::pinned_parts::PART_BYTES;

@@ -5,7 +5,6 @@ mod world;
 
 use std::time::Duration;
 
-use weft_sys::memory::Span;
 use weft_wire::Range;
 use world::*;
 
@@ -27,7 +26,7 @@ fn idle_server_uses_no_cpu() {
         let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
         let mut page = [0; 4096];
         for _ in 0..100 {
-            peer.read(opened, &[Range { offset: 0, length: 4096 }], &[Span::of(&mut page)], soon()).unwrap();
+            peer.read(opened, Range { offset: 0, length: 4096 }, &mut page, soon()).unwrap();
         }
     }
     std::thread::sleep(Duration::from_millis(100));

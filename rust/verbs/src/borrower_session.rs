@@ -1,5 +1,4 @@
-//! The borrower's side of an RDMA session, for lanes that wait and lanes that do not: connecting, the lease, and the
-//! keys to the lender's extents.
+//! The borrower's side of an RDMA session: connecting, the lease, and the keys to the lender's extents.
 //!
 //! Nothing here sends messages once the session is connected. A lane asks what is due, sends it over its TCP
 //! connection, and hands the answer back.
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
-use weft_transport::{Lane, PART_BYTES, PathError, TransportError, ask};
+use weft_transport::{Lane, PART_BYTES, TransportError, ask};
 use weft_wire::{Code, Header, Kind, Range, Refusal, WireError};
 
 use crate::VerbsError;
@@ -37,7 +36,22 @@ const KEY_MARGIN: Duration = Duration::from_millis(100);
 /// The answer to a message.
 pub type Answer = Result<Vec<u8>, Refusal>;
 
-impl From<VerbsError> for PathError<VerbsError> {
+/// Why an operation over RDMA failed.
+#[derive(Debug)]
+pub enum PathError {
+    /// Only RDMA has failed.
+    Path(VerbsError),
+    /// The TCP connection can no longer be used either.
+    Lane(TransportError),
+}
+
+impl From<TransportError> for PathError {
+    fn from(error: TransportError) -> Self {
+        Self::Lane(error)
+    }
+}
+
+impl From<VerbsError> for PathError {
     fn from(error: VerbsError) -> Self {
         Self::Path(error)
     }
@@ -78,7 +92,7 @@ impl Connector {
     ///
     /// # Errors
     /// `Path` if only RDMA is not available.
-    pub fn connect(&self, tcp: &mut dyn Lane, deadline: Instant) -> Result<Session, PathError<VerbsError>> {
+    pub fn connect(&self, tcp: &mut dyn Lane, deadline: Instant) -> Result<Session, PathError> {
         let deadline = clock::halfway(deadline).min(clock::now() + CONNECT_MAX);
         let result = Session::connect(tcp, &self.rail, self.expected, self.spin, deadline);
         let peer = &tcp.peer().name;
@@ -93,21 +107,6 @@ impl Connector {
             Err(PathError::Lane(error)) => self.failed(peer, error),
         }
         result
-    }
-
-    /// As [`ask_lender`], but leaves time to repeat the request over a new connection, which then stays on TCP.
-    ///
-    /// # Errors
-    /// The connection broke.
-    pub fn ask(
-        &self,
-        tcp: &mut dyn Lane,
-        topic: u64,
-        body: &[u8],
-        deadline: Instant,
-    ) -> Result<Answer, TransportError> {
-        let until = clock::halfway(deadline).min(clock::now() + CONNECT_MAX);
-        ask_lender(tcp, topic, body, until).inspect_err(|error| self.failed(&tcp.peer().name, error))
     }
 }
 
@@ -129,7 +128,7 @@ impl Session {
         expected: Option<EndpointRecord>,
         spin: Duration,
         deadline: Instant,
-    ) -> Result<Self, PathError<VerbsError>> {
+    ) -> Result<Self, PathError> {
         let mut path = Path::new(rail, spin)?;
         let answer = ask_lender(
             tcp,
@@ -203,7 +202,7 @@ impl Session {
 ///
 /// # Errors
 /// The connection broke.
-pub fn ask_lender(tcp: &mut dyn Lane, topic: u64, body: &[u8], deadline: Instant) -> Result<Answer, TransportError> {
+fn ask_lender(tcp: &mut dyn Lane, topic: u64, body: &[u8], deadline: Instant) -> Result<Answer, TransportError> {
     match ask(tcp, topic, Span::of_const(body), ANSWER_BYTES_MAX, deadline) {
         Ok(answer) => Ok(Ok(answer)),
         Err(TransportError::Refused { code, detail, .. }) => Ok(Err(Refusal::new(code, detail))),
@@ -347,12 +346,6 @@ impl Keys {
         let whole = [Range { offset: header.offset, length: header.length }];
         let fits = (if ranges.is_empty() { &whole } else { ranges }).iter().all(inside);
         (fits && clock::now() < *until && (header.kind == Kind::Read || key.writable)).then_some(*key)
-    }
-
-    /// The session has ended, and its keys with it.
-    pub fn forget(&mut self) {
-        self.version = 0;
-        self.request_again();
     }
 
     /// Compares the version of the lender's table with the last one. If it changed, some key was revoked, and it is

@@ -1,8 +1,8 @@
 //! An RDMA lane driven without blocking, for a thread that drives many lanes.
 //!
 //! Opens, messages, and requests without a key use the TCP connection beside it; reads and writes with a key use the
-//! queue pair. Requests on such a lane are independent of each other, so the two need no common order. What if the
-//! queue pair fails? Then the lane breaks, like a TCP lane whose connection ends. Its driver repeats the outstanding
+//! queue pair. The two have no common order, so a region's lane holds a write back while earlier ones use the other way.
+//! What if the queue pair fails? Then the lane breaks, like a TCP lane whose connection ends. Its driver repeats the outstanding
 //! requests on another lane under a newer epoch, and the `open` under that epoch ends this session at the lender. For a
 //! while new lanes then use TCP. Both changes are logged.
 
@@ -18,13 +18,13 @@ use weft_sys::clock;
 use weft_sys::memory::{Span, Spans};
 use weft_sys::readiness::{Interest, Poller};
 use weft_transport::{
-    ConnectOptions, Driven, Finished, Forgotten, Identity, Outcome, PathError, Payload, PeerIdentity, Submission,
-    TcpDriven, TcpLane, TransportError, question,
+    ConnectOptions, Driven, Finished, Forgotten, Identity, Outcome, Payload, PeerIdentity, Submission, TcpDriven,
+    TcpLane, TransportError, question,
 };
 use weft_wire::{Header, Kind};
 
 use crate::VerbsError;
-use crate::borrower_session::{Connector, KeyTarget, Keys, Pinning, Session};
+use crate::borrower_session::{Connector, KeyTarget, Keys, PathError, Pinning, Session};
 use crate::connection_messages::{self, Key};
 use crate::device_in_use::Rail;
 use crate::endpoint_record::EndpointRecord;
@@ -159,10 +159,10 @@ struct RdmaDriven {
     opening: HashMap<u64, (Header, Vec<u8>)>,
     own: HashMap<u64, OwnRequest>,
     own_next: u64,
-    /// Reads and writes that had no key when they were submitted.
+    /// Reads and writes that had no key when they were submitted. If it `awaits_keys`, only the unanswered writes.
     detours: HashSet<u64>,
     awaits_keys: bool,
-    /// Reads and writes that wait for their keys.
+    /// Reads and writes that wait for their keys, and writes that wait for earlier ones.
     held: Vec<Submission>,
     answers: Vec<Finished>,
 }
@@ -176,7 +176,7 @@ impl RdmaDriven {
     }
 
     /// Handles answers that came over TCP.
-    fn hear(&mut self, session: &mut Session, finished: &mut Vec<Finished>) -> Result<bool, PathError<VerbsError>> {
+    fn hear(&mut self, session: &mut Session, finished: &mut Vec<Finished>) -> Result<bool, PathError> {
         let mut answers = std::mem::take(&mut self.answers);
         let moved = self.tcp.advance(&mut answers)?;
         for answer in answers.drain(..) {
@@ -185,6 +185,9 @@ impl RdmaDriven {
                     && let Outcome::Done(reply, _) = &answer.outcome
                 {
                     self.keys.opened(reply.handle, &header, opening);
+                }
+                if self.awaits_keys {
+                    self.detours.remove(&answer.id);
                 }
                 finished.push(answer);
                 continue;
@@ -240,7 +243,7 @@ impl RdmaDriven {
     }
 
     /// One turn: handles answers over TCP, renews the session if that is due, and advances the queue pair.
-    fn turn(&mut self, session: &mut Session, finished: &mut Vec<Finished>) -> Result<bool, PathError<VerbsError>> {
+    fn turn(&mut self, session: &mut Session, finished: &mut Vec<Finished>) -> Result<bool, PathError> {
         let heard = self.hear(session, finished)?;
         let now = clock::now();
         if session.is_over(now) {
@@ -273,6 +276,19 @@ impl RdmaDriven {
         self.tcp.close();
     }
 
+    /// Whether a write of a region could land before an earlier one if it were sent now.
+    fn would_overtake(&self, submission: &Submission, has_key: bool) -> bool {
+        let is_write = |submission: &Submission| submission.header.kind == Kind::Write;
+        let is_other_way_used = || {
+            if has_key {
+                !self.detours.is_empty()
+            } else {
+                self.progress.iter().any(|going| is_write(&going.submission))
+            }
+        };
+        self.awaits_keys && is_write(submission) && (self.held.iter().any(is_write) || is_other_way_used())
+    }
+
     /// The key for a read or write whose memory has the size that its header says.
     fn use_key(&mut self, submission: &Submission) -> Option<Key> {
         let header = &submission.header;
@@ -297,13 +313,15 @@ impl Driven for RdmaDriven {
                 self.tcp.submit(submission);
             }
             Kind::Read | Kind::Write => match self.use_key(&submission) {
+                key if self.would_overtake(&submission, key.is_some()) => self.held.push(submission),
                 Some(key) => {
                     let progress = Progress::new(key, &submission.header);
                     self.progress.push_back(RdmaRequest { submission, progress, orphan: false });
                 }
                 None if self.awaits_keys && self.keys.is_awaited(&submission.header) => self.held.push(submission),
                 None => {
-                    self.detours.extend((!self.awaits_keys).then_some(submission.id));
+                    let is_recorded = !self.awaits_keys || submission.header.kind == Kind::Write;
+                    self.detours.extend(is_recorded.then_some(submission.id));
                     self.tcp.submit(submission);
                 }
             },

@@ -11,23 +11,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use asking::{header, open, read, read_until, write};
+use asking::{Borrower, header, reading, reading_ranges, region_lane, writing};
 use fake::{Fake, Fault};
 use proptest::prelude::*;
 use weft_sys::memory::{Mapping, Span};
 use weft_transport::{
-    Driven, Finished, Forgotten, Lane, Outcome, PageState, Pages, Payload, Peer, PeerAddress, PeerIdentity, Request,
-    Server, Submission, TcpLane,
+    ArrayError, Axis, Driven, Finished, Forgotten, Outcome, PageState, Pages, Payload, PeerIdentity, Selection, Server,
+    Submission,
 };
 use weft_verbs::ffi::c_structures::*;
 use weft_verbs::ffi::{Access, Bounds, CompletionQueue, MemoryRegion, QueuePair, Verb, Work};
-use weft_verbs::{ActiveTransport, EndpointRecord, Lender, Rail, RdmaDialer, RdmaLane, RdmaUpgrade, VerbsError};
-use weft_wire::{Grant, Kind, Mode, Range, Rights};
+use weft_verbs::{EndpointRecord, Lender, Rail, RdmaDialer, VerbsError};
+use weft_wire::{Flags, Grant, Header, Kind, Mode, Range, Rights};
 use world::*;
 
 /// A lender and a borrower, each with a device of its own.
 struct Pair {
-    lane: RdmaLane,
+    client: Borrower,
     rail: Arc<Rail>,
     lender: Lender,
     server: Arc<Server>,
@@ -39,11 +39,6 @@ fn rail(fake: &Fake) -> Arc<Rail> {
     Rail::over(&Fake::library(), Some(&fake.name)).unwrap()
 }
 
-fn connect(server: &Server, rail: &Arc<Rail>, expected: Option<EndpointRecord>) -> RdmaLane {
-    let tcp = TcpLane::connect(server.address(), "lender", &borrower(), &options()).unwrap();
-    RdmaUpgrade::new(rail, expected, Duration::from_micros(50)).lane(Box::new(tcp), soon()).unwrap()
-}
-
 fn pair() -> Pair {
     pair_with(Duration::from_secs(30))
 }
@@ -53,33 +48,25 @@ fn pair_with(lease: Duration) -> Pair {
     let server = Arc::new(lender());
     let lender = Lender::start_with(&rail(&far), &server, now_ms, lease).unwrap();
     let rail = rail(&near);
-    let lane = connect(&server, &rail, Some(lender.record()));
-    Pair { lane, rail, lender, server, near, far }
+    let client = Borrower::new(&rail, server.address(), Some(lender.record()), grant());
+    Pair { client, rail, lender, server, near, far }
 }
 
 impl Pair {
-    /// Opens the extent with `grant`, and waits until it has a key.
-    fn open(&mut self, writer: u64, grant: &[u8]) -> u64 {
-        let handle = open(&mut self.lane, writer, grant);
-        let before = self.near.posted();
-        until(|| {
-            read(&mut self.lane, handle, 0, 8).unwrap();
-            self.near.posted() > before
-        });
-        handle
+    /// Uses `grant`, and waits until the extent has a key.
+    fn open(&mut self, grant: Arc<[u8]>) {
+        self.client.present(grant);
+        self.client.warm();
     }
 
-    fn why(&self) -> String {
-        match self.lane.path().active_transport() {
-            ActiveTransport::Tcp(why) => why,
-            ActiveTransport::Rdma => panic!("it is still on RDMA"),
-        }
+    fn why(&mut self) -> String {
+        self.client.why_tcp().expect("it is still on RDMA")
     }
 
     /// Closes both ends, and checks how they used their devices.
     fn end(self) {
         let (near, far) = (self.near, self.far);
-        drop(self.lane);
+        drop(self.client);
         drop(self.lender);
         drop((self.rail, self.server));
         for device in [near, far] {
@@ -92,14 +79,13 @@ impl Pair {
 #[test]
 fn rdma_carries_every_size() {
     let mut pair = pair();
-    assert_eq!(pair.lane.path().active_transport(), ActiveTransport::Rdma);
-    let handle = pair.open(9, &grant());
+    pair.open(grant());
     let before = pair.rail.counters.read_bytes.load(Ordering::Relaxed);
     let mut moved = 0;
     for (seed, length) in [(1, 1), (2, 8), (3, 4095), (4, 4096), (5, 65_536), (6, 262_145), (7, 3 << 20)] {
         let bytes = pattern(length, seed);
-        write(&mut pair.lane, handle, 4096 - seed, &bytes).unwrap();
-        assert_eq!(read(&mut pair.lane, handle, 4096 - seed, length).unwrap(), bytes, "{length} bytes");
+        pair.client.write(4096 - seed, &bytes).unwrap();
+        assert_eq!(pair.client.read(4096 - seed, length).unwrap(), bytes, "{length} bytes");
         moved += length as u64;
     }
     assert_eq!(pair.rail.counters.read_bytes.load(Ordering::Relaxed) - before, moved);
@@ -108,64 +94,84 @@ fn rdma_carries_every_size() {
 }
 
 #[test]
-fn mixed_requests_keep_order() {
-    let mut pair = pair();
-    let handle = pair.open(9, &grant());
-    let pages = pattern(64 * 4096, 8);
-    write(&mut pair.lane, handle, 0, &pages).unwrap();
-    let new = pattern(4096, 9);
+fn mixed_requests_get_their_own_replies() {
+    let pair = pair();
+    let (mut lane, handle) = region_lane(&pair.rail, pair.server.address(), &grant());
+    let (pages, new) = (pattern(64 * 4096, 8), pattern(4096, 9));
+    call(lane.as_mut(), writing(0, handle, 0, &pages)).unwrap();
     // Reads with a write between them, several ranges, a message that goes over TCP, and a read that TCP refuses.
-    let lane = &mut pair.lane;
-    let post = |lane: &mut RdmaLane, kind, offset, length, payload: &[Span], ranges: &[Range]| {
-        lane.post(Request { header: header(kind, handle, offset, length), ranges, payload }, soon()).unwrap();
-    };
-    post(lane, Kind::Read, 0, 4096, &[], &[]);
-    post(lane, Kind::Write, 0, 4096, &[Span::of_const(&new)], &[]);
-    post(lane, Kind::Read, 0, 4096, &[], &[]);
+    let ([mut before, mut after, mut last], mut parts, mut outside) = ([[0; 4096]; 3], [0; 6300], [0; 8]);
     let ranges: Vec<Range> = (1..64).rev().map(|page| Range { offset: page * 4096 + 7, length: 100 }).collect();
-    post(lane, Kind::Read, 0, 6300, &[], &ranges);
-    post(lane, Kind::Message, 0, 0, &[], &[]);
-    post(lane, Kind::Read, EXTENT_BYTES, 8, &[], &[]);
-    post(lane, Kind::Read, 4096, 4096, &[], &[]);
-    let mut next = |length: usize| {
-        let mut back = vec![0; length];
-        let into = [Span::of(&mut back)];
-        let reply = lane.begin(&into, soon())?;
-        lane.fill(&into, reply.filled, length, soon()).map(|_| back)
+    lane.submit(reading(0, handle, 0, &mut before));
+    lane.submit(writing(1, handle, 0, &new));
+    lane.submit(reading(2, handle, 0, &mut after));
+    lane.submit(reading_ranges(3, handle, &ranges, &mut parts));
+    lane.submit(Submission::owning(4, Header::new(Kind::Message, 0), Vec::new()));
+    lane.submit(reading(5, handle, EXTENT_BYTES, &mut outside));
+    lane.submit(reading(6, handle, 4096, &mut last));
+    let refusal = |finished: Finished| match finished.outcome {
+        Outcome::Done(..) => None,
+        Outcome::Refused(refusal) => Some(refusal.code.name()),
     };
-    assert_eq!(next(4096).unwrap(), pages[..4096]);
-    next(0).unwrap();
-    assert_eq!(next(4096).unwrap(), new);
-    for (part, page) in next(6300).unwrap().chunks(100).zip((1..64usize).rev()) {
+    let refusals: Vec<_> = finish_all(lane.as_mut()).unwrap().into_iter().map(refusal).collect();
+    assert_eq!(refusals, [None, None, None, None, None, Some("out_of_range"), None]);
+    assert!(before == pages[..4096] && after == new[..] && last == pages[4096..8192]);
+    for (part, page) in parts.chunks(100).zip((1..64usize).rev()) {
         assert_eq!(part, &pages[page * 4096 + 7..][..100]);
     }
-    next(0).unwrap();
-    assert_eq!(code(next(8)), "out_of_range");
-    assert_eq!(next(4096).unwrap(), pages[4096..8192]);
-    assert_eq!(pair.lane.path().active_transport(), ActiveTransport::Rdma);
+    assert_eq!(pair.rail.counters.fallbacks.load(Ordering::Relaxed), 0);
+    drop(lane);
     pair.end();
 }
 
 #[test]
-fn held_requests_are_not_overtaken() {
+fn overlapping_writes_keep_their_order_while_the_key_arrives() {
+    const RUN: usize = 700_001;
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
-    write(&mut pair.lane, handle, 0, b"first next").unwrap();
-    let post = |lane: &mut RdmaLane, offset| {
-        lane.post(Request { header: header(Kind::Read, handle, offset, 5), ranges: &[], payload: &[] }, soon())
-            .unwrap();
+    let (content, axes) = (pattern(48 * RUN, 4), [Axis::Strided { count: 48, stride: 1000 }]);
+    let mut model = vec![0; 47 * 1000 + RUN];
+    content.chunks(RUN).enumerate().for_each(|(index, run)| model[index * 1000..][..RUN].copy_from_slice(run));
+    until(|| {
+        let (Array { access, channel }, selection) =
+            (&mut pair.client.array, Selection { base: 0, axes: &axes, run_bytes: RUN as u64 });
+        channel.write(access, selection, 0, Span::of_const(&content)).unwrap();
+        assert!(pair.client.read(0, model.len()).unwrap() == model);
+        pair.rail.counters.written_bytes.load(Ordering::Relaxed) > 0
+    });
+    assert!(pair.server.counters().writes.load(Ordering::Relaxed) > 0, "the first writes had no key");
+    pair.end();
+}
+
+#[test]
+fn writes_over_tcp_and_rdma_do_not_overtake_each_other() {
+    let pair = pair();
+    let valve = Valve::before(pair.server.address());
+    let (mut lane, handle) = region_lane(&pair.rail, valve.address, &grant());
+    // A fill always uses TCP.
+    let fill = |id| {
+        let header = Header { flags: Flags::FILL, tag: u64::MAX, ..header(Kind::Write, handle, 0, 8) };
+        Submission::owning(id, header, Vec::new())
     };
-    let next = |lane: &mut RdmaLane| {
-        let mut back = vec![0; 5];
-        lane.begin(&[Span::of(&mut back)], soon()).map(|_| back)
+    let content = |lane: &mut dyn Driven| {
+        let mut back = [0; 8];
+        finish_all(lane).unwrap();
+        call(lane, reading(0, handle, 0, &mut back)).unwrap();
+        back
     };
-    post(&mut pair.lane, 0);
-    // TCP refuses this one. It waits until the read before it is done, and so does every later request.
-    post(&mut pair.lane, EXTENT_BYTES);
-    assert_eq!(next(&mut pair.lane).unwrap(), b"first");
-    post(&mut pair.lane, 5);
-    assert_eq!(code(next(&mut pair.lane)), "out_of_range");
-    assert_eq!(next(&mut pair.lane).unwrap(), b" next");
+    valve.hold();
+    lane.submit(fill(1));
+    lane.submit(writing(2, handle, 0, b"the last"));
+    lane.advance(&mut Vec::new()).unwrap();
+    valve.release();
+    assert_eq!(&content(lane.as_mut()), b"the last");
+
+    // This write never completes, so the fill is never sent.
+    pair.near.inject(0, Fault::Silent);
+    lane.submit(writing(3, handle, 0, b"not done"));
+    lane.submit(fill(4));
+    lane.advance(&mut Vec::new()).unwrap();
+    assert_eq!(lane.forget(4), Forgotten::Unsent);
+    drop(lane);
     pair.end();
 }
 
@@ -183,18 +189,17 @@ fn failed_request_falls_back_to_tcp() {
         for at in [0, 3, 7] {
             for fault in [Fault::Ends(status), Fault::EndsAfter(status)] {
                 let mut pair = pair();
-                let handle = pair.open(9, &grant());
+                pair.open(grant());
                 let old = pattern(2 << 20, 1);
-                write(&mut pair.lane, handle, 0, &old).unwrap();
+                pair.client.write(0, &old).unwrap();
                 pair.near.inject(at, fault);
-                assert_eq!(read(&mut pair.lane, handle, 0, 2 << 20).unwrap(), old, "{fault:?} at {at}");
+                assert_eq!(pair.client.read(0, 2 << 20).unwrap(), old, "{fault:?} at {at}");
                 assert!(pair.why().contains(sentence), "{}", pair.why());
-                assert!(pair.rail.take_log().iter().any(|said| said.contains(sentence)), "nothing was logged");
                 assert_eq!(pair.rail.counters.fallbacks.load(Ordering::Relaxed), 1);
                 assert_eq!(pair.lender.counts().0, 0, "the session was cut");
                 let new = pattern(2 << 20, 2);
-                write(&mut pair.lane, handle, 0, &new).unwrap();
-                assert_eq!(read(&mut pair.lane, handle, 0, 2 << 20).unwrap(), new);
+                pair.client.write(0, &new).unwrap();
+                assert_eq!(pair.client.read(0, 2 << 20).unwrap(), new);
                 pair.end();
             }
         }
@@ -205,12 +210,12 @@ fn failed_request_falls_back_to_tcp() {
 fn half_failed_write_is_repeated_over_tcp() {
     for at in [0, 1, 6] {
         let mut pair = pair();
-        let handle = pair.open(9, &grant());
+        pair.open(grant());
         pair.near.inject(at, Fault::Ends(IBV_WC_RETRY_EXC_ERR));
         let bytes = pattern(2 << 20, 3);
-        write(&mut pair.lane, handle, 100, &bytes).unwrap();
+        pair.client.write(100, &bytes).unwrap();
         assert!(pair.why().contains("sent no acknowledgement"));
-        assert_eq!(read(&mut pair.lane, handle, 100, 2 << 20).unwrap(), bytes);
+        assert_eq!(pair.client.read(100, 2 << 20).unwrap(), bytes);
         pair.end();
     }
 }
@@ -218,22 +223,24 @@ fn half_failed_write_is_repeated_over_tcp() {
 #[test]
 fn refused_work_request_uses_tcp() {
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
+    pair.open(grant());
     pair.near.inject(0, Fault::Refused(libc::ENOMEM));
     let bytes = pattern(4096, 3);
-    write(&mut pair.lane, handle, 0, &bytes).unwrap();
+    pair.client.write(0, &bytes).unwrap();
     assert!(pair.why().contains("posting work"), "{}", pair.why());
-    assert_eq!(read(&mut pair.lane, handle, 0, 4096).unwrap(), bytes);
+    assert_eq!(pair.client.read(0, 4096).unwrap(), bytes);
     pair.end();
 }
 
 #[test]
 fn missing_completion_falls_back_to_tcp_in_time() {
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
-    write(&mut pair.lane, handle, 0, b"in time").unwrap();
+    pair.open(grant());
+    pair.client.write(0, b"in time").unwrap();
     pair.near.inject(0, Fault::Silent);
-    assert_eq!(read_until(&mut pair.lane, handle, 0, 7, Instant::now() + Duration::from_secs(4)).unwrap(), b"in time");
+    let started = Instant::now();
+    assert_eq!(pair.client.read(0, 7).unwrap(), b"in time");
+    assert!(started.elapsed() < Duration::from_secs(4));
     assert!(pair.why().contains("timed out"));
     pair.end();
 }
@@ -243,31 +250,30 @@ fn lender_whose_rdma_thread_hangs_is_reached_over_tcp() {
     let near = Fake::plug_in();
     let (server, rail) = (lender(), rail(&near));
     let _never_answered = server.open_topic_queue(0x5752_4401..=0x5752_4405);
-    let address = PeerAddress { node: "lender".to_owned(), address: server.address() };
-    let mut peer = Peer::new(address, Arc::new(borrower()), options());
-    peer.set_upgrade(Some(Arc::new(RdmaUpgrade::new(&rail, None, Duration::from_micros(50)))));
-    until(|| peer.open(&grant(), 0, LENDER_LIFE, soon()).is_ok());
+    let mut client = Borrower::new(&rail, server.address(), None, grant());
+    until(|| client.read(0, 8).is_ok());
 }
 
 #[test]
 fn removed_device_falls_back_to_tcp() {
     for near in [true, false] {
         let mut pair = pair();
-        let handle = pair.open(9, &grant());
+        pair.open(grant());
         let bytes = pattern(1 << 20, 5);
-        write(&mut pair.lane, handle, 0, &bytes).unwrap();
+        pair.client.write(0, &bytes).unwrap();
         if near {
             pair.near.inject(1, Fault::Removed)
         } else {
             pair.far.remove()
         }
-        assert_eq!(read(&mut pair.lane, handle, 0, 1 << 20).unwrap(), bytes, "near: {near}");
+        assert_eq!(pair.client.read(0, 1 << 20).unwrap(), bytes, "near: {near}");
         pair.why();
         if !near {
             // Its keys and sessions are gone, and new connections are told why.
             until(|| pair.lender.counts() == (0, 0));
-            let other = connect(&pair.server, &pair.rail, None);
-            assert!(matches!(other.path().active_transport(), ActiveTransport::Tcp(why) if why.contains("was lost")));
+            let mut other = Borrower::new(&pair.rail, pair.server.address(), None, grant());
+            other.read(0, 8).unwrap();
+            assert!(other.why_tcp().is_some_and(|why| why.contains("was lost")));
         }
         pair.end();
     }
@@ -276,25 +282,25 @@ fn removed_device_falls_back_to_tcp() {
 #[test]
 fn raised_generation_revokes_keys() {
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
-    write(&mut pair.lane, handle, 0, b"original").unwrap();
+    pair.open(grant());
+    pair.client.write(0, b"original").unwrap();
     assert_eq!(pair.lender.counts(), (1, 1));
     assert!(pair.server.store().raise_generation("r1", 2, Duration::from_secs(1)));
     assert_eq!(pair.lender.counts(), (1, 0));
-    assert_eq!(code(write(&mut pair.lane, handle, 0, b"replaced")), "stale_generation");
+    assert_eq!(pair.client.write(0, b"replaced").unwrap_err().code, "stale_generation");
     let newer = mint(&Grant { generation: 2, ..plain_grant() });
-    let handle = open(&mut pair.lane, 10, &newer);
-    assert_eq!(read(&mut pair.lane, handle, 0, 8).unwrap(), b"original");
+    pair.client.present(newer);
+    assert_eq!(pair.client.read(0, 8).unwrap(), b"original");
     pair.end();
 }
 
 #[test]
 fn released_extent_is_deregistered() {
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
+    pair.open(grant());
     pair.server.store().release("r1", 0);
     assert_eq!(pair.lender.counts(), (1, 0));
-    assert_eq!(code(read(&mut pair.lane, handle, 0, 8)), "extent_lost");
+    assert_eq!(pair.client.read(0, 8).unwrap_err().code, "extent_lost");
     pair.end();
 }
 
@@ -302,47 +308,34 @@ fn released_extent_is_deregistered() {
 fn keys_need_valid_grants() {
     let mut pair = pair();
     let short = mint(&Grant { expires_at_ms: now_ms() + 600, ..plain_grant() });
-    let handle = pair.open(9, &short);
+    let (mut lane, handle) = region_lane(&pair.rail, pair.server.address(), &short);
     assert_eq!(pair.lender.counts(), (1, 1));
-    until(|| read(&mut pair.lane, handle, 0, 8).is_err());
-    assert_eq!(code(read(&mut pair.lane, handle, 0, 8)), "grant_expired");
+    let mut read = || call(lane.as_mut(), reading(0, handle, 0, &mut [0; 8]));
+    until(|| read().is_err());
+    assert_eq!(code(read()), "grant_expired");
     until(|| pair.lender.counts() == (1, 0));
-    assert_eq!(pair.lane.path().active_transport(), ActiveTransport::Rdma, "the queue pair must still be in use");
+    assert_eq!(code(read()), "grant_expired", "the lane must still be usable");
+    drop(lane);
     let reading = mint(&Grant { mode: Mode::Read, rights: Rights::READ, ..plain_grant() });
-    let handle = pair.open(10, &reading);
-    assert_eq!(code(write(&mut pair.lane, handle, 0, b"no")), "read_only");
+    pair.open(reading);
+    assert_eq!(pair.client.write(0, b"no").unwrap_err().code, "read_only");
     pair.end();
 }
 
 #[test]
 fn newer_connection_ends_older_session() {
-    let pair_ = pair();
-    let address = PeerAddress { node: "lender".to_owned(), address: pair_.server.address() };
-    let peer = || {
-        let mut peer = Peer::new(address.clone(), Arc::new(borrower()), options());
-        peer.set_upgrade(Some(Arc::new(RdmaUpgrade::new(&pair_.rail, None, Duration::from_micros(50)))));
-        peer
-    };
-    let mut peer = peer();
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
-    let whole = [Range { offset: 0, length: 4096 }];
-    let before = pair_.near.posted();
-    until(|| {
-        peer.write(opened, &whole, &[Span::of_const(&[1; 4096])], soon()).unwrap();
-        pair_.near.posted() > before + 1
-    });
-    let sessions = pair_.lender.counts().0;
+    let mut pair = pair();
+    pair.open(grant());
     // Its device goes silent, and nobody confirms the cut. What it sent must not land after writes of the next connection.
-    pair_.near.inject(0, Fault::Silent);
-    let _never_answered = pair_.server.open_topic_queue(0x5752_4404..=0x5752_4404);
-    let _ = peer.write(opened, &whole, &[Span::of_const(&[2; 4096])], Instant::now() + Duration::from_millis(200));
-    peer.write(opened, &whole, &[Span::of_const(&[3; 4096])], soon()).unwrap();
-    let mut back = [0; 4096];
-    peer.read(opened, &whole, &[Span::of(&mut back)], soon()).unwrap();
-    assert_eq!(back, [3; 4096]);
-    until(|| pair_.lender.counts().0 < sessions);
-    drop(peer);
-    pair_.end();
+    pair.near.inject(0, Fault::Silent);
+    let cuts = pair.server.open_topic_queue(0x5752_4404..=0x5752_4404);
+    assert!(matches!(stopping(|| true, || pair.client.array.write(0, &[2; 4096])), Err(ArrayError::Stopped)));
+    assert!(cuts.take(Duration::from_secs(5)).is_some());
+    assert_eq!(pair.lender.counts().0, 1);
+    pair.client.write(0, &[3; 4096]).unwrap();
+    assert_eq!(pair.client.read(0, 4096).unwrap(), [3; 4096]);
+    assert_eq!((pair.rail.counters.upgrades.load(Ordering::Relaxed), pair.lender.counts().0), (2, 1));
+    pair.end();
 }
 
 #[test]
@@ -360,12 +353,12 @@ fn pageable_memory_is_never_pinned() {
     pair.server.store().serve("window", 0, Arc::new(Window(Mapping::anonymous(8192, true).unwrap()))).unwrap();
     let reading =
         mint(&Grant { region_id: "window".to_owned(), mode: Mode::Read, rights: Rights::READ, ..plain_grant() });
-    let handle = open(&mut pair.lane, 9, &reading);
-    assert_eq!(read(&mut pair.lane, handle, 0, 8).unwrap(), [0; 8]);
+    pair.client.present(reading);
+    assert_eq!(pair.client.read(0, 8).unwrap(), [0; 8]);
     assert_eq!(pair.lender.counts(), (1, 0));
     assert!(pair.rail.take_log().iter().any(|said| said.contains("stays on TCP")));
-    let lent = pair.open(10, &grant());
-    assert_eq!(read(&mut pair.lane, lent, 0, 8).unwrap(), [0; 8]);
+    pair.open(grant());
+    assert_eq!(pair.client.read(0, 8).unwrap(), [0; 8]);
     pair.end();
 }
 
@@ -373,12 +366,11 @@ fn pageable_memory_is_never_pinned() {
 fn server_without_rdma_is_reached_over_tcp() {
     let near = Fake::plug_in();
     let (server, rail) = (lender(), rail(&near));
-    let mut lane = connect(&server, &rail, None);
-    assert!(matches!(lane.path().active_transport(), ActiveTransport::Tcp(why) if why.contains("has no RDMA")));
-    let handle = open(&mut lane, 9, &grant());
-    write(&mut lane, handle, 0, b"by tcp").unwrap();
-    assert_eq!(read(&mut lane, handle, 0, 6).unwrap(), b"by tcp");
-    drop((lane, rail));
+    let mut client = Borrower::new(&rail, server.address(), None, grant());
+    client.write(0, b"by tcp").unwrap();
+    assert_eq!(client.read(0, 6).unwrap(), b"by tcp");
+    assert!(client.why_tcp().is_some_and(|why| why.contains("has no RDMA")));
+    drop((client, rail));
     assert_eq!((near.violations(), near.alive()), (vec![], vec![]));
 }
 
@@ -386,20 +378,21 @@ fn server_without_rdma_is_reached_over_tcp() {
 fn mismatched_record_uses_tcp() {
     let pair = pair();
     let wrong = EndpointRecord { gid: [3; 16], ..pair.lender.record() };
-    let lane = connect(&pair.server, &pair.rail, Some(wrong));
-    assert!(matches!(lane.path().active_transport(), ActiveTransport::Tcp(why) if why.contains("endpoint record")));
-    drop(lane);
+    let mut client = Borrower::new(&pair.rail, pair.server.address(), Some(wrong), grant());
+    client.read(0, 8).unwrap();
+    assert!(client.why_tcp().is_some_and(|why| why.contains("endpoint record")));
+    drop(client);
     pair.end();
 }
 
 #[test]
 fn closed_rdma_lender_refuses_messages() {
     let mut pair = pair();
-    let handle = pair.open(9, &grant());
+    pair.open(grant());
     let bytes = pattern(1 << 20, 6);
-    write(&mut pair.lane, handle, 0, &bytes).unwrap();
+    pair.client.write(0, &bytes).unwrap();
     pair.lender.close();
-    assert_eq!(read(&mut pair.lane, handle, 0, 1 << 20).unwrap(), bytes);
+    assert_eq!(pair.client.read(0, 1 << 20).unwrap(), bytes);
     pair.why();
     pair.end();
 }
@@ -407,19 +400,20 @@ fn closed_rdma_lender_refuses_messages() {
 #[test]
 fn idle_lane_reopens_expired_session() {
     let mut pair = pair_with(Duration::from_millis(400));
-    let handle = pair.open(9, &grant());
-    write(&mut pair.lane, handle, 0, b"before").unwrap();
+    pair.open(grant());
+    pair.client.write(0, b"before").unwrap();
     until(|| pair.lender.counts().0 == 0);
-    assert_eq!(read(&mut pair.lane, handle, 0, 6).unwrap(), b"before");
-    assert_eq!(pair.lane.path().active_transport(), ActiveTransport::Rdma);
+    assert_eq!(pair.client.read(0, 6).unwrap(), b"before");
+    assert_eq!(pair.client.why_tcp(), None);
     assert_eq!(pair.rail.counters.fallbacks.load(Ordering::Relaxed), 0);
     // A lane in use is renewed as it goes.
     let until_then = Instant::now() + Duration::from_millis(900);
     while Instant::now() < until_then {
-        read(&mut pair.lane, handle, 0, 6).unwrap();
+        pair.client.read(0, 6).unwrap();
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert_eq!((pair.lender.counts().0, pair.lane.path().active_transport()), (1, ActiveTransport::Rdma));
+    assert_eq!((pair.lender.counts().0, pair.client.why_tcp()), (1, None));
+    assert_eq!(pair.rail.counters.upgrades.load(Ordering::Relaxed), 2);
     pair.end();
 }
 
@@ -493,7 +487,7 @@ fn driven_lane_carries_every_size() {
     );
     assert_eq!(lane.outstanding(), 0);
     drop((lane, dialer));
-    until(|| pair.lender.counts().0 == 1);
+    until(|| pair.lender.counts().0 == 0);
     pair.end();
 }
 
@@ -557,7 +551,7 @@ fn driven_lane_breaks_with_its_queue_pair() {
         assert_eq!(lane.advance(&mut Vec::new()).unwrap_err().code(), "closed");
         assert_eq!(dialer.dial(soon()).err().unwrap().code(), "unreachable", "not again at once");
         assert!(pair.rail.take_log().iter().any(|said| said.contains("is reached over TCP")));
-        until(|| pair.lender.counts().0 <= 1);
+        until(|| pair.lender.counts().0 == 0);
         drop((lane, dialer));
         pair.end();
     }
@@ -600,7 +594,7 @@ proptest! {
         faults in prop::collection::vec((0u32..30, 0usize..5), 0..3),
     ) {
         let mut pair = pair();
-        let handle = pair.open(9, &grant());
+        pair.open(grant());
         for (at, kind) in faults {
             let all = [
                 Fault::Ends(IBV_WC_RETRY_EXC_ERR),
@@ -616,14 +610,14 @@ proptest! {
             let at = usize::try_from(offset).unwrap();
             if is_write {
                 let bytes = pattern(length, seed.into());
-                write(&mut pair.lane, handle, offset, &bytes).unwrap();
+                pair.client.write(offset, &bytes).unwrap();
                 model[at..at + length].copy_from_slice(&bytes);
             } else {
-                let back = read(&mut pair.lane, handle, offset, length).unwrap();
+                let back = pair.client.read(offset, length).unwrap();
                 prop_assert!(back == model[at..at + length]);
             }
         }
-        prop_assert!(read(&mut pair.lane, handle, 0, model.len()).unwrap() == model);
+        prop_assert!(pair.client.read(0, model.len()).unwrap() == model);
         pair.end();
     }
 }

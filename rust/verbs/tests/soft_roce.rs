@@ -18,7 +18,7 @@ const STEPS: &[(&str, Step)] = &[
     ("a key that was never given is refused", real::raw::a_wrong_key_is_refused),
     ("a window of a pager is not pinned", real::raw::a_watched_window_is_refused),
     ("reads and writes of every size arrive whole", real::lanes::every_size_arrives_whole),
-    ("a peer's pages come over it", real::lanes::a_peer_uses_it),
+    ("concurrent reads are not mixed up", real::lanes::concurrent_reads_are_not_mixed_up),
     ("a reader's key does not write", real::lanes::a_readers_key_does_not_write),
     ("a key ends with its generation", real::lanes::a_key_ends_with_its_generation),
     ("a lender that gives RDMA up is reached over TCP", real::lanes::a_lender_gives_rdma_up),

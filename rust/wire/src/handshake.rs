@@ -26,6 +26,8 @@ pub const FEATURE_COMPRESSION: u64 = 1;
 pub const FEATURE_CHECKSUMS: u64 = 2;
 /// This side can connect again with TLS when its cluster turns encryption on, and presents a grant for caches.
 pub const FEATURE_ENCRYPTION: u64 = 4;
+/// Writes may have [`crate::Flags::FILL`].
+pub const FEATURE_FILL: u64 = 8;
 
 /// How the explanation of a `tls_mismatch` begins if the client should connect again with derived certificates.
 pub const ENCRYPTION_REQUIRED: &str = "the cluster is encrypted";

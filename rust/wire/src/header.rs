@@ -84,7 +84,10 @@ impl Flags {
     /// Any frame, if both sides agreed on it in the handshake: everything that follows this header on the connection,
     /// in this direction, is sent as records ([`crate::RecordHead`]).
     pub const COMPRESSED: Self = Self(8);
-    const KNOWN: u16 = 15;
+    /// Write, if both sides agreed on it in the handshake: no bytes follow. The byte at each offset `o` of the ranges
+    /// becomes byte `o % 8` of `tag`, which is little-endian.
+    pub const FILL: Self = Self(16);
+    const KNOWN: u16 = 31;
 
     /// Whether every bit of `other` is set.
     pub const fn has(self, other: Self) -> bool {
@@ -140,7 +143,12 @@ impl Header {
 
     /// Bytes of payload that follow the ranges.
     pub const fn payload_bytes(&self) -> u64 {
-        if self.kind.carries_payload() { self.length } else { 0 }
+        if self.kind.carries_payload() && !self.is_fill() { self.length } else { 0 }
+    }
+
+    /// Whether it is a write with [`Flags::FILL`].
+    pub const fn is_fill(&self) -> bool {
+        matches!(self.kind, Kind::Write) && self.flags.has(Flags::FILL)
     }
 
     /// Encodes the header.

@@ -5,17 +5,10 @@ from pathlib import Path
 
 import numpy as np
 from column_writer import allowed_values
+from one_replica import read_avoiding
 
 import weft
 from weft.client.regions.region_layout import lenders_of
-
-
-def read_avoiding(array: weft.Array, lender: str) -> np.ndarray:
-    """With two replicas, avoiding each lender in turn reads both."""
-    link = array._link
-    link._access = link._native(link.refresh(), frozenset({lender}))
-    return array[...]
-
 
 if __name__ == "__main__":
     array, rows = weft.connect().array(sys.argv[1]), int(sys.argv[2])

@@ -12,14 +12,15 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from weft.client.arrays.assigned_value import broadcast_value, bytes_of, contiguous_parts
-from weft.client.arrays.copying import part_bytes_of, read_selection, write_parts
-from weft.client.arrays.indexing import Selection, select
+from weft.client.arrays.assigned_value import broadcast_value, bytes_of
+from weft.client.arrays.copying import read_masked, read_selection, write_selection
+from weft.client.arrays.indexing import Selection, leading_mask, select
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.local_view import local_view
 from weft.client.arrays.lost_writes import warn_if_written
 from weft.client.arrays.opening import ShapeLike, dtype_of, find_array, find_or_create_array
 from weft.client.arrays.protocols import ArrayProtocols
+from weft.client.arrays.spans import is_dense_mask
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.session import Session
@@ -86,13 +87,18 @@ class Array(ArrayProtocols):
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
         """Return `self[index]`. With `out`, a C-contiguous array of the result's shape and dtype, nothing is allocated.
 
-        Raises IndexError as NumPy does, and PageUnavailable if a lender's part is lost or cannot be reached.
+        Raises IndexError as NumPy does, and PageUnavailable if a lender's part is lost or cannot be reached. The
+        content of `out` is undefined then.
         """
+        if (mask := leading_mask(index, self.shape)) is not None:
+            count, row_shape = int(np.count_nonzero(mask)), self.shape[mask.ndim :]
+            row_bytes = math.prod(row_shape) * self._dtype.itemsize
+            if is_dense_mask(self._link, count, mask.size, row_bytes):
+                result = _result(out, (count, *row_shape), self._dtype)
+                read_masked(self._link, self._header_bytes, mask, row_bytes, bytes_of(result))
+                return result
         selection = self._select(index)
-        if out is None:
-            result = np.empty(selection.shape, self._dtype)
-        else:
-            result = _checked_out(out, selection.shape, self._dtype)
+        result = _result(out, selection.shape, self._dtype)
         if result.size:
             read_selection(self._link, selection, bytes_of(result))
         return result[()] if selection.is_scalar and out is None else result
@@ -129,8 +135,7 @@ class Array(ArrayProtocols):
         selection = self._select(index)
         value = broadcast_value(value, self._dtype, selection)
         if value.size:
-            parts = contiguous_parts(value, self._dtype, part_bytes_of(selection))
-            write_parts(self._link, selection, parts, value.size * self._dtype.itemsize)
+            write_selection(self._link, selection, value, self._dtype)
 
     def __getitems__(self, indices: Sequence[int]) -> list[Any]:
         """For PyTorch's `DataLoader`: the rows of a batch, in one round trip."""
@@ -195,7 +200,9 @@ def open_array(
     return Array(link, description, keep_alive)
 
 
-def _checked_out(out: NDArray[Any], shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
+def _result(out: NDArray[Any] | None, shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
+    if out is None:
+        return np.empty(shape, dtype)
     if not isinstance(out, np.ndarray):
         raise TypeError(f"out must be a numpy.ndarray, not {type(out).__name__}")
     if (out.shape, out.dtype) != (shape, dtype):

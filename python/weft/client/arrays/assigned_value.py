@@ -48,6 +48,17 @@ def contiguous_parts(value: NDArray[Any], dtype: np.dtype[Any], part_bytes: int)
         yield bytes_of(part)
 
 
+def repeated_bytes(value: NDArray[Any], dtype: np.dtype[Any]) -> bytes | None:
+    """If `value` is one broadcast element: eight bytes whose repetition gives that element at every aligned offset."""
+    if any(stride and length > 1 for stride, length in zip(value.strides, value.shape, strict=True)):
+        return None
+    element = np.zeros(1, dtype)
+    element[...] = value[(*[slice(1)] * value.ndim, ...)].reshape(1)
+    stored = element.tobytes()
+    period = stored[: math.gcd(len(stored), 8)]
+    return period * (8 // len(period)) if period * (len(stored) // len(period)) == stored else None
+
+
 def bytes_of(array: NDArray[Any]) -> NDArray[np.uint8]:
     """The bytes of a C-contiguous array, without a copy. Unlike `memoryview`, this works for every dtype."""
     return np.asarray(array).reshape(-1).view(np.uint8)

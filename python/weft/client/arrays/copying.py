@@ -1,107 +1,95 @@
-"""Copies selected bytes between a region and local memory, in parts: between them, Ctrl-C works and progress shows."""
+"""Copies selected bytes between a region and local memory, in parts: a failure repeats only one, and progress shows."""
 
-import math
 import threading
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from weft.client.arrays.indexing import Selection, Strided
+from weft.client.arrays.assigned_value import bytes_of, contiguous_parts, repeated_bytes
+from weft.client.arrays.indexing import Axis, Selection
+from weft.client.arrays.spans import SpanReader, has_dense_runs
 from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.worker_exit import is_multiprocessing_child
 
-_PART_BYTES_MAX: Final = 64 << 20
-_PART_RUNS_MAX: Final = 1 << 20
-"""Each run has a fixed cost, so this bounds the time of a part whose runs are small."""
-_RUN_BYTES_MAX: Final = 256
-_GAP_BYTES_MAX: Final = 64
-"""Runs of up to `_RUN_BYTES_MAX` that are no further apart are read as one span. That is faster than naming each."""
-_SPANNED_BYTES_MAX: Final = 4 << 20
-"""Such spans are read into a buffer of this size, which stays in the CPU's cache."""
-_SHOWN_BYTES_MIN: Final = 4 * _PART_BYTES_MAX
+_PART_BYTES_MIN: Final = 64 << 20
+_PART_BYTES_MAX: Final = 1 << 30
+_PART_S: Final = 0.25
+"""Between these sizes, a part takes about this long. At its end, some links and threads are idle."""
+_PART_RUNS_MAX: Final = 1 << 18
+"""Each run has a fixed cost in time and memory."""
+_SHOWN_BYTES_MIN: Final = 256 << 20
 
 Advance = Callable[[int], object]
 
 
-def part_bytes_of(selection: Selection) -> int:
-    """How many bytes of a selection are transferred in one operation."""
-    return min(_PART_BYTES_MAX, _PART_RUNS_MAX * selection.run_bytes)
-
-
 def read_selection(link: ArrayLink, selection: Selection, into: NDArray[np.uint8]) -> None:
     """Fill `into` with the selected bytes."""
-    last = selection.axes[-1] if selection.axes else None
     with progress(f"reading {link.key.name}", len(into)) as advance:
-        if isinstance(last, Strided) and abs(last.stride) <= min(selection.run_bytes, _RUN_BYTES_MAX) + _GAP_BYTES_MAX:
-            _read_spans(link, selection, last, into, advance)
+        if has_dense_runs(link, selection):
+            SpanReader(link, partial(_read_runs, link), selection.run_bytes, advance).read(selection, into)
         else:
-            _read_runs(link, selection, into, advance)
+            _read_runs(link, selection.base, selection.axes, selection.run_bytes, into, advance)
 
 
-def write_parts(link: ArrayLink, selection: Selection, parts: Iterable[NDArray[np.uint8]], size_bytes: int) -> None:
-    """Write the selected bytes, which `parts` has in order."""
-    ranges, start = selection.ranges, 0
+def read_masked(link: ArrayLink, base: int, mask: NDArray[np.bool_], run_bytes: int, into: NDArray[np.uint8]) -> None:
+    """Fill `into` with those of the consecutive runs from `base` on that a dense mask selects."""
+    with progress(f"reading {link.key.name}", len(into)) as advance:
+        SpanReader(link, partial(_read_runs, link), run_bytes, advance).read_masked(base, mask.reshape(-1), into)
+
+
+def write_selection(link: ArrayLink, selection: Selection, value: NDArray[Any], dtype: np.dtype[Any]) -> None:
+    """Write a value of the selection's shape as `dtype`."""
+    ranges, run_bytes, size_bytes = selection.ranges, selection.run_bytes, value.size * dtype.itemsize
     with progress(f"writing {link.key.name}", size_bytes) as advance:
-        for part in parts:
-            link.write(ranges, start, part.data)
-            start += len(part)
-            advance(start)
+        if value.dtype == dtype and value.flags.c_contiguous:
+            data = bytes_of(value)
+            for start, end in _parts(link, size_bytes, run_bytes):
+                link.write(ranges, start, data[start:end].data)
+                advance(end)
+        elif (pattern := repeated_bytes(value, dtype)) is not None:
+            for start, end in _parts(link, size_bytes, run_bytes):
+                link.fill(ranges, start, end - start, pattern)
+                advance(end)
+        else:
+            start = 0
+            for part in contiguous_parts(value, dtype, min(_PART_BYTES_MIN, _PART_RUNS_MAX * run_bytes)):
+                link.write(ranges, start, part.data)
+                advance(start := start + len(part))
 
 
 def progress(label: str, size_bytes: int) -> AbstractContextManager[Advance]:
     """A progress bar for a long copy. Only the main thread of a main process shows one: workers share its terminal."""
-    is_worker = threading.current_thread() is not threading.main_thread() or is_multiprocessing_child()
-    if size_bytes < _SHOWN_BYTES_MIN or is_worker:
+    if (
+        size_bytes < _SHOWN_BYTES_MIN
+        or threading.current_thread() is not threading.main_thread()
+        or is_multiprocessing_child()
+    ):
         return nullcontext(lambda _: None)
     from weft.runtime.progress import progress_bar
 
     return progress_bar(label, size_bytes)
 
 
-def _read_runs(link: ArrayLink, selection: Selection, into: NDArray[np.uint8], advance: Advance) -> None:
-    """A large read has two threads, each for half of the extents, so that fewer lenders wait for their turn."""
-    ranges, step = selection.ranges, part_bytes_of(selection)
-    failures: list[BaseException] = []
-
-    def read(parity: int | None, report: Advance) -> None:
-        try:
-            for start in range(0, len(into), step):
-                if not failures:
-                    link.read(ranges, start, into[start : start + step].data, parity)
-                    report(min(len(into), start + step))
-        except BaseException as failure:
-            failures.append(failure)
-            raise
-
-    # No thread can be started while the interpreter exits.
-    if len(into) < _PART_BYTES_MAX or not threading.main_thread().is_alive():
-        read(None, advance)
-        return
-    with ThreadPoolExecutor(1, "weft-read") as helper:
-        odd = helper.submit(read, 1, lambda _: None)
-        read(0, advance)
-        odd.result()
-
-
-def _read_spans(
-    link: ArrayLink, selection: Selection, last: Strided, into: NDArray[np.uint8], advance: Advance
+def _read_runs(
+    link: ArrayLink,
+    base: int,
+    axes: Sequence[Axis],
+    run_bytes: int,
+    into: NDArray[np.uint8],
+    advance: Advance = lambda _: None,
 ) -> None:
-    """Read a selection whose last axis has small gaps, or is reversed: whole spans of it, then the runs in them."""
-    run_bytes, distance, outer = selection.run_bytes, abs(last.stride), selection.axes[:-1]
-    rows = into.view(f"V{run_bytes}").reshape(-1, last.length)
-    width = min(last.length, max(1, _SPANNED_BYTES_MAX // distance))
-    height = min(len(rows), max(1, _SPANNED_BYTES_MAX // (width * distance)))
-    buffer = np.empty(height * width * distance, np.uint8)
-    for top in range(0, len(rows), height):
-        for left in range(0, last.length, width):
-            target = rows[top : top + height, left : left + width]
-            span_bytes = (target.shape[1] - 1) * distance + run_bytes
-            first = span_bytes - run_bytes if last.stride < 0 else 0
-            base = selection.base + left * last.stride - first
-            link.read((base, list(outer), span_bytes), top * span_bytes, buffer[: len(target) * span_bytes].data)
-            target[...] = np.ndarray(target.shape, target.dtype, buffer, first, (span_bytes, last.stride))
-            advance((top * last.length + left + math.prod(target.shape)) * run_bytes)
+    for start, end in _parts(link, len(into), run_bytes):
+        link.read((base, list(axes), run_bytes), start, into[start:end].data)
+        advance(end)
+
+
+def _parts(link: ArrayLink, size_bytes: int, run_bytes: int) -> Iterator[tuple[int, int]]:
+    """The start and end of each part of a selection, sized by the bandwidth so far."""
+    start = 0
+    while start < size_bytes:
+        step = min(max(int(_PART_S * link.bytes_per_s), _PART_BYTES_MIN), _PART_BYTES_MAX, _PART_RUNS_MAX * run_bytes)
+        yield start, (start := min(size_bytes, start + step))

@@ -28,6 +28,9 @@ class Strided(NamedTuple):
     stride: int
 
 
+Axis = Strided | NDArray[np.int64]
+
+
 class Selection(NamedTuple):
     """What an index selects. Each of the `axes` is strided, or lists the offsets of the index arrays' positions."""
 
@@ -35,7 +38,7 @@ class Selection(NamedTuple):
     is_scalar: bool
     has_index_arrays: bool
     base: int
-    axes: list[Strided | NDArray[np.int64]]
+    axes: list[Axis]
     run_bytes: int
 
     @property
@@ -46,6 +49,10 @@ class Selection(NamedTuple):
 
 def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> Selection:
     """What `index` selects of a C-ordered array that begins at byte `base`. Raises IndexError as NumPy does."""
+    if type(index) is int and shape:
+        row_bytes = itemsize * math.prod(shape[1:])
+        first = base + _position(index, 0, shape[0]) * row_bytes
+        return Selection(shape[1:], len(shape) == 1, False, first, [], row_bytes)
     items = [_item(item) for item in (index if isinstance(index, tuple) else (index,))]
     is_scalar = len(items) == len(shape) and all(isinstance(item, int) for item in items)
     has_arrays = any(isinstance(item, np.ndarray) for item in items)
@@ -66,7 +73,7 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
             else:
                 listed += _integer_arrays(item, axis, shape)
             places.append((number, len(strided)))
-    axes: list[Strided | NDArray[np.int64]] = list(strided)
+    axes: list[Axis] = list(strided)
     result = [axis.length for axis in strided]
     if has_arrays:
         offsets = _offsets(listed, shape, strides)
@@ -74,6 +81,14 @@ def select(index: object, shape: tuple[int, ...], itemsize: int, base: int) -> S
         axes.insert(place, offsets.reshape(-1))
         result[place:place] = offsets.shape
     return Selection(tuple(result), is_scalar, has_arrays, base, *_merged(axes, itemsize))
+
+
+def leading_mask(index: object, shape: tuple[int, ...]) -> NDArray[np.bool_] | None:
+    """The index, if it is only a boolean array over the first axes."""
+    item = index[0] if isinstance(index, tuple) and len(index) == 1 else index
+    if not isinstance(item, np.ndarray) or item.dtype.kind != "b" or not item.ndim:
+        return None
+    return np.asarray(item) if item.shape == shape[: item.ndim] else None
 
 
 def _item(item: Any) -> Any:
@@ -155,7 +170,7 @@ def _offsets(
     return offsets
 
 
-def _merged(axes: list[Strided | NDArray[np.int64]], run_bytes: int) -> tuple[list[Strided | NDArray[np.int64]], int]:
+def _merged(axes: list[Axis], run_bytes: int) -> tuple[list[Axis], int]:
     """The axes without those whose elements are contiguous, and the bytes of each run."""
     axes = [axis for axis in axes if not isinstance(axis, Strided) or axis.length != 1]
     while axes and isinstance(last := axes[-1], Strided) and last.stride == run_bytes:

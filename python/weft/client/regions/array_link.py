@@ -11,6 +11,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
 from msgspec import structs
@@ -20,7 +21,9 @@ from weft.api.regions import ExtentInfo, LayoutInfo, RegionInfo
 from weft.client.local_nodes import prefer_loopback
 from weft.client.regions import forked_children
 from weft.client.regions.region_layout import bands_of, copies_of, replicas_of
+from weft.client.regions.region_transports import LenderTransports
 from weft.client.session import Session
+from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import ArrayAccess, ArrayChannel
 from weft.model.errors import (
@@ -38,7 +41,6 @@ from weft.model.errors import (
     Unavailable,
     Unreachable,
     WeftError,
-    errno_in,
 )
 
 T = TypeVar("T")
@@ -55,6 +57,11 @@ _PAUSE_S: Final = 0.1
 _LOCAL_ERRORS: Final = (errno.EADDRNOTAVAIL, errno.EFAULT, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 """Errors of this process or machine. They are raised at once, and never reported as a lender's failure."""
 _COORDINATOR_DOWN: Final = (Disconnected, TimedOut, Unavailable, Unreachable)
+_STAGED_BYTES: Final = 64 << 20
+"""Memory that system calls cannot use is copied through a buffer of this size."""
+_MEASURED_BYTES_MIN: Final = 4 << 20
+_MEASURED_RUN_BYTES_MIN: Final = 4096
+"""Smaller transfers, and those of smaller runs, show the latency or the CPU's speed rather than the bandwidth."""
 _IDLE_CHANNELS_MAX: Final = 64
 """Channels that are kept for later operations. Each has a connection to every lender that it has used."""
 
@@ -73,11 +80,10 @@ class RegionKey(NamedTuple):
 
 
 class _Access(NamedTuple):
-    """A grant, in both forms. Reads of a sealed array try the `avoided` lenders last."""
+    """A grant, in both forms."""
 
     granted: ArrayGrant
     native: ArrayAccess
-    avoided: frozenset[str]
 
 
 class _Failures:
@@ -112,6 +118,8 @@ class ArrayLink:
         self._session = session
         self.key = key
         self._repairs = repairs
+        self.bytes_per_s = 0.0
+        """The bandwidth of the last large transfer; 0 before the first."""
         self.inherit()
         forked_children.remember(self)
 
@@ -128,47 +136,63 @@ class ArrayLink:
         self._access: _Access | None = None
         self._idle: deque[ArrayChannel] = deque(maxlen=_IDLE_CHANNELS_MAX)
 
-    def read(self, ranges: Ranges, start: int, into: memoryview, parity: int | None = None) -> None:
-        """Fill a buffer with the bytes of `ranges`, from their byte `start` on.
+    def read(self, ranges: Ranges, start: int, into: memoryview) -> None:
+        """Fill a buffer with the bytes of `ranges`, from their byte `start` on."""
 
-        With a `parity`, those in extents whose index has the other parity may be left out.
-        """
+        def read_part(first: int, part: memoryview) -> None:
+            def read(channel: ArrayChannel, access: _Access) -> None:
+                began_s = time.perf_counter()
+                if unconfirmed := channel.read(access.native, ranges, first, part):
+                    self._confirm(channel, access, unconfirmed)
+                else:
+                    self._measure(ranges, len(part), began_s)
 
-        def read(channel: ArrayChannel, access: ArrayAccess) -> None:
-            try:
-                channel.read(access, ranges, start, into, parity)
-            except WeftError as failure:
-                if errno_in(failure.message) != errno.EFAULT:
-                    raise
-                channel.read(access, ranges, start, staged := bytearray(len(into)))
-                into[:] = staged
+            self._run(read)
 
-        self._run(read)
+        try:
+            read_part(start, into)
+        except WeftError as failure:
+            if _errno_of(failure) != errno.EFAULT:
+                raise
+            staged = memoryview(bytearray(min(len(into), _STAGED_BYTES)))
+            for done in range(0, len(into), _STAGED_BYTES):
+                read_part(start + done, part := staged[: len(into) - done])
+                into[done : done + len(part)] = part
 
     def write(self, ranges: Ranges, start: int, data: memoryview) -> None:
         """Write bytes of `ranges`, from their byte `start` on. Returns when every replica has them."""
 
-        def write(channel: ArrayChannel, access: ArrayAccess) -> None:
-            try:
-                channel.write(access, ranges, start, data)
-            except WeftError as failure:
-                # The bytes are in a mapping whose missing pages the kernel may not wait for. This process may.
-                if errno_in(failure.message) != errno.EFAULT:
-                    raise
-                channel.write(access, ranges, start, bytes(data))
+        def write_part(first: int, part: memoryview | bytes) -> None:
+            def write(channel: ArrayChannel, access: _Access) -> None:
+                began_s = time.perf_counter()
+                channel.write(access.native, ranges, first, part)
+                self._measure(ranges, len(part), began_s)
 
-        self._run(write, writes=True)
+            self._run(write, writes=True)
+
+        try:
+            write_part(start, data)
+        except WeftError as failure:
+            # The bytes are in a mapping whose missing pages the kernel may not wait for. This process may.
+            if _errno_of(failure) != errno.EFAULT:
+                raise
+            for done in range(0, len(data), _STAGED_BYTES):
+                write_part(start + done, bytes(data[done : done + _STAGED_BYTES]))
+
+    def fill(self, ranges: Ranges, start: int, length: int, pattern: bytes) -> None:
+        """As `write`, for `length` bytes that are not sent: the region's byte `o` becomes `pattern[o % 8]`."""
+        self._run(lambda channel, access: channel.fill(access.native, ranges, start, length, pattern), writes=True)
 
     def unequal_stripes(self, stripes: Sequence[int]) -> list[int]:
         """Those of these stripes whose replicas differ."""
-        return self._run(lambda channel, access: channel.unequal_stripes(access, stripes))
+        return self._run(lambda channel, access: channel.unequal_stripes(access.native, stripes))
 
     def refresh(self) -> ArrayGrant:
         """Ask the coordinator for the array's current state. Raises RegionNotFound if it was deleted."""
         with self._lock:
             return self._ask().granted
 
-    def _run(self, operation: Callable[[ArrayChannel, ArrayAccess], T], *, writes: bool = False) -> T:
+    def _run(self, operation: Callable[[ArrayChannel, _Access], T], *, writes: bool = False) -> T:
         try:
             channel = self._idle.pop()
         except IndexError:
@@ -179,12 +203,16 @@ class ArrayLink:
                 if writes and not self._repairs and access.granted.region.sealed:
                     access = self._unsealed()
                 try:
-                    return operation(channel, access.native)
+                    return operation(channel, access)
                 except WeftError as failure:
                     failures = failures or _Failures()
                     access = self._recover(access, failure, failures)
         finally:
             self._idle.append(channel)
+
+    def _measure(self, ranges: Ranges, size_bytes: int, began_s: float) -> None:
+        if size_bytes >= _MEASURED_BYTES_MIN and ranges[2] >= _MEASURED_RUN_BYTES_MIN:
+            self.bytes_per_s = size_bytes / (time.perf_counter() - began_s)
 
     def _unsealed(self) -> _Access:
         with self._lock:
@@ -196,19 +224,16 @@ class ArrayLink:
 
     def _recover(self, used: _Access, failure: WeftError, failures: _Failures) -> _Access:
         """The access with which to repeat an operation. Raises if that cannot succeed."""
-        if (node := failure.facts.get("node")) is None or errno_in(failure.message) in _LOCAL_ERRORS:
+        if (node := failure.facts.get("node")) is None or _errno_of(failure) in _LOCAL_ERRORS:
             raise failure
-        if isinstance(failure, GrantForged) and "no such mode" in failure.message:
-            raise NotSupported(f"{node} runs a version without arrays; upgrade Weft there", node=node) from None
+        if isinstance(failure, GrantForged):
+            # It has proved that it has the coordinator's secret, so it can only be unable to read this kind of grant.
+            raise NotSupported(f"{node} runs a version without arrays; upgrade Weft there", node=node) from failure
         is_outdated = isinstance(failure, StaleGeneration | GrantExpired)
         if not (is_outdated or failure.temporary or isinstance(failure, ExtentLost)):
             raise failure
         index, region = int(failure.facts["extent"]), used.granted.region
         is_reading_sealed = region.sealed and not self._repairs
-        others = {replica.node_id for replica in _extent(region.layout, index)[1].replicas} - used.avoided - {node}
-        if is_reading_sealed and not is_outdated and others and node not in used.avoided:
-            access = self._access = self._native(used.granted, used.avoided | {node})
-            return access
         # A connection may have been closed while it was idle, so one failure says little, unless it took long.
         is_repeated = failures.is_repeated(used.granted.generation, node)
         if failures.is_overdue:
@@ -233,7 +258,22 @@ class ArrayLink:
                 return known
             return self._ask() if used is None else self._ask(failed, used.granted.generation)
 
+    def _confirm(self, channel: ArrayChannel, used: _Access, unconfirmed: list[tuple[int, str, int]]) -> None:
+        """Have the coordinator confirm the grant of a read in place of unresponsive lenders, or else wait for those."""
+        with suppress(*_COORDINATOR_DOWN):
+            granted = self._grant()
+            if granted.generation != used.granted.generation:
+                _, node, extent = unconfirmed[0]
+                raise StaleGeneration(f"the layout changed while {node} was unresponsive", node=node, extent=extent)
+            if granted.is_current:
+                return
+        channel.confirm(used.native, [home for home, _, _ in unconfirmed])
+
     def _ask(self, failed: Sequence[str] = (), generation: int = 0) -> _Access:
+        access = self._access = self._native(self._grant(failed, generation))
+        return access
+
+    def _grant(self, failed: Sequence[str] = (), generation: int = 0) -> ArrayGrant:
         session, name = self.session, self.key.name
         body = ArrayGrantBody(holder=session.holder, failed=list(failed), generation=generation, repair=self._repairs)
         granted = session.ask(session.coordinator.grant_array(name, body))
@@ -243,17 +283,18 @@ class ArrayLink:
             first = granted if self._access is None else self._access.granted
             if not granted.region.sealed or granted.generation != first.generation:
                 raise RegionNotSealed(f"array {name!r} was unsealed while its replicas were compared", region=name)
-        access = self._access = self._native(granted, frozenset())
-        return access
+        return granted
 
-    def _native(self, granted: ArrayGrant, avoided: frozenset[str]) -> _Access:
-        layout = _with_last(_with_last(granted.region.layout, frozenset(granted.region.silent)), avoided)
+    def _native(self, granted: ArrayGrant) -> _Access:
+        layout = _with_last(granted.region.layout, frozenset(granted.region.silent))
+        _, only = transport_settings()
         records = prefer_loopback(endpoint_records(granted.endpoints))
         native = ArrayAccess(
             bands=bands_of(layout),
             replicas=replicas_of(layout),
             copies=copies_of(layout),
-            peers=[(name, record.host, record.port, None) for name, record in records.items()],
+            peers=LenderTransports(self.key.name, self.session.holder, only=only).lenders(records),
+            near=only in (None, "ipc"),
             grant=granted.grant,
             is_sealed=granted.region.sealed,
             cluster_id=bytes.fromhex(granted.cluster_id),
@@ -261,7 +302,11 @@ class ArrayLink:
             name=self.session.holder,
             incarnation=secrets.randbits(63) + 1,
         )
-        return _Access(granted, native, avoided)
+        return _Access(granted, native)
+
+
+def _errno_of(failure: WeftError) -> int:
+    return int(failure.facts.get("errno", 0))
 
 
 def _with_last(layout: LayoutInfo, lenders: frozenset[str]) -> LayoutInfo:

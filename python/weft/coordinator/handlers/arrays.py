@@ -66,6 +66,7 @@ class ArrayHandlers:
             cluster_id=state.ledger.cluster_id.hex(),
             region=region_info(region, [], silent=silent_lenders(region, self._beats.silent())),
             endpoints=lender_endpoints(state, region),
+            is_current=self._writer.holds_lease,
         )
 
     async def publish_region(self, call: Call) -> RegionInfo:

@@ -1,6 +1,6 @@
 //! The extents of a lender on this host that are mapped here, and reads as copies out of them.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use weft_sys::clock;
 use weft_sys::memory::Span;
 use weft_sys::neighbour::RECORD_BYTES_MAX;
 use weft_sys::view::View;
-use weft_transport::{FastPath, Lane, PathError, Posted, Reply, Request, TransportError, written_bytes};
+use weft_transport::{Request, written_bytes, zero};
 use weft_wire::{Flags, Header, Kind, PAGE_BYTES, Range, SPARSE_PAGES_MAX};
 
 use crate::ipc::Watch;
@@ -53,15 +53,8 @@ struct Mapped {
     expires_at_ms: u64,
 }
 
-/// An answer out of a mapping: its head, and the ranges whose bytes follow.
-pub(super) struct Answer {
-    reply: Reply,
-    parts: Vec<Range>,
-}
-
 /// Mapped extents of one lender, as the fast path beside its TCP connection.
 pub(super) struct MappedExtents {
-    peer: String,
     /// `None` after the UNIX connection failed.
     neighbour: Option<Arc<Neighbour>>,
     watch: Arc<Watch>,
@@ -72,13 +65,12 @@ pub(super) struct MappedExtents {
 
 impl MappedExtents {
     pub(super) fn new(
-        peer: String,
         neighbour: Neighbour,
         watch: Arc<Watch>,
         now_ms: fn() -> u64,
         counters: Arc<IpcCounters>,
     ) -> Self {
-        Self { peer, neighbour: Some(Arc::new(neighbour)), watch, now_ms, extents: HashMap::new(), counters }
+        Self { neighbour: Some(Arc::new(neighbour)), watch, now_ms, extents: HashMap::new(), counters }
     }
 
     /// Whether a request is a valid read of a mapped extent.
@@ -133,101 +125,40 @@ impl MappedExtents {
         if !self.can_read(&Request { header, ranges, payload: &[] }) {
             return None;
         }
-        let answer = self.read(&Posted { header, ranges: ranges.to_vec(), payload: Vec::new(), transfer: None }, into);
-        if answer.is_none() {
+        let reply = self.read(&header, ranges, into);
+        if reply.is_none() {
             // A right that has ended does not return.
             self.extents.remove(&header.handle);
             self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
         }
-        answer.map(|answer| answer.reply.header)
+        reply
     }
 
-    /// Reads the answer to a request out of its mapping, or the rest of an answer that was begun. Returns `None` if the
-    /// right to the extent has ended.
-    fn read(&self, posted: &Posted<Option<Answer>>, into: &[Span]) -> Option<Answer> {
-        let Posted { header, ranges, transfer, .. } = posted;
+    /// Reads the answer to a request out of its mapping. Returns `None` if the right to the extent has ended.
+    fn read(&self, header: &Header, ranges: &[Range], into: &[Span]) -> Option<Header> {
         let (mapped, neighbour) = (self.extents.get(&header.handle)?, self.neighbour.as_ref()?);
         let room: usize = into.iter().map(|span| span.len()).sum();
-        let (mut parts, mut reply) = match transfer {
-            Some(begun) => (begun.parts.clone(), begun.reply),
-            None => (Vec::new(), Reply { header: Header::new(Kind::Reply, 0), filled: 0 }),
-        };
+        let mut reply = Header::new(Kind::Reply, 0);
         let single = [Range { offset: header.offset, length: header.length }];
         let ranges = if ranges.is_empty() { &single[..] } else { ranges };
         let read = neighbour.read_with(&mapped.shown, |view| {
-            if transfer.is_some() {
-                // The head was returned already.
-            } else if header.flags.has(Flags::SPARSE) {
-                sparse(view, mapped.content, ranges[0], &mut reply.header, &mut parts);
+            if header.flags.has(Flags::SPARSE) {
+                let mut parts = Vec::new();
+                sparse(view, mapped.content, ranges[0], &mut reply, &mut parts);
+                gather(view, &parts, into, 0, room);
             } else if ranges.iter().all(|range| pages_of(range).all(|page| !is_written(view, mapped.content, page))) {
-                reply.header.flags = Flags::ZERO;
+                reply.flags = Flags::ZERO;
+                into.iter().copied().for_each(zero);
             } else {
-                reply.header.length = header.length;
-                parts.extend_from_slice(ranges);
+                reply.length = header.length;
+                gather(view, ranges, into, 0, room);
             }
-            gather(view, &parts, into, reply.filled, room);
         });
         if read != ReadOutcome::Seen {
             return None;
         }
-        let filled = reply.bytes().min(room);
-        self.counters.read_bytes.fetch_add((filled - reply.filled) as u64, Ordering::Relaxed);
-        reply.filled = filled;
-        Some(Answer { reply, parts })
-    }
-}
-
-impl FastPath for MappedExtents {
-    type Transfer = Option<Answer>;
-    type Fault = ();
-
-    /// Invalid requests go over TCP, so that the lender explains what is wrong.
-    fn accept(
-        &mut self,
-        _: &mut dyn Lane,
-        request: &Request<'_>,
-        _: bool,
-        _: Instant,
-    ) -> Result<Option<Option<Answer>>, PathError<()>> {
-        Ok(self.can_read(request).then_some(None))
-    }
-
-    fn receive(
-        &mut self,
-        requests: &mut VecDeque<Posted<Option<Answer>>>,
-        into: &[Span],
-        _: usize,
-        _: Instant,
-    ) -> Result<Reply, PathError<()>> {
-        let posted = requests.front_mut().expect("an answer follows a request");
-        if let Some(answer) = self.read(posted, into) {
-            let reply = answer.reply;
-            posted.transfer = Some(answer);
-            return Ok(reply);
-        }
-        // A right that has ended does not return: from now on its reads go over TCP at once.
-        self.extents.remove(&posted.header.handle);
-        if posted.transfer.is_some() {
-            // The head of the answer was already returned, and another read may find other pages written.
-            let doing = "reading an extent that has been revoked";
-            return Err(TransportError::Disconnected { peer: self.peer.clone(), doing, cause: None }.into());
-        }
-        self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
-        Err(PathError::Path(()))
-    }
-
-    fn opened(&mut self, _: &mut dyn Lane, handle: u64, header: &Header, opening: Vec<u8>, deadline: Instant) {
-        self.map(handle, header, &opening, deadline);
-    }
-
-    fn give_up(&mut self, _: &mut dyn Lane, (): (), _: Instant) -> Result<(), TransportError> {
-        // Reads out of a mapping are over when they return.
-        Ok(())
-    }
-
-    fn close(&mut self, _: &mut dyn Lane) {
-        self.extents.clear();
-        self.neighbour = None;
+        self.counters.read_bytes.fetch_add(reply.length.min(room as u64), Ordering::Relaxed);
+        Some(reply)
     }
 }
 

@@ -71,6 +71,10 @@ impl Driven for MappedLane {
         self.tcp.readiness()
     }
 
+    fn is_drained(&self) -> bool {
+        self.copied.is_empty() && self.tcp.is_drained()
+    }
+
     fn transport(&self) -> &'static str {
         "ipc"
     }

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use weft_sys::clock;
 use weft_sys::neighbour::{Connection, RECORD_BYTES_MAX};
-use weft_transport::{Driven, FastLane, Identity, Lane, PeerIdentity, TcpDriven, TcpLane, TransportError, Upgrade};
+use weft_transport::{Driven, Identity, Lane, PeerIdentity, TcpDriven, TcpLane, TransportError, Upgrade};
 use weft_wire::encode_opening;
 
 use crate::ipc::Watch;
@@ -88,13 +88,7 @@ impl IpcUpgrade {
             .ok()?;
         self.counters.upgrades.fetch_add(1, Ordering::Relaxed);
         let neighbour = Neighbour::new(met.connection, met.slate);
-        Some(MappedExtents::new(
-            peer.name.clone(),
-            neighbour,
-            Arc::clone(&self.watch),
-            self.now_ms,
-            Arc::clone(&self.counters),
-        ))
+        Some(MappedExtents::new(neighbour, Arc::clone(&self.watch), self.now_ms, Arc::clone(&self.counters)))
     }
 
     /// The counters so far.
@@ -104,14 +98,6 @@ impl IpcUpgrade {
 }
 
 impl Upgrade for IpcUpgrade {
-    fn upgrade(&self, lane: Box<dyn Lane>, deadline: Instant) -> Result<Box<dyn Lane>, TransportError> {
-        match (self.meet(lane.peer(), deadline), &self.otherwise) {
-            (Some(path), _) => Ok(Box::new(FastLane::new(lane, path))),
-            (None, Some(otherwise)) => otherwise.upgrade(lane, deadline),
-            (None, None) => Ok(lane),
-        }
-    }
-
     fn drive(&self, lane: TcpLane, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
         match (self.meet(lane.peer(), deadline), &self.otherwise) {
             (Some(extents), _) => Ok(Box::new(MappedLane::new(TcpDriven::over(lane), extents))),

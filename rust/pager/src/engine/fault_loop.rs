@@ -24,6 +24,7 @@ use crate::FetchError;
 use crate::dialers::Dialers;
 use crate::engine::cpu_follower::CpuFollower;
 use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
+use crate::reactor::Dialing;
 use crate::reactor::{Reactor, Watch};
 use crate::stall_clock::StallClock;
 
@@ -97,7 +98,7 @@ impl<M: Served> FaultLoop<M> {
         let buffers = Mapping::missing(options.limits.buffer_pages as usize * PAGE, true)?;
         buffers.keep_from_children()?;
         buffers.span().keep_small()?;
-        let mut reactor = Reactor::new(options.waker, options.dialers)?;
+        let mut reactor = Reactor::new(options.waker, options.dialers.map_or(Dialing::Threads, Dialing::Dialers))?;
         let userfaultfd = memory.faults().map(|faults| reactor.watch(faults, Interest::READ)).transpose()?;
         Ok(Self {
             channel,

@@ -1,21 +1,27 @@
-//! One thread's reads and writes of an array, under one grant at a time.
+//! One caller's reads and writes of an array, under one grant at a time.
 //!
-//! Nothing is retried here. After an error the caller gets a current grant, and repeats the operation on the *same*
-//! channel: lenders then refuse what is still on its way over that channel's old connections.
+//! After an error the caller gets a current grant, and repeats the operation on the *same* channel: lenders then refuse
+//! what is still on its way over that channel's old connections.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use weft_sys::memory::Span;
-use weft_wire::{Kind, Range, STRIPE_BYTES};
+use weft_wire::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC};
 
 use crate::array::error::ArrayError;
-use crate::array::pipeline::Pipeline;
 use crate::array::selection::Selection;
 use crate::region::attached_region::place;
+use crate::region::batch::Batch;
+use crate::region::client::RegionClient;
+use crate::region::exchange::{Failures, Policy};
 use crate::region::heat::ExtentHeat;
-use crate::region::homes::Links;
-use crate::region::replicas::{ExtentHomes, Placement};
-use crate::{ConnectOptions, Identity, RegionSpec};
+use crate::region::replicas::Placement;
+use crate::region::requests::{ExtentRequests, Gatherer, Operation, Pattern, Request};
+use crate::{ConnectOptions, Identity, LenderError, RegionSpec, TransportError, Upgrade};
+
+/// From this size on, a read of a sealed array uses all replicas. Sealing repairs single stripes from the first one.
+const SPREAD_BYTES_MIN: u64 = 2 * STRIPE_BYTES;
 
 /// A grant for an array, with the layout in which it is valid. Threads share it.
 pub struct ArrayAccess {
@@ -23,137 +29,246 @@ pub struct ArrayAccess {
     is_sealed: bool,
 }
 
+/// A home of each lender that has not confirmed the grant of a read in time; see [`ArrayChannel::read`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use = "the bytes may be out of date unless it is empty"]
+pub struct Unconfirmed(pub Vec<usize>);
+
 impl ArrayAccess {
-    /// The copies in `spec` are those that are being filled. Reads go to the first replica of each extent.
+    /// The copies in `spec` are those that are being filled. Reads prefer the first replica of each extent.
     pub fn new(spec: RegionSpec, is_sealed: bool, identity: &Arc<Identity>, options: &ConnectOptions) -> Self {
         Self { placement: place(spec, identity, options, &Arc::<[ExtentHeat]>::default()), is_sealed }
     }
 
-    /// Calls `visit` for each part of the selected bytes that is contiguous in an extent, with its range there and its
-    /// offset in the buffer.
-    fn for_each_part(
-        &self,
-        (selection, start, buffer): (Selection<'_>, u64, Span),
-        mut visit: impl FnMut(ExtentHomes<'_>, Range, u64) -> Result<(), ArrayError>,
-    ) -> Result<(), ArrayError> {
-        let mut at = 0;
-        for mut range in selection.ranges(start, buffer.len() as u64).ok_or(ArrayError::OutOfRange)? {
-            while range.length > 0 {
-                let (place, homes) = self.placement.router.homes_at(range.offset).ok_or(ArrayError::OutOfRange)?;
-                let length = range.length.min(place.contiguous);
-                visit(homes, Range { offset: place.offset, length }, at)?;
-                (range, at) = (Range { offset: range.offset + length, length: range.length - length }, at + length);
-            }
+    /// Sets the upgrade from TCP to a faster transport for connections to a lender.
+    pub fn set_upgrade(&self, lender: &str, upgrade: Option<Arc<dyn Upgrade>>) {
+        self.placement.homes.set_upgrade(lender, upgrade);
+    }
+
+    /// The name of a home's lender.
+    pub fn lender_name(&self, home: usize) -> &Arc<str> {
+        &self.placement.homes.lenders[self.lender_of(home)]
+    }
+
+    /// The index of a home's extent in the region.
+    pub fn extent_index(&self, home: usize) -> u32 {
+        self.placement.homes.extents[home].index
+    }
+
+    fn lender_of(&self, home: usize) -> usize {
+        self.placement.homes.extents[home].lender
+    }
+
+    fn check(&self, mut failures: Failures) -> Result<(), ArrayError> {
+        if failures.is_stopped {
+            return Err(ArrayError::Stopped);
         }
-        Ok(())
+        let first = failures.errors.drain(..).next();
+        first.map_or(Ok(()), |(home, cause)| Err(ArrayError::Lender { extent: self.extent_index(home), cause }))
+    }
+}
+
+/// The selected bytes from `start` on, with their memory unless they are filled.
+struct Transfer<'a> {
+    operation: Operation,
+    selection: Selection<'a>,
+    start: u64,
+    length: u64,
+    memory: Option<Span>,
+}
+
+impl Transfer<'_> {
+    fn requests(&self, access: &ArrayAccess, ways: usize) -> Result<Vec<ExtentRequests>, ArrayError> {
+        let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, self.operation.clone(), ways), 0);
+        for range in self.selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)? {
+            let memory = self.memory.map(|all| all.part(at, range.length as usize).expect("as long as the selection"));
+            gatherer.add(range, memory).ok_or(ArrayError::OutOfRange)?;
+            at += range.length as usize;
+        }
+        Ok(gatherer.finish())
     }
 }
 
 /// Connections to an array's lenders, opened as needed.
-#[derive(Default)]
-pub struct ArrayChannel(Option<(Arc<ArrayAccess>, Links)>);
+pub struct ArrayChannel {
+    client: Option<RegionClient>,
+    /// The lenders at which bytes of a failed write may still arrive.
+    unfenced: BTreeSet<Arc<str>>,
+    should_stop: fn() -> bool,
+}
+
+impl Default for ArrayChannel {
+    fn default() -> Self {
+        Self::stopped_by(|| false)
+    }
+}
 
 impl ArrayChannel {
-    /// Fills `into` with the selected bytes, from byte `start` of the result on.
+    /// A channel whose operations call `should_stop` now and then, in the calling thread.
+    pub fn stopped_by(should_stop: fn() -> bool) -> Self {
+        Self { client: None, unfenced: BTreeSet::new(), should_stop }
+    }
+
+    /// Fills `into` with the selected bytes, from byte `start` of the result on. After an error, its content is undefined.
     ///
     /// A replica that the coordinator has given up may not know that, and still answer with old bytes. So unless the
-    /// array is sealed, the other lenders of the same extents confirm the grant, in the same round trip.
+    /// array is sealed, the other lenders of the same extents confirm the grant, in the same round trip. If one is
+    /// unresponsive, the bytes are only valid once the coordinator or [`confirm`](Self::confirm) has confirmed it.
     ///
     /// # Errors
     /// See [`ArrayError`].
     pub fn read(
         &mut self,
-        access: &Arc<ArrayAccess>,
+        access: &ArrayAccess,
         selection: Selection<'_>,
         start: u64,
         into: Span,
-    ) -> Result<(), ArrayError> {
-        self.read_extents(access, selection, start, into, |_| true)
+    ) -> Result<Unconfirmed, ArrayError> {
+        let (router, length, mut should_stop) = (&access.placement.router, into.len() as u64, self.should_stop);
+        let client = self.client(access);
+        let parallelism = client.parallelism(length);
+        let transfer = Transfer { operation: Operation::Read, selection, start, length, memory: Some(into) };
+        let (mut batches, mut witnesses) = (Vec::new(), Vec::new());
+        for ExtentRequests { extent, way, requests } in transfer.requests(access, parallelism.ways)? {
+            batches.push(Batch::new(&router.replicas_in_turn(extent), requests).in_way(way));
+            witnesses.extend(router.homes_of(extent).all.iter().filter(|_| !access.is_sealed));
+        }
+        witnesses.sort_unstable_by_key(|home| access.lender_of(*home));
+        witnesses.dedup_by_key(|home| access.lender_of(*home));
+        let read_from = lenders_among(access, batches.iter().map(|batch| &batch.homes[0]));
+        let others = witnesses.iter().filter(|home| !read_from[access.lender_of(**home)]);
+        batches.extend(others.map(|home| grant_check(*home).optional()));
+        let policy =
+            if access.is_sealed { Policy::FailOver { spreads: length >= SPREAD_BYTES_MIN } } else { Policy::Abort };
+        let failures = client.run_in_threads(&mut batches, parallelism.threads, policy, &mut should_stop);
+        for home in batches.iter().flat_map(|batch| &batch.passed_over) {
+            router.avoid_home(access.extent_index(*home) as usize, *home);
+        }
+        access.check(failures)?;
+        let has_answered = lenders_among(access, batches.iter().flat_map(|batch| &batch.answered_by));
+        witnesses.retain(|home| !has_answered[access.lender_of(*home)]);
+        Ok(Unconfirmed(witnesses))
     }
 
-    /// As [`read`](Self::read), but only the bytes in the extents whose index `is_wanted`. Those never change with the
-    /// layout, so threads can divide a read by them.
+    /// Waits until these lenders have confirmed the grant of a read under the same `access`.
     ///
     /// # Errors
     /// See [`ArrayError`].
-    pub fn read_extents(
-        &mut self,
-        access: &Arc<ArrayAccess>,
-        selection: Selection<'_>,
-        start: u64,
-        into: Span,
-        is_wanted: impl Fn(u32) -> bool,
-    ) -> Result<(), ArrayError> {
-        let mut is_checked = vec![false; access.placement.homes.extents.len()];
-        let mut pipeline = Pipeline::new(self.links(access), Kind::Read, into);
-        access.for_each_part((selection, start, into), |homes, range, at| {
-            if !is_wanted(access.placement.homes.extents[homes.replicas[0]].index) {
-                return Ok(());
-            }
-            homes.replicas.iter().chain(homes.copies).for_each(|home| is_checked[*home] = !access.is_sealed);
-            pipeline.push(homes.replicas[0], range, at)
-        })?;
-        pipeline.flush()?;
-        (0..is_checked.len()).filter(|home| is_checked[*home]).try_for_each(|home| pipeline.check_grant(home))?;
-        pipeline.finish().map(drop)
+    pub fn confirm(&mut self, access: &ArrayAccess, Unconfirmed(homes): &Unconfirmed) -> Result<(), ArrayError> {
+        if homes.iter().any(|home| *home >= access.placement.homes.extents.len()) {
+            return Err(ArrayError::OutOfRange);
+        }
+        self.run(access, &mut homes.iter().copied().map(grant_check).collect::<Vec<_>>())
     }
 
     /// Writes `from` to the selected bytes on every replica, from byte `start` of the selection on.
-    ///
-    /// Copies get them afterwards. A copy may then ignore bytes of pages that it has yet to fetch from a replica.
     ///
     /// # Errors
     /// See [`ArrayError`].
     pub fn write(
         &mut self,
-        access: &Arc<ArrayAccess>,
+        access: &ArrayAccess,
         selection: Selection<'_>,
         start: u64,
         from: Span,
     ) -> Result<(), ArrayError> {
-        let mut write_to = |to_copies: bool| {
-            let mut pipeline = Pipeline::new(self.links(access), Kind::Write, from);
-            access.for_each_part((selection, start, from), |homes, range, at| {
-                let homes = if to_copies { homes.copies } else { homes.replicas };
-                homes.iter().try_for_each(|home| pipeline.push(*home, range, at))
-            })?;
-            pipeline.finish().map(drop)
-        };
-        write_to(false)?;
-        if access.placement.router.copies().next().is_some() { write_to(true) } else { Ok(()) }
+        let length = from.len() as u64;
+        self.store(access, &Transfer { operation: Operation::Write, selection, start, length, memory: Some(from) })
+    }
+
+    /// As [`write`](Self::write), for `length` bytes that are not sent: the region's byte `o` becomes `pattern[o % 8]`.
+    ///
+    /// # Errors
+    /// See [`ArrayError`].
+    pub fn fill(
+        &mut self,
+        access: &ArrayAccess,
+        selection: Selection<'_>,
+        (start, length): (u64, u64),
+        pattern: [u8; 8],
+    ) -> Result<(), ArrayError> {
+        let operation = Operation::Fill(Arc::new(Pattern::new(pattern)));
+        self.store(access, &Transfer { operation, selection, start, length, memory: None })
     }
 
     /// Those of the region's `stripes` whose replicas differ. Only digests are transferred.
     ///
     /// # Errors
     /// See [`ArrayError`].
-    pub fn unequal_stripes(&mut self, access: &Arc<ArrayAccess>, stripes: &[u64]) -> Result<Vec<u64>, ArrayError> {
-        let mut pipeline = Pipeline::new(self.links(access), Kind::Read, Span::of_const(&[]));
-        let mut compared = Vec::new();
+    pub fn unequal_stripes(&mut self, access: &ArrayAccess, stripes: &[u64]) -> Result<Vec<u64>, ArrayError> {
+        let (router, mut batches, mut compared) = (&access.placement.router, Vec::new(), Vec::new());
         for stripe in stripes {
-            let found = stripe.checked_mul(STRIPE_BYTES).and_then(|offset| access.placement.router.homes_at(offset));
-            let (place, homes) = found.ok_or(ArrayError::OutOfRange)?;
-            if homes.replicas.len() > 1 {
-                let number = u32::try_from(place.offset / STRIPE_BYTES).map_err(|_| ArrayError::OutOfRange)?;
-                homes.replicas.iter().try_for_each(|home| pipeline.ask_digest(*home, number))?;
-                compared.push((*stripe, homes.replicas.len()));
+            let place = stripe.checked_mul(STRIPE_BYTES).and_then(|offset| router.locate_byte(offset));
+            let place = place.ok_or(ArrayError::OutOfRange)?;
+            let number = u32::try_from(place.offset / STRIPE_BYTES).map_err(|_| ArrayError::OutOfRange)?;
+            if let replicas @ [_, _, ..] = router.homes_of(place.extent as usize).replicas {
+                compared.push((*stripe, batches.len()..batches.len() + replicas.len()));
+                batches.extend(replicas.iter().map(|home| digest(*home, vec![number])));
             }
         }
-        let mut digests = pipeline.finish()?.into_iter();
-        compared.retain(|(_, count)| {
-            let of_replicas: Vec<u64> = digests.by_ref().take(*count).collect();
-            of_replicas.iter().any(|digest| *digest != of_replicas[0])
-        });
-        Ok(compared.into_iter().map(|(stripe, _)| stripe).collect())
+        self.run(access, &mut batches)?;
+        if let Some(batch) = batches.iter().find(|batch| batch.answers().any(|one| one.is_none_or(|it| it.len() != 8)))
+        {
+            let node = access.lender_name(batch.homes[0]);
+            let cause = LenderError::new(&TransportError::too_short(node.to_string()), node);
+            return Err(ArrayError::Lender { extent: access.extent_index(batch.homes[0]), cause });
+        }
+        let differ = |of: &[Batch]| of.iter().any(|batch| batch.answers().ne(of[0].answers()));
+        Ok(compared.into_iter().filter(|(_, of)| differ(&batches[of.clone()])).map(|(stripe, _)| stripe).collect())
     }
 
-    fn links(&mut self, access: &Arc<ArrayAccess>) -> &mut Links {
-        let homes = || Arc::clone(&access.placement.homes);
-        let links = match self.0.take() {
-            Some((used, links)) if Arc::ptr_eq(&used, access) => links,
-            Some((_, links)) => links.for_layout(homes()),
-            None => Links::new(homes()),
-        };
-        &mut self.0.insert((Arc::clone(access), links)).1
+    /// Copies get the bytes after the replicas. A copy may then ignore bytes of pages that it has yet to fetch from a replica.
+    fn store(&mut self, access: &ArrayAccess, transfer: &Transfer<'_>) -> Result<(), ArrayError> {
+        let parallelism = self.client(access).parallelism(transfer.memory.map_or(0, |_| transfer.length));
+        let (mut to_replicas, mut to_copies) = (Vec::new(), Vec::new());
+        for ExtentRequests { extent, way, requests } in transfer.requests(access, parallelism.ways)? {
+            let batch = |home: &usize| Batch::new(&[*home], requests.iter().cloned()).in_way(way);
+            let homes = access.placement.router.homes_of(extent);
+            to_replicas.extend(homes.replicas.iter().map(batch));
+            to_copies.extend(homes.copies.iter().map(batch));
+        }
+        let mut should_stop = self.should_stop;
+        for mut batches in [to_replicas, to_copies].into_iter().filter(|batches| !batches.is_empty()) {
+            let name_of = |batch: &Batch| access.lender_name(batch.homes[0]);
+            for batch in &batches {
+                if self.unfenced.contains(name_of(batch)) {
+                    access.check(self.client(access).fence(batch.homes[0], &mut should_stop))?;
+                    self.unfenced.remove(name_of(batch));
+                }
+            }
+            let client = self.client(access);
+            let failures = client.run_in_threads(&mut batches, parallelism.threads, Policy::Abort, &mut should_stop);
+            let unfinished = batches.iter().filter(|batch| batch.answers().any(|answer| answer.is_none()));
+            self.unfenced.extend(unfinished.map(name_of).cloned());
+            access.check(failures)?;
+        }
+        Ok(())
     }
+
+    fn run(&mut self, access: &ArrayAccess, batches: &mut [Batch]) -> Result<(), ArrayError> {
+        let mut should_stop = self.should_stop;
+        access.check(self.client(access).run(batches, Policy::Abort, &mut should_stop))
+    }
+
+    fn client(&mut self, access: &ArrayAccess) -> &mut RegionClient {
+        let homes = &access.placement.homes;
+        let client = self.client.get_or_insert_with(|| RegionClient::new(homes));
+        client.set_homes(homes);
+        client
+    }
+}
+
+/// By lender: whether it has one of these homes.
+fn lenders_among<'a>(access: &ArrayAccess, homes: impl Iterator<Item = &'a usize>) -> Vec<bool> {
+    let mut found = vec![false; access.placement.homes.lenders.len()];
+    homes.for_each(|home| found[access.lender_of(*home)] = true);
+    found
+}
+
+fn digest(home: usize, stripes: Vec<u32>) -> Batch {
+    Batch::of(home, Request::Message(STRIPE_DIGEST_TOPIC, vec![(home, stripes)]))
+}
+
+fn grant_check(home: usize) -> Batch {
+    digest(home, Vec::new())
 }

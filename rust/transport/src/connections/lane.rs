@@ -56,28 +56,7 @@ pub fn ask(
     deadline: Instant,
 ) -> Result<Vec<u8>, TransportError> {
     lane.post(Request { header: question(topic, payload.len()), ranges: &[], payload: &[payload] }, deadline)?;
-    answer(lane, answer_bytes_max, deadline)
-}
-
-/// As [`ask`], for several messages, which are all sent before the first is answered. After an error, some may still be
-/// outstanding.
-pub(crate) fn ask_all(
-    lane: &mut dyn Lane,
-    topic: u64,
-    payloads: &[Vec<u8>],
-    answer_bytes_max: usize,
-    deadline: Instant,
-) -> Result<Vec<Vec<u8>>, TransportError> {
-    for payload in payloads {
-        let header = question(topic, payload.len());
-        lane.post(Request { header, ranges: &[], payload: &[Span::of_const(payload)] }, deadline)?;
-    }
-    payloads.iter().map(|_| answer(lane, answer_bytes_max, deadline)).collect()
-}
-
-/// Receives the answer to the oldest message.
-pub(crate) fn answer(lane: &mut dyn Lane, bytes_max: usize, deadline: Instant) -> Result<Vec<u8>, TransportError> {
-    let mut answer = vec![0u8; bytes_max];
+    let mut answer = vec![0u8; answer_bytes_max];
     let into = [Span::of(&mut answer)];
     let reply = lane.begin(&into, deadline)?;
     let bytes = lane.fill(&into, reply.filled, reply.bytes(), deadline)?;

@@ -1,7 +1,7 @@
 //! The client's side of the wire: connections to one peer, from the socket up.
 //!
 //! ```text
-//! peer                reconnects, remembers opened grants      fast_path: a faster way beside TCP
+//! upgrade             a faster transport beside TCP
 //! lane                requests of a thread that waits          nonblocking_lane: of a thread that never does
 //! nonblocking_tcp     frames and replies; pending_requests     tls, checksummed_stream: protect the bytes; tcpx
 //! tcp_connect,
@@ -9,15 +9,12 @@
 //! ```
 
 pub(crate) mod aligned_bytes;
-pub(crate) mod batch;
 pub(crate) mod checksummed_stream;
 pub(crate) mod compression;
 pub(crate) mod damage;
-pub(crate) mod fast_path;
 pub(crate) mod lane;
 pub(crate) mod nonblocking_lane;
 pub(crate) mod nonblocking_tcp;
-pub(crate) mod peer;
 pub(crate) mod pending_requests;
 pub(crate) mod record_buffers;
 pub(crate) mod retry;
@@ -28,4 +25,5 @@ pub(crate) mod tcp_answers;
 pub(crate) mod tcp_connect;
 pub(crate) mod tcpx;
 pub(crate) mod tls;
+pub(crate) mod upgrade;
 pub(crate) mod waiting_for_answers;

@@ -152,6 +152,11 @@ pub trait Driven: Send {
     /// The descriptor and readiness to wait for; `None` if progress needs no descriptor.
     fn readiness(&self) -> Option<(BorrowedFd<'_>, Interest)>;
 
+    /// Whether [`readiness`](Self::readiness) announces all that the last `advance` has left, although that moved something.
+    fn is_drained(&self) -> bool {
+        false
+    }
+
     /// Whether an answer has partly arrived, so that its next bytes are on their way.
     fn is_mid_transfer(&self) -> bool {
         false

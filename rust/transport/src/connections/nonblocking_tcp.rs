@@ -56,6 +56,8 @@ pub struct TcpConnection<R: Receiver> {
     watch: Option<LinkWatch>,
     /// Set on a connection in clear text, which sends nothing more once this requires encryption.
     pub(crate) unless_encrypted: Option<Arc<Encryption>>,
+    /// Whether the last turn stopped receiving because it had used up its share.
+    was_cut_short: bool,
     open: bool,
 }
 
@@ -73,6 +75,7 @@ impl<R: Receiver> TcpConnection<R> {
             compression_agreed: false,
             watch: None,
             unless_encrypted: None,
+            was_cut_short: false,
             open: true,
         }
     }
@@ -107,6 +110,7 @@ impl<R: Receiver> TcpConnection<R> {
             compression_agreed,
             watch,
             unless_encrypted: self.unless_encrypted.take(),
+            was_cut_short: false,
             open: true,
         }
     }
@@ -179,6 +183,7 @@ impl<R: Receiver> TcpConnection<R> {
             let received = into > 0 && R::receive(self, finished, &mut into, std::mem::replace(&mut wait, Wait::No))?;
             moved |= sent || received;
             if !(received || sent && self.is_unsent()) || slept || self.requests.outstanding() == 0 {
+                self.was_cut_short = into == 0 || slept;
                 return Ok(moved);
             }
         }
@@ -231,6 +236,10 @@ impl<R: Receiver> Driven for TcpConnection<R> {
 
     fn readiness(&self) -> Option<(BorrowedFd<'_>, Interest)> {
         Some((self.stream.as_fd(), Interest { readable: true, writable: self.is_unsent() }))
+    }
+
+    fn is_drained(&self) -> bool {
+        !self.was_cut_short
     }
 
     fn is_mid_transfer(&self) -> bool {

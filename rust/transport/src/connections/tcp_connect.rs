@@ -9,7 +9,7 @@ use weft_sys::clock;
 use weft_sys::socket::{self, Options};
 use weft_wire::{
     ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION,
-    Header, Hello, Kind, ServerHello, WireError,
+    FEATURE_FILL, Header, Hello, Kind, ServerHello, WireError,
 };
 
 use crate::connections::compression::LinkWatch;
@@ -126,6 +126,7 @@ impl TcpLane {
         let watch = LinkWatch::new(&self.connection.stream, identity.compression);
         let is_plain = !self.connection.stream.is_encrypted();
         let features = FEATURE_ENCRYPTION
+            | FEATURE_FILL
             | if watch.is_some() { FEATURE_COMPRESSION } else { 0 }
             | if is_plain && identity.has_checksums { FEATURE_CHECKSUMS } else { 0 };
         let last =
@@ -136,6 +137,7 @@ impl TcpLane {
         }
         self.connection.peer = PeerIdentity { name: server.name, incarnation: server.incarnation };
         let agreed = head.offset & features;
+        self.features = agreed;
         if agreed & FEATURE_CHECKSUMS != 0 {
             self.connection.stream.add_checksums();
         }

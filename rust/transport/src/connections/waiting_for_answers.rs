@@ -23,6 +23,8 @@ use weft_sys::spin::Step;
 /// A connection with a thread that waits for its answers.
 pub struct BlockingLane<R: Receiver> {
     pub(crate) connection: TcpConnection<R>,
+    /// What the handshake has agreed on.
+    pub(crate) features: u64,
     spin: Spin,
     finished: Vec<Finished>,
     posted: u64,
@@ -30,7 +32,7 @@ pub struct BlockingLane<R: Receiver> {
 
 impl<R: Receiver> BlockingLane<R> {
     pub(crate) fn over(connection: TcpConnection<R>, spin: Spin) -> Self {
-        Self { connection, spin, finished: Vec::with_capacity(1), posted: 0 }
+        Self { connection, features: 0, spin, finished: Vec::with_capacity(1), posted: 0 }
     }
 
     /// Sends one request with a small payload and returns its small answer, which may be of any kind.

@@ -13,13 +13,14 @@ use weft_sys::lock::MutexExt;
 
 use crate::connections::retry::Retry;
 use crate::connections::tcp_connect::ConnectOptions;
+use crate::region::client::RegionClient;
 use crate::region::flush_writes::RegionSink;
 use crate::region::heat::ExtentHeat;
-use crate::region::homes::{ExtentHome, Homes, Links};
+use crate::region::homes::{ExtentHome, Homes};
 use crate::region::keep_old_content::is_torn;
 use crate::region::lender_connection::{Continuity, LenderConnection};
-use crate::region::lender_link::Link;
-use crate::region::page_channel::Channel;
+use crate::region::lender_error::LenderError;
+use crate::region::page_channel::{Channel, Link};
 use crate::region::replicas::{ExtentLenders, Placement, Placements, RegionRouter};
 use crate::region::router::Router;
 use crate::{Identity, Upgrade};
@@ -102,7 +103,7 @@ impl RegionSource {
                 let lender = homes.extents[extent].lender;
                 let connected =
                     dialed.entry(lender).or_insert_with(|| dial_patiently(homes, lender, halfway(deadline)));
-                connected.as_ref().map_err(FetchError::clone)?.0.handle(extent)
+                connected.as_ref().map_err(LenderError::clone)?.0.handle(extent)
             });
             opened.reduce(Result::or).transpose()?;
         }
@@ -117,8 +118,7 @@ impl RegionSource {
     /// No lender of an extent answers by the deadline.
     pub fn is_torn(&self, deadline: Instant) -> Result<bool, FetchError> {
         let placement = self.placements.current();
-        let homes = &placement.homes;
-        is_torn(&mut Links::new(Arc::clone(homes)), homes, placement.router.readable(), deadline)
+        Ok(is_torn(&mut RegionClient::new(&placement.homes), placement.router.readable(), deadline)?)
     }
 
     /// Sets a renewed grant; channels present it when a lender asks for it.
@@ -169,7 +169,7 @@ fn dial_patiently(
     homes: &Homes,
     lender: usize,
     deadline: Instant,
-) -> Result<(LenderConnection, Continuity), FetchError> {
+) -> Result<(LenderConnection, Continuity), LenderError> {
     let (mut continuity, mut retry) = (Continuity::new(), Retry::until(deadline));
     loop {
         continuity.epoch += 1;

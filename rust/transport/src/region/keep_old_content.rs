@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_pager::FetchError;
 use weft_sys::clock::halfway;
-use weft_wire::{Code, STRIPE_BYTES, Unflushed, UnflushedExtents};
+use weft_wire::{Code, Range, STRIPE_BYTES, Unflushed};
 
-use crate::TransportError;
-use crate::region::homes::{Homes, Links, fetch_error};
+use crate::region::batch::Batch;
+use crate::region::client::RegionClient;
+use crate::region::homes::Homes;
+use crate::region::requests::{Request, Stripes};
+use crate::{LenderError, TransportError};
 
 /// Stripes of which a lender is told at once, so that a far one costs fewer round trips. It answers nobody else while it
 /// copies them, which takes a few milliseconds.
@@ -39,41 +41,36 @@ fn replica(homes: &Homes, extent: usize) -> Replica {
     (homes.name_of(extent), homes.extents[extent].index)
 }
 
-/// Lenders are told one after the other. Each may take half of the time that is left, so that a silent one takes none of
-/// the others'.
 impl UnflushedWrites {
     /// Whether no lender knows of writes since the last flush.
     pub fn is_empty(&self) -> bool {
         self.kept.is_empty() && self.begun.is_empty()
     }
 
-    /// Makes the lenders keep the content of the stripes that these (extent, offset, length) will overwrite.
+    /// Makes the lenders keep the content of the stripes that writes to these ranges of their homes will overwrite.
     pub fn keep(
         &mut self,
-        links: &mut Links,
-        homes: &Homes,
-        writes: impl Iterator<Item = (usize, u64, u64)>,
+        client: &mut RegionClient,
+        writes: impl Iterator<Item = (usize, Range)>,
         deadline: Instant,
-    ) -> Result<(), Vec<FetchError>> {
-        let stripes_of = |(extent, offset, length): (usize, u64, u64)| {
+    ) -> Result<(), Vec<LenderError>> {
+        let homes = Arc::clone(client.homes());
+        let stripes_of = |(extent, Range { offset, length }): (usize, Range)| {
             let stripes = offset / STRIPE_BYTES..(offset + length).div_ceil(STRIPE_BYTES);
             stripes.map(move |stripe| (extent, u32::try_from(stripe).expect("an extent has fewer than 2^32 stripes")))
         };
-        let written: BTreeSet<(usize, u32)> = writes.flat_map(stripes_of).collect();
-        let mut new: BTreeMap<usize, Vec<(usize, u32)>> = BTreeMap::new();
-        for (extent, stripe) in written {
-            if !self.is_kept(&replica(homes, extent), stripe) {
-                new.entry(links.lender_of(extent)).or_default().push((extent, stripe));
+        let mut new: BTreeSet<(usize, u32)> = writes.flat_map(stripes_of).collect();
+        new.retain(|(extent, stripe)| !self.is_kept(&replica(&homes, *extent), *stripe));
+        let messages = new.into_iter().map(|(extent, stripe)| vec![(extent, vec![stripe])]).collect();
+        let told = tell(client, Unflushed::Keep, messages, deadline);
+        for (extent, stripes, was_empty) in told.answers {
+            match self.kept.entry(replica(&homes, extent)).or_insert_with(|| Kept::Stripes(BTreeSet::new())) {
+                kept if was_empty => *kept = Kept::All,
+                Kept::Stripes(kept) => kept.extend(stripes),
+                Kept::All => {}
             }
         }
-        let mut errors = Vec::new();
-        for (lender, stripes) in new {
-            let told = stripes
-                .chunks(STRIPES_TOLD)
-                .try_for_each(|stripes| self.keep_at(links, homes, lender, stripes, halfway(deadline)));
-            errors.extend(told.err());
-        }
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+        without_errors(told.errors)
     }
 
     fn is_kept(&self, replica: &Replica, stripe: u32) -> bool {
@@ -84,50 +81,20 @@ impl UnflushedWrites {
         }
     }
 
-    /// Makes one lender keep the content of these stripes.
-    fn keep_at(
-        &mut self,
-        links: &mut Links,
-        homes: &Homes,
-        lender: usize,
-        stripes: &[(usize, u32)],
-        deadline: Instant,
-    ) -> Result<(), FetchError> {
-        let requests: Vec<Extents> = stripes.iter().map(|(extent, stripe)| vec![(*extent, vec![*stripe])]).collect();
-        let answers = tell_each(links, homes, Unflushed::Keep, lender, &requests, deadline)?;
-        for ((extent, stripe), answer) in stripes.iter().zip(answers) {
-            let kept = self.kept.entry(replica(homes, *extent)).or_insert_with(|| Kept::Stripes(BTreeSet::new()));
-            match kept {
-                _ if answer.contains(&true) => *kept = Kept::All,
-                Kept::Stripes(stripes) => _ = stripes.insert(*stripe),
-                Kept::All => {}
-            }
-        }
-        Ok(())
-    }
-
     /// Tells the lenders of these extents that a flush begins to write to them.
     pub fn begin(
         &mut self,
-        links: &mut Links,
-        homes: &Homes,
+        client: &mut RegionClient,
         extents: impl Iterator<Item = usize>,
         deadline: Instant,
-    ) -> Result<(), Vec<FetchError>> {
-        let new = extents
-            .filter(|extent| !self.begun.contains(&replica(homes, *extent)))
-            .map(|extent| (extent, Vec::new()))
-            .collect();
-        let mut errors = Vec::new();
-        for (lender, extents) in by_lender(links, new) {
-            match tell(links, homes, Unflushed::Begin, lender, &extents, halfway(deadline)) {
-                Ok(_) => self.begun.extend(extents.iter().map(|(extent, _)| replica(homes, *extent))),
-                // An earlier version does not know whether a flush was interrupted; it takes the pages all the same.
-                Err(error) if error.code == Code::NotSupported.name() => {}
-                Err(error) => errors.push(error),
-            }
-        }
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+    ) -> Result<(), Vec<LenderError>> {
+        let homes = Arc::clone(client.homes());
+        let new = extents.filter(|extent| !self.begun.contains(&replica(&homes, *extent)));
+        let mut told = tell(client, Unflushed::Begin, by_lender(&homes, new), deadline);
+        self.begun.extend(told.extents().map(|extent| replica(&homes, extent)));
+        // An earlier version does not know whether a flush was interrupted; it takes the pages all the same.
+        told.errors.retain(|error| error.code != Code::NotSupported.name());
+        without_errors(told.errors)
     }
 
     /// Tells the lenders of `copies` about extents with uncommitted writes. Such a lender may be fetching those writes
@@ -136,59 +103,41 @@ impl UnflushedWrites {
     /// They are told each time: one of them may have had the extent before, and released it since.
     pub fn tell_newcomers(
         &mut self,
-        links: &mut Links,
-        homes: &Homes,
+        client: &mut RegionClient,
         copies: &[usize],
         deadline: Instant,
-    ) -> Result<(), Vec<FetchError>> {
+    ) -> Result<(), Vec<LenderError>> {
+        let homes = Arc::clone(client.homes());
         let written: BTreeSet<u32> = self.kept.keys().chain(&self.begun).map(|(_, index)| *index).collect();
-        let is_written = |extent: &&usize| written.contains(&homes.extents[**extent].index);
-        let new: BTreeMap<usize, Vec<u32>> =
-            copies.iter().filter(is_written).map(|extent| (*extent, Vec::new())).collect();
-        let mut errors = Vec::new();
-        for (lender, extents) in by_lender(links, new) {
-            match tell(links, homes, Unflushed::Keep, lender, &extents, halfway(deadline)) {
-                Ok(_) => {
-                    for (extent, _) in &extents {
-                        let replica = replica(homes, *extent);
-                        self.begun.remove(&replica);
-                        self.kept.insert(replica, Kept::Stripes(BTreeSet::new()));
-                    }
-                }
-                Err(error) => errors.push(error),
-            }
+        let new = copies.iter().copied().filter(|extent| written.contains(&homes.extents[*extent].index));
+        let told = tell(client, Unflushed::Keep, by_lender(&homes, new), deadline);
+        for replica in told.extents().map(|extent| replica(&homes, extent)) {
+            self.begun.remove(&replica);
+            self.kept.insert(replica, Kept::Stripes(BTreeSet::new()));
         }
-        if errors.is_empty() { Ok(()) } else { Err(errors) }
+        without_errors(told.errors)
     }
 
     /// Tells every lender that knows of unflushed writes that they are flushed.
     ///
     /// What if the writer dies when only some lenders know? All were told first that a flush has begun, so those that
     /// were not told of its end report that it was interrupted.
-    pub fn commit(&mut self, links: &mut Links, homes: &Homes, deadline: Instant) -> Result<(), Vec<FetchError>> {
-        let is_told = |extent: &usize| {
-            let replica = replica(homes, *extent);
+    pub fn commit(&mut self, client: &mut RegionClient, deadline: Instant) -> Result<(), Vec<LenderError>> {
+        let homes = Arc::clone(client.homes());
+        let is_written = |extent: &usize| {
+            let replica = replica(&homes, *extent);
             self.kept.contains_key(&replica) || self.begun.contains(&replica)
         };
-        let told: Vec<usize> = (0..homes.extents.len()).filter(is_told).collect();
-        if told.len() > 1 {
-            self.begin(links, homes, told.iter().copied(), deadline)?;
+        let written: Vec<usize> = (0..homes.extents.len()).filter(is_written).collect();
+        if written.len() > 1 {
+            self.begin(client, written.iter().copied(), deadline)?;
         }
-        let mut errors = Vec::new();
-        for (lender, extents) in by_lender(links, told.into_iter().map(|extent| (extent, Vec::new())).collect()) {
-            match tell(links, homes, Unflushed::Commit, lender, &extents, halfway(deadline)) {
-                Ok(_) => {
-                    for (extent, _) in &extents {
-                        self.kept.remove(&replica(homes, *extent));
-                        self.begun.remove(&replica(homes, *extent));
-                    }
-                }
-                Err(error) => errors.push(error),
-            }
+        let told = tell(client, Unflushed::Commit, by_lender(&homes, written.into_iter()), deadline);
+        for replica in told.extents().map(|extent| replica(&homes, extent)) {
+            self.kept.remove(&replica);
+            self.begun.remove(&replica);
         }
-        if !errors.is_empty() {
-            return Err(errors);
-        }
+        without_errors(told.errors)?;
         // What is left belongs to replicas that the region no longer has.
         self.kept.clear();
         self.begun.clear();
@@ -199,72 +148,61 @@ impl UnflushedWrites {
 /// Whether a lender of the region reports that an earlier writer was stopped in the middle of a flush. Lenders of
 /// earlier versions do not know. `replicas` are the homes of each extent that have its content: one of them has to answer.
 pub(crate) fn is_torn<'a>(
-    links: &mut Links,
-    homes: &Homes,
-    replicas: impl Iterator<Item = &'a [usize]> + Clone,
+    client: &mut RegionClient,
+    mut replicas: impl Iterator<Item = &'a [usize]> + Clone,
     deadline: Instant,
-) -> Result<bool, FetchError> {
-    let mut answered = BTreeSet::new();
-    let mut failure = None;
-    let all = replicas.clone().flatten().map(|home| (*home, Vec::new())).collect();
-    for (lender, extents) in by_lender(links, all) {
-        match tell(links, homes, Unflushed::Ask, lender, &extents, halfway(deadline)) {
-            Ok(answers) if answers.contains(&true) => return Ok(true),
-            Err(error) if error.code != Code::NotSupported.name() => failure = Some(error),
-            Ok(_) | Err(_) => answered.extend(extents.iter().map(|(home, _)| *home)),
+) -> Result<bool, LenderError> {
+    let homes = Arc::clone(client.homes());
+    let mut told = tell(client, Unflushed::Ask, by_lender(&homes, replicas.clone().flatten().copied()), deadline);
+    if told.answers.iter().any(|(_, _, is_torn)| *is_torn) {
+        return Ok(true);
+    }
+    told.errors.retain(|error| error.code != Code::NotSupported.name());
+    let error_of = |home: &usize| told.errors.iter().find(|error| *error.node == *homes.name_of(*home));
+    let unknown = replicas.find(|replicas| replicas.iter().all(|home| error_of(home).is_some()));
+    unknown.and_then(|replicas| error_of(replicas.last()?)).map_or(Ok(false), |error| Err(error.clone()))
+}
+
+/// The result of some messages.
+struct Told {
+    /// For each extent of an answered message: its number, its stripes, and whether the answer is yes.
+    answers: Vec<(usize, Vec<u32>, bool)>,
+    errors: Vec<LenderError>,
+}
+
+impl Told {
+    fn extents(&self) -> impl Iterator<Item = usize> {
+        self.answers.iter().map(|(extent, _, _)| *extent)
+    }
+}
+
+/// One message for each lender of these extents.
+fn by_lender(homes: &Homes, extents: impl Iterator<Item = usize>) -> Vec<Stripes> {
+    let mut lenders: BTreeMap<usize, Stripes> = BTreeMap::new();
+    extents.for_each(|extent| lenders.entry(homes.extents[extent].lender).or_default().push((extent, Vec::new())));
+    lenders.into_values().collect()
+}
+
+/// Sends messages to all their lenders at once. They get half of the time, so that a silent one leaves some for the next step.
+fn tell(client: &mut RegionClient, request: Unflushed, messages: Vec<Stripes>, deadline: Instant) -> Told {
+    let batch = |message: &Stripes| {
+        Batch::of(message[0].0, Request::Message(request as u64, message.clone())).with_in_flight_max(STRIPES_TOLD)
+    };
+    let mut batches: Vec<Batch> = messages.iter().map(batch).collect();
+    let mut told = Told { answers: Vec::new(), errors: client.run_until(&mut batches, halfway(deadline)) };
+    for (message, batch) in messages.into_iter().zip(&batches) {
+        let (node, Some(Some(answer))) = (client.homes().name_of(message[0].0), batch.answers().next()) else {
+            continue;
+        };
+        if answer.len() == message.len() {
+            told.answers.extend(message.into_iter().zip(answer).map(|((home, those), byte)| (home, those, *byte == 1)));
+        } else if told.errors.iter().all(|error| *error.node != *node) {
+            told.errors.push(LenderError::new(&TransportError::too_short(node.to_string()), &node));
         }
     }
-    let is_known = replicas.into_iter().all(|homes| homes.iter().any(|home| answered.contains(home)));
-    failure.filter(|_| !is_known).map_or(Ok(false), Err)
+    told
 }
 
-type Extents = Vec<(usize, Vec<u32>)>;
-
-fn by_lender(links: &Links, extents: BTreeMap<usize, Vec<u32>>) -> BTreeMap<usize, Extents> {
-    let mut lenders: BTreeMap<usize, Extents> = BTreeMap::new();
-    for (extent, stripes) in extents {
-        lenders.entry(links.lender_of(extent)).or_default().push((extent, stripes));
-    }
-    lenders
-}
-
-/// Sends one request about a lender's extents; returns its answer for each.
-fn tell(
-    links: &mut Links,
-    homes: &Homes,
-    request: Unflushed,
-    lender: usize,
-    extents: &Extents,
-    deadline: Instant,
-) -> Result<Vec<bool>, FetchError> {
-    let answers = tell_each(links, homes, request, lender, std::slice::from_ref(extents), deadline)?;
-    Ok(answers.into_iter().flatten().collect())
-}
-
-/// Sends several requests to one lender before it answers the first; returns its answers to each.
-fn tell_each(
-    links: &mut Links,
-    homes: &Homes,
-    request: Unflushed,
-    lender: usize,
-    requests: &[Extents],
-    deadline: Instant,
-) -> Result<Vec<Vec<bool>>, FetchError> {
-    let (first, _) = requests.iter().flatten().next().expect("a lender is only told about its extents");
-    let (peer, _) = links.ready(*first, deadline)?;
-    let incarnation = peer.identity().map_or(0, |identity| identity.incarnation);
-    let encode = |extents: &Extents| {
-        let grant: Arc<[u8]> = homes.grant(extents[0].0);
-        let extents = extents.iter().map(|(extent, stripes)| (homes.extents[*extent].index, stripes.clone())).collect();
-        UnflushedExtents { incarnation, grant: &grant, extents }.encode()
-    };
-    let payloads: Vec<Vec<u8>> = requests.iter().map(encode).collect();
-    let answer_bytes_max = requests.iter().map(Vec::len).max().unwrap_or(0);
-    let answers = peer.request_again(request as u64, &payloads, answer_bytes_max, deadline).and_then(|answers| {
-        let is_whole = answers.iter().zip(requests).all(|(answer, extents)| answer.len() == extents.len());
-        is_whole.then_some(answers).ok_or_else(|| TransportError::Closed { peer: homes.lenders[lender].to_string() })
-    });
-    answers
-        .map(|answers| answers.into_iter().map(|bytes| bytes.into_iter().map(|byte| byte == 1).collect()).collect())
-        .map_err(|error| fetch_error(&error, &homes.lenders[lender]))
+fn without_errors(errors: Vec<LenderError>) -> Result<(), Vec<LenderError>> {
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
 }

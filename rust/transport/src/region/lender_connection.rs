@@ -1,19 +1,20 @@
-//! Connects to a lender for reads that never block: the handshake, the faster transport, and the grants. This step blocks.
+//! Connects to a lender for requests that never block: the handshake, the faster transport, and the grants. This step blocks.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_pager::FetchError;
 use weft_sys::clock;
 use weft_wire::open_request;
 
-use crate::region::homes::{Homes, fetch_error};
+use crate::region::homes::Homes;
+use crate::region::lender_error::LenderError;
 use crate::{Driven, Lane, Outcome, SLEEP_SLICE, Submission, TcpDriven, TcpLane, TransportError, Upgrade};
 
 /// What identifies the successive connections of one link to its lender.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Continuity {
-    /// A newer epoch of the same id ends the RDMA session of the older one at the lender.
+    /// Once a newer epoch of the same id has opened an extent, the lender refuses writes of the older ones, and ends their
+    /// RDMA sessions.
     pub id: u64,
     pub epoch: u64,
     /// The incarnation that was met first, for extents that name none.
@@ -30,11 +31,13 @@ impl Continuity {
 pub(crate) struct LenderConnection {
     pub lane: Box<dyn Driven>,
     /// By the number of each extent, ascending: its handle, or the lender's final refusal.
-    handles: Vec<(usize, Result<u64, FetchError>)>,
+    handles: Vec<(usize, Result<u64, LenderError>)>,
     /// The version of the [`Homes`] that it is known to match.
     version: u64,
     address: std::net::SocketAddr,
     pub upgrade: Option<Arc<dyn Upgrade>>,
+    /// What both sides support.
+    pub features: u64,
 }
 
 impl LenderConnection {
@@ -42,12 +45,12 @@ impl LenderConnection {
     ///
     /// # Errors
     /// The connection failed, or the lender refused an extent for now.
-    pub fn dial(homes: &Homes, lender: usize, continuity: Continuity, deadline: Instant) -> Result<Self, FetchError> {
+    pub fn dial(homes: &Homes, lender: usize, continuity: Continuity, deadline: Instant) -> Result<Self, LenderError> {
         let (name, version) = (&homes.lenders[lender], homes.version());
         let (address, upgrade) = homes.endpoint(lender)?;
         let connect = || {
             let tcp = TcpLane::connect(address, name, &homes.identity, &homes.options.until(deadline, name)?)?;
-            let met = tcp.peer().incarnation;
+            let (met, features) = (tcp.peer().incarnation, tcp.features);
             let mut lane = match &upgrade {
                 Some(upgrade) => upgrade.drive(tcp, deadline)?,
                 None => Box::new(TcpDriven::over(tcp)),
@@ -59,14 +62,14 @@ impl LenderConnection {
                 lane.submit(Submission::owning(number as u64, header, payload));
             }
             let handles = await_handles(lane.as_mut(), name, deadline)?;
-            Ok((lane, handles))
+            Ok((lane, handles, features))
         };
-        let (lane, handles) = connect().map_err(|error| fetch_error(&error, name))?;
-        Ok(Self { lane, handles, version, address, upgrade })
+        let (lane, handles, features) = connect().map_err(|error| LenderError::new(&error, name))?;
+        Ok(Self { lane, handles, version, address, upgrade, features })
     }
 
     /// The handle of one of the lender's extents.
-    pub fn handle(&self, extent: usize) -> Result<u64, FetchError> {
+    pub fn handle(&self, extent: usize) -> Result<u64, LenderError> {
         let index = self.handles.binary_search_by_key(&extent, |(number, _)| *number);
         self.handles[index.expect("every extent of the lender was opened or refused")].1.clone()
     }
@@ -89,7 +92,7 @@ impl LenderConnection {
     }
 }
 
-type Handles = Vec<(usize, Result<u64, FetchError>)>;
+type Handles = Vec<(usize, Result<u64, LenderError>)>;
 
 fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result<Handles, TransportError> {
     let mut finished = Vec::new();
@@ -104,7 +107,7 @@ fn await_handles(lane: &mut dyn Driven, name: &str, deadline: Instant) -> Result
         Outcome::Done(reply, _) => Ok(Ok(reply.handle)),
         Outcome::Refused(refusal) => match TransportError::refused(name, refusal) {
             error if error.temporary() => Err(error),
-            error => Ok(Err(fetch_error(&error, name))),
+            error => Ok(Err(LenderError::new(&error, name))),
         },
     };
     finished.into_iter().map(|open| Ok((open.id as usize, handle_of(open.outcome)?))).collect()

@@ -17,10 +17,10 @@ use weft_pager::{FetchError, Reactor};
 use weft_sys::memory::PAGE_BYTES;
 use weft_wire::Code;
 
-use crate::TransportError;
 use crate::connections::retry::Retry;
-use crate::region::homes::fetch_error;
-use crate::region::lender_link::{Ended, Link, Part};
+use crate::region::lender_error::LenderError;
+use crate::region::lender_link::{self, Ended};
+use crate::region::page_requests::Part;
 use crate::region::routes::{Route, Routes};
 use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
 
@@ -35,6 +35,8 @@ const PATIENCE_REPLIES: u32 = 4;
 const OPTIONAL_PATIENCES: u32 = 5;
 /// How long to wait for a layout with other lenders. The program looks for one within half a second.
 const NEWER_MAX: Duration = Duration::from_secs(5);
+
+pub(super) type Link = lender_link::Link<Part>;
 
 enum Stage {
     /// On the link with this id, for this extent.
@@ -74,7 +76,7 @@ pub(crate) struct Channel {
     next_link: u64,
     submitted: Vec<PageRead>,
     pending: BTreeMap<u64, Pending>,
-    ended: Vec<Ended>,
+    ended: Vec<Ended<Part>>,
     patience: Duration,
     next_check: Option<Instant>,
     last_link: u64,
@@ -279,7 +281,7 @@ impl PageChannel for Channel {
             match result {
                 Ok(zero_map) => done.push(self.succeed(pending, zero_map, now)),
                 Err(error) => {
-                    self.fail(pending, error, reactor, done);
+                    self.fail(pending, error.into(), reactor, done);
                     // It may be queued on a link that has had its turn.
                     reactor.wake_at(now);
                 }
@@ -302,5 +304,5 @@ impl PageChannel for Channel {
 }
 
 fn timed_out(lender: &str) -> FetchError {
-    fetch_error(&TransportError::TimedOut { peer: lender.to_owned(), doing: "waiting for a response" }, lender)
+    LenderError::timed_out(lender).into()
 }

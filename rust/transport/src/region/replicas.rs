@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use weft_pager::FetchError;
 use weft_paging::stripes_and_bands::{Layout, Place as BytePlace};
 use weft_sys::lock::RwLockExt;
@@ -38,6 +39,7 @@ impl ExtentLenders {
 /// The homes of one extent, by their numbers.
 #[derive(Clone, Copy)]
 pub(crate) struct ExtentHomes<'a> {
+    pub all: &'a [usize],
     pub replicas: &'a [usize],
     pub copies: &'a [usize],
 }
@@ -81,11 +83,37 @@ impl RegionRouter {
         Some((place.extent as usize, place.offset, place.contiguous / PAGE_BYTES))
     }
 
-    /// Where the region's byte `offset` is in its extent, and the homes of that extent.
-    pub fn homes_at(&self, offset: u64) -> Option<(BytePlace, ExtentHomes<'_>)> {
-        let place = self.layout.place(offset)?;
-        let (replicas, copies) = self.homes[place.extent as usize].split_at(self.readable[place.extent as usize]);
-        Some((place, ExtentHomes { replicas, copies }))
+    /// Where the region's byte `offset` is in its extent.
+    pub fn locate_byte(&self, offset: u64) -> Option<BytePlace> {
+        self.layout.place(offset)
+    }
+
+    pub fn extent_count(&self) -> usize {
+        self.homes.len()
+    }
+
+    pub fn homes_of(&self, extent: usize) -> ExtentHomes<'_> {
+        let all = &self.homes[extent];
+        let (replicas, copies) = all.split_at(self.readable[extent]);
+        ExtentHomes { all, replicas, copies }
+    }
+
+    /// The replicas of an extent, from the one that is asked first.
+    pub fn replicas_in_turn(&self, extent: usize) -> SmallVec<[usize; 2]> {
+        let mut replicas = SmallVec::from_slice(self.homes_of(extent).replicas);
+        replicas.rotate_left(self.first[extent].load(Ordering::Relaxed) as usize % self.readable[extent].max(1));
+        replicas
+    }
+
+    /// Has another replica of an extent asked first, if `home` is the first now.
+    pub fn avoid_home(&self, extent: usize, home: usize) {
+        // Only the first of several threads that met the failure moves on.
+        let turn = self.first[extent].load(Ordering::Relaxed);
+        let count = self.readable[extent].max(1);
+        if self.homes[extent].get(turn as usize % count) == Some(&home) {
+            let next = turn.wrapping_add(1);
+            let _ = self.first[extent].compare_exchange(turn, next, Ordering::Relaxed, Ordering::Relaxed);
+        }
     }
 
     /// How many pages from `page` on are contiguous in one extent.
@@ -142,13 +170,7 @@ impl Router for RegionRouter {
 
     fn avoid(&self, page: u64, home: usize) {
         let Some((extent, _, _)) = self.place(page) else { return };
-        // Only the first of several threads that met the failure moves on.
-        let turn = self.first[extent].load(Ordering::Relaxed);
-        let count = self.readable[extent].max(1);
-        if self.homes[extent].get(turn as usize % count) == Some(&home) {
-            let next = turn.wrapping_add(1);
-            let _ = self.first[extent].compare_exchange(turn, next, Ordering::Relaxed, Ordering::Relaxed);
-        }
+        self.avoid_home(extent, home);
     }
 }
 

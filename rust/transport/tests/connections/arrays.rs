@@ -36,17 +36,15 @@ fn access(generation: u64, replicas: Lenders<'_>, copies: Lenders<'_>) -> Arc<Ar
     Arc::new(ArrayAccess::new(spec, false, &Arc::new(borrower()), &options()))
 }
 
-fn run(base: u64, length: usize) -> Selection<'static> {
-    Selection { base, axes: &[], run_bytes: length as u64 }
-}
-
 fn write(access: &Arc<ArrayAccess>, offset: u64, bytes: &[u8]) -> Result<(), ArrayError> {
     ArrayChannel::default().write(access, run(offset, bytes.len()), 0, Span::of_const(bytes))
 }
 
 fn read(access: &Arc<ArrayAccess>, offset: u64, length: u64) -> Result<Vec<u8>, ArrayError> {
     let mut bytes = vec![0xEE; length as usize];
-    ArrayChannel::default().read(access, run(offset, bytes.len()), 0, Span::of(&mut bytes)).map(|()| bytes)
+    let mut channel = ArrayChannel::default();
+    let unconfirmed = channel.read(access, run(offset, bytes.len()), 0, Span::of(&mut bytes))?;
+    channel.confirm(access, &unconfirmed).map(|()| bytes)
 }
 
 fn refusal<T>(result: Result<T, ArrayError>) -> (String, &'static str) {
@@ -54,10 +52,10 @@ fn refusal<T>(result: Result<T, ArrayError>) -> (String, &'static str) {
     (cause.node, cause.code)
 }
 
-/// Writes near the starts of the parts, so that they meet each other, the edges of pages, and those of parts.
-fn writes() -> impl Strategy<Value = Vec<(u64, usize, u8)>> {
+/// Writes and fills near the starts of the parts, so that they meet each other, the edges of pages, and those of parts.
+fn writes() -> impl Strategy<Value = Vec<(u64, usize, u8, bool)>> {
     let offset = (0..PARTS, 0..12_288_u64).prop_map(|(part, at)| (part * FILL_BYTES_MAX + at).saturating_sub(4_096));
-    prop::collection::vec((offset, prop_oneof![1..9_usize, 1..9_000_usize], 0..3_u8), 0..4)
+    prop::collection::vec((offset, prop_oneof![1..9_usize, 1..9_000_usize], 0..3_u8, any::<bool>()), 0..4)
 }
 
 proptest! {
@@ -69,8 +67,12 @@ proptest! {
         let (before, during) = (access(1, &[&source], &[]), access(2, &[&source], &[&copy]));
         let (mut steps, mut channel, mut expected) = (steps.into_iter(), ArrayChannel::default(), vec![0; BYTES as usize]);
         let mut write_some = |access: &Arc<ArrayAccess>| {
-            for (offset, length, byte) in steps.next().unwrap() {
-                channel.write(access, run(offset, length), 0, Span::of_const(&vec![byte; length])).unwrap();
+            for (offset, length, byte, is_fill) in steps.next().unwrap() {
+                if is_fill {
+                    channel.fill(access, run(offset, length), (0, length as u64), [byte; 8]).unwrap();
+                } else {
+                    channel.write(access, run(offset, length), 0, Span::of_const(&vec![byte; length])).unwrap();
+                }
                 expected[offset as usize..][..length].fill(byte);
             }
         };
@@ -102,11 +104,11 @@ fn replica_that_was_given_up_does_not_serve_old_bytes() {
 fn open_connection_is_refused_after_a_newer_grant_was_used() {
     let (old, kept) = (lender("old", false), lender("kept", false));
     let (stale, mut channel, mut byte) = (access(1, &[&old, &kept], &[]), ArrayChannel::default(), [0]);
-    channel.read(&stale, run(5, 1), 0, Span::of(&mut byte)).unwrap();
+    assert!(channel.read(&stale, run(5, 1), 0, Span::of(&mut byte)).unwrap().0.is_empty());
     let current = access(2, &[&kept], &[]);
     write(&current, 5, &[2]).unwrap();
     assert_eq!(refusal(channel.read(&stale, run(5, 1), 0, Span::of(&mut byte))).1, "stale_generation");
-    channel.read(&current, run(5, 1), 0, Span::of(&mut byte)).unwrap();
+    assert!(channel.read(&current, run(5, 1), 0, Span::of(&mut byte)).unwrap().0.is_empty());
     assert_eq!(byte, [2]);
 }
 
@@ -128,7 +130,7 @@ fn million_single_bytes_pass_without_a_deadlock() {
     let axes = [Axis::Strided { count: 1 << 20, stride: -11 }];
     let (selection, mut found) = (Selection { base: BYTES - 1, axes: &axes, run_bytes: 1 }, vec![0; 1 << 20]);
     channel.write(&access, selection, 0, Span::of_const(&content)).unwrap();
-    channel.read(&access, selection, 0, Span::of(&mut found)).unwrap();
+    assert!(channel.read(&access, selection, 0, Span::of(&mut found)).unwrap().0.is_empty());
     assert!(found == content);
     let mut last = [0; 12];
     let extent = a.1.store().find("r1", 0).unwrap();

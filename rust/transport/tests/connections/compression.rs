@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::world::*;
-use weft_sys::memory::Span;
 use weft_transport::{Compression, Identity};
 use weft_wire::{
     ClientHello, ClientProof, Flags, HEADER_BYTES, Header, Hello, Kind, Range, ServerHello, hello_key, open_request,
@@ -48,7 +47,7 @@ fn earlier_client_is_answered_as_ever() {
     let mut writer = peer(server.address());
     let opened = writer.open(&grant, 0, LENDER_LIFE, soon()).expect("a good grant");
     let range = Range { offset: 0, length: text.len() as u64 };
-    writer.write(opened, &[range], &[Span::of_const(&text)], soon()).expect("a good range");
+    writer.write(opened, range, &text, soon()).expect("a good range");
 
     let mut client = EarlierClient::connect(&server);
     let (open, payload) = open_request(0, LENDER_LIFE, 1, 1, &grant);
@@ -70,10 +69,10 @@ fn peers_compress_only_if_both_do() {
             server.store().reserve("r1", 0, EXTENT_BYTES, 1).expect("memory for the extent");
             let mut peer = peer_as(borrower().with_compression(here), server.address());
             let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).expect("a good grant");
-            let range = [Range { offset: 0, length: text.len() as u64 }];
+            let range = Range { offset: 0, length: text.len() as u64 };
             let mut back = vec![0; text.len()];
-            peer.write(opened, &range, &[Span::of_const(&text)], soon()).expect("a good range");
-            peer.read(opened, &range, &[Span::of(&mut back)], soon()).expect("a good range");
+            peer.write(opened, range, &text, soon()).expect("a good range");
+            peer.read(opened, range, &mut back, soon()).expect("a good range");
             assert!(back == text, "{here:?} here and {there:?} there");
         }
     }

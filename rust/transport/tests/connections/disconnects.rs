@@ -2,14 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
+use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
+use crate::reading::Attachment;
 use crate::world::*;
-use weft_sys::memory::Span;
-use weft_transport::{Identity, Server};
+use weft_transport::{Identity, Request, Server, question};
 use weft_wire::Range;
-
-const PAGE: Range = Range { offset: 0, length: 4096 };
 
 #[test]
 fn refused_connection_fails_at_once() {
@@ -42,43 +41,35 @@ fn other_protocol_is_detected() {
 }
 
 #[test]
-fn handle_survives_server_restart() {
+fn channel_survives_server_restart() {
     let server = lender();
     let port = server.address().port();
-    let mut peer = peer(server.address());
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
-    server.close();
+    let mut array = Array::at(server.address());
+    array.read(0, 4096).unwrap();
     drop(server);
-    let again = lender_at(port, LENDER_LIFE);
-    let mut back = [1; 4096];
-    peer.read(opened, &[PAGE], &[Span::of(&mut back)], soon()).unwrap();
-    assert_eq!(back, [0; 4096]);
-    drop(again);
+    let _again = lender_at(port, LENDER_LIFE);
+    assert_eq!(array.read(0, 4096).unwrap(), [0; 4096]);
 }
 
 #[test]
 fn restarted_lender_reports_lost_extents() {
     let server = lender();
     let port = server.address().port();
-    let mut peer = peer(server.address());
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
-    peer.write(opened, &[PAGE], &[Span::of_const(&[7; 4096])], soon()).unwrap();
+    let mut array = Array::at(server.address());
+    array.write(0, &[7; 4096]).unwrap();
     drop(server);
     let _again = lender_at(port, LENDER_LIFE + 1);
-    let mut back = [1; 4096];
-    let read = peer.read(opened, &[PAGE], &[Span::of(&mut back)], soon());
-    assert_eq!(code(read), "extent_lost");
+    assert_eq!(cause(array.read(0, 4096)).code, "extent_lost");
 }
 
 #[test]
 fn retries_to_dead_lender_are_bounded() {
     let server = lender();
-    let mut peer = peer(server.address());
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
+    let mut attachment = Attachment::at(server.address());
+    attachment.write(&[7; 4096], soon()).unwrap();
     drop(server);
     let started = Instant::now();
-    let read = peer.read(opened, &[PAGE], &[Span::of(&mut [0; 4096])], soon());
-    assert_eq!(code(read), "unreachable");
+    assert_eq!(attachment.write(&[7; 4096], soon()).unwrap_err().code, "unreachable");
     assert!(started.elapsed() < Duration::from_secs(1));
 }
 
@@ -91,20 +82,20 @@ fn interrupted_write_tears_no_page() {
         let mut steady = peer(server.address());
         let opened = steady.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
         let (old, new) = (vec![1u8; 1 << 20], vec![2u8; 1 << 20]);
-        let whole = [Range { offset: 0, length: 1 << 20 }];
-        steady.write(opened, &whole, &[Span::of_const(&old)], soon()).unwrap();
+        let whole = Range { offset: 0, length: 1 << 20 };
+        steady.write(opened, whole, &old, soon()).unwrap();
         // A proxy passes on the handshake and the head of the write, and cuts the connection after so many bytes of
         // payload.
         let mut cut = peer_as(borrower().with_checksums(has_checksums), cutting_middleman(server.address(), cut_at));
         let through = cut.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
         let deadline = Instant::now() + Duration::from_millis(500);
-        cut.write(through, &whole, &[Span::of_const(&new)], deadline).unwrap_err();
+        cut.write(through, whole, &new, deadline).unwrap_err();
         until(|| {
             let closed = server.counters().list().into_iter().find(|(name, _)| name == "connections_closed");
             closed.is_some_and(|(_, count)| count >= 1)
         });
         let mut back = vec![0u8; 1 << 20];
-        steady.read(opened, &whole, &[Span::of(&mut back)], soon()).unwrap();
+        steady.read(opened, whole, &mut back, soon()).unwrap();
         let pages: Vec<u8> = back
             .chunks(4096)
             .map(|page| {
@@ -168,7 +159,7 @@ fn fenced_writes_do_not_land() {
             scope.spawn(move || {
                 let bytes = vec![1u8; 1 << 20];
                 let refused = loop {
-                    if let Err(error) = writer.write(opened, &[whole], &[Span::of_const(&bytes)], soon()) {
+                    if let Err(error) = writer.write(opened, whole, &bytes, soon()) {
                         break error;
                     }
                 };
@@ -206,5 +197,20 @@ fn racing_servers_get_different_ports() {
     assert_eq!(ports.len(), 4);
     for server in &servers {
         peer(server.address()).ensure_lane(soon()).map(drop).unwrap();
+    }
+}
+
+#[test]
+fn server_starts_no_more_loops_than_its_limit() {
+    for (limit, expected) in [(1, [0; 5]), (3, [0, 1, 2, 0, 1])] {
+        let identity = Identity::new(CLUSTER, SECRET, "lender", 1).with_threads_max(NonZeroUsize::new(limit));
+        let server = Server::start(identity, config(0)).unwrap();
+        let mut peers = [(); 5].map(|()| peer(server.address()));
+        let loops = peers.each_mut().map(|peer| {
+            let request = Request { header: question(7, 0), ranges: &[], payload: &[] };
+            peer.ensure_lane(soon()).unwrap().post(request, soon()).unwrap();
+            server.receive_message(Duration::from_secs(5)).unwrap().ticket.unwrap().event_loop
+        });
+        assert_eq!(loops, expected);
     }
 }

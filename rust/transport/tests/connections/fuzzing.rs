@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
-use crate::tls::exchange;
+use crate::reading::Attachment;
 use crate::world::*;
 use weft_transport::{Compression, Lane, TcpLane};
 use weft_wire::{
@@ -142,7 +142,7 @@ fn server_survives_mutated_conversations() {
         let _ = socket.shutdown(Shutdown::Write);
         let ended = socket.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
         assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "seed {seed}: the server did not close the connection");
-        assert_eq!(exchange(&mut peer(server.address()), b"alive", soon()).unwrap(), b"alive", "seed {seed}");
+        assert_eq!(Attachment::at(server.address()).exchange(b"alive", soon()).unwrap(), b"alive", "seed {seed}");
     }
 }
 

@@ -1,14 +1,16 @@
 //! The conformance suite of `Lane`: the guarantees of every transport, tested on all of them.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::world::*;
 use weft_engine::{IpcServer, IpcUpgrade};
 use weft_sys::memory::Span;
 use weft_transport::{
-    Compression, Identity, Lane, Request, Server, ServerConfig, TcpLane, TcpxLane, TcpxOptions, TransportError, Upgrade,
+    Compression, Driven, Identity, Lane, Payload, PeerIdentity, Reply, Request, Server, ServerConfig, Submission,
+    TcpLane, TcpxLane, TcpxOptions, TransportError, Upgrade, gather,
 };
 use weft_unpack::Order;
 use weft_wire::{Code, Flags, Header, Kind, Range};
@@ -57,9 +59,49 @@ fn compressed_under_tls(server: &weft_transport::Server) -> Box<dyn Lane> {
 /// Extents are mapped, and read without the server.
 fn ipc(server: &weft_transport::Server) -> Box<dyn Lane> {
     let upgrade = IpcUpgrade::new(Arc::new(borrower()), now_ms, None).expect("descriptors");
-    let lane = upgrade.upgrade(tcp(server), soon()).expect("the lender is up");
+    let tcp = TcpLane::connect(server.address(), "lender", &borrower(), &options()).expect("the lender is up");
+    let lane = upgrade.drive(tcp, soon()).expect("the lender is up");
     assert_eq!(upgrade.counters().upgrades.load(Ordering::Relaxed), 1, "the lender was not found on its own machine");
-    lane
+    Box::new(OneAtATime { lane, posted: VecDeque::new() })
+}
+
+/// A non-blocking lane under this suite. A request is submitted when the memory for its reply is known.
+struct OneAtATime {
+    lane: Box<dyn Driven>,
+    posted: VecDeque<Submission>,
+}
+
+impl Lane for OneAtATime {
+    fn post(&mut self, Request { header, ranges, payload }: Request<'_>, _: Instant) -> Result<(), TransportError> {
+        self.lane.advance(&mut Vec::new())?;
+        let mut bytes = vec![0; payload.iter().map(|span| span.len()).sum()];
+        gather(payload, 0, Span::of(&mut bytes));
+        let payload = if bytes.is_empty() { Payload::Empty } else { Payload::Owned(bytes) };
+        self.posted.push_back(Submission { id: 0, header, ranges: ranges.into(), payload, into: Default::default() });
+        Ok(())
+    }
+
+    fn begin(&mut self, into: &[Span], _: Instant) -> Result<Reply, TransportError> {
+        let submission = Submission { into: into.into(), ..self.posted.pop_front().expect("a request was posted") };
+        call(self.lane.as_mut(), submission).map(|header| Reply { header, filled: header.payload_bytes() as usize })
+    }
+
+    fn fill(&mut self, _: &[Span], filled: usize, at_least: usize, _: Instant) -> Result<usize, TransportError> {
+        assert!(filled >= at_least, "the reply is too short");
+        Ok(filled)
+    }
+
+    fn outstanding(&self) -> usize {
+        self.posted.len()
+    }
+
+    fn peer(&self) -> &PeerIdentity {
+        self.lane.peer()
+    }
+
+    fn close(&mut self) {
+        self.lane.close();
+    }
 }
 
 const LANES: [Way; 7] = [

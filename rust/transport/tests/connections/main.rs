@@ -12,6 +12,7 @@ mod lanes;
 mod protection;
 mod reading;
 mod refusals;
+mod region_client;
 mod regions;
 mod replicas;
 mod tcpx;

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::tls::{Harm, exchange, proxy, proxy_both};
+use crate::reading::Attachment;
+use crate::tls::{Harm, proxy, proxy_both};
 use crate::world::*;
 use weft_sys::memory::Span;
 use weft_transport::{Identity, Server, TcpLane, ask};
@@ -36,9 +37,13 @@ fn corrupted_bytes_are_counted_and_sent_again() {
                 let case = format!("{is_encrypted} {there:?} {back:?}");
                 let (server, _) = lender_named(&case, is_encrypted);
                 let path = proxy_both(server.address(), there, back, 100_001);
-                let mut peer = peer_as(requiring(borrower(), is_encrypted), path.address);
-                assert!(exchange(&mut peer, &content, soon()).unwrap() == content, "{case}");
-                assert_eq!(path.connections.load(Ordering::SeqCst), 2, "{case}");
+                let mut attachment = Attachment::of(requiring(borrower(), is_encrypted), path.address);
+                assert!(attachment.exchange(&content, soon()).unwrap() == content, "{case}");
+                assert_eq!(
+                    path.connections.load(Ordering::SeqCst),
+                    3,
+                    "{case}: one for the flush, one for reads, one replacement"
+                );
                 assert_eq!(server.counters().connections_corrupted.load(Ordering::Relaxed), 1, "{case}");
             }
         }
@@ -51,12 +56,12 @@ fn either_side_can_do_without_checksums() {
     let server = lender();
     let path = proxy(server.address(), Harm::Flip, 100_001);
     assert!(
-        exchange(&mut peer_as(borrower().with_checksums(false), path.address), &content, soon()).unwrap() != content
+        Attachment::of(borrower().with_checksums(false), path.address).exchange(&content, soon()).unwrap() != content
     );
     let plain =
         Server::start(Identity::new(CLUSTER, SECRET, "a", LENDER_LIFE).with_checksums(false), config(0)).unwrap();
     plain.store().reserve("r1", 0, EXTENT_BYTES, 1).unwrap();
-    assert!(exchange(&mut peer(plain.address()), &content, soon()).unwrap() == content);
+    assert!(Attachment::at(plain.address()).exchange(&content, soon()).unwrap() == content);
 }
 
 #[test]
@@ -64,11 +69,15 @@ fn traffic_is_encrypted_once_either_side_requires_it() {
     for (by_lender, by_borrower) in [(true, false), (false, true), (true, true)] {
         let ((server, lender), borrower) = (lender_named("switched", false), borrower());
         let path = proxy(server.address(), Harm::None, 0);
-        let mut peer = peer_as(borrower.clone(), path.address);
-        exchange(&mut peer, b"content of before", soon()).unwrap();
+        let mut attachment = Attachment::of(borrower.clone(), path.address);
+        attachment.exchange(b"content of before", soon()).unwrap();
         lender.encryption().set_required(by_lender);
         borrower.encryption().set_required(by_borrower);
-        assert_eq!(exchange(&mut peer, b"content of later", soon()).unwrap(), b"content of later");
+        if !by_borrower {
+            // It learns of the change from the reply to its next request.
+            attachment.exchange(b"in between", soon()).unwrap();
+        }
+        assert_eq!(attachment.exchange(b"content of later", soon()).unwrap(), b"content of later");
         let seen = path.seen.lock().unwrap();
         assert!(contains(&seen, b"content of before") && !contains(&seen, b"content of later"));
     }

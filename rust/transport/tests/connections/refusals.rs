@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
+use crate::reading::Attachment;
 use crate::world::*;
 use weft_sys::memory::Span;
-use weft_transport::{Identity, Opened, Peer, Request, Server, ask};
+use weft_transport::{Identity, Request, Server, ask};
 use weft_wire::{Code, Grant, HEADER_BYTES, Header, Kind, Mode, Range, Rights, grant_key};
 
 fn refused(server: &Server, code: Code) -> u64 {
@@ -16,20 +17,18 @@ fn refused(server: &Server, code: Code) -> u64 {
 
 /// After the violation, an honest peer is served as before.
 fn still_serves(server: &Server) {
-    let mut peer = peer(server.address());
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
-    assert_eq!(read(&mut peer, opened, 0, 16), Ok(()));
+    assert_eq!(Attachment::at(server.address()).exchange(b"served", soon()).unwrap(), b"served");
 }
 
-fn read(peer: &mut Peer, opened: Opened, offset: u64, length: usize) -> Result<(), &'static str> {
+fn read(peer: &mut Peer, opened: u64, offset: u64, length: usize) -> Result<(), &'static str> {
     let mut bytes = vec![0; length];
     let range = Range { offset, length: length as u64 };
-    peer.read(opened, &[range], &[Span::of(&mut bytes)], soon()).map_err(|error| error.code())
+    peer.read(opened, range, &mut bytes, soon()).map_err(|error| error.code())
 }
 
-fn write(peer: &mut Peer, opened: Opened, offset: u64, bytes: &[u8]) -> Result<(), &'static str> {
+fn write(peer: &mut Peer, opened: u64, offset: u64, bytes: &[u8]) -> Result<(), &'static str> {
     let range = Range { offset, length: bytes.len() as u64 };
-    peer.write(opened, &[range], &[Span::of_const(bytes)], soon()).map_err(|error| error.code())
+    peer.write(opened, range, bytes, soon()).map_err(|error| error.code())
 }
 
 /// Sends raw bytes, and returns what came back until the server closed.
@@ -83,7 +82,7 @@ fn grants_are_checked() {
     ];
     let mut peer = peer(server.address());
     for (expected, bytes) in table {
-        assert_eq!(code(peer.open(&bytes.into(), 0, LENDER_LIFE, soon())), expected);
+        assert_eq!(code(peer.open(&bytes, 0, LENDER_LIFE, soon())), expected);
     }
     assert_eq!(code(peer.open(&mint(&good), 7, LENDER_LIFE, soon())), "extent_lost");
     assert_eq!(code(peer.open(&mint(&good), 0, LENDER_LIFE + 1, soon())), "extent_lost");
@@ -104,7 +103,7 @@ fn refused_writes_change_nothing() {
     assert_eq!(write(&mut writer, written, EXTENT_BYTES - 4, b"replaced"), Err("out_of_range"));
     assert_eq!(read(&mut reader, opened, u64::MAX - 3, 2), Err("out_of_range"));
     let mut back = [0; 8];
-    reader.read(opened, &[Range { offset: 0, length: 8 }], &[Span::of(&mut back)], soon()).unwrap();
+    reader.read(opened, Range { offset: 0, length: 8 }, &mut back, soon()).unwrap();
     assert_eq!(&back, b"original");
 }
 
@@ -130,12 +129,25 @@ fn released_extent_is_lost() {
 #[test]
 fn expired_grant_needs_renewal() {
     let server = lender();
-    let mut peer = peer(server.address());
-    let short = mint(&Grant { expires_at_ms: now_ms() + 300, ..plain_grant() });
-    let opened = peer.open(&short, 0, LENDER_LIFE, soon()).unwrap();
-    until(|| read(&mut peer, opened, 0, 16) == Err("grant_expired"));
-    peer.renew(&grant());
-    assert_eq!(read(&mut peer, opened, 0, 16), Ok(()));
+    let mut attachment = Attachment::at(server.address());
+    attachment.source.renew(&mint(&Grant { expires_at_ms: now_ms() + 300, ..plain_grant() }));
+    attachment.write(b"in time", soon()).unwrap();
+    until(|| attachment.write(b"late", soon()).is_err_and(|error| error.code == "grant_expired"));
+    attachment.source.renew(&grant());
+    attachment.write(b"renewed", soon()).unwrap();
+}
+
+#[test]
+fn renewed_grant_is_presented_when_the_old_one_expires() {
+    let server = lender();
+    let mut attachment = Attachment::at(server.address());
+    attachment.source.renew(&mint(&Grant { expires_at_ms: now_ms() + 300, ..plain_grant() }));
+    attachment.write(b"in time", soon()).unwrap();
+    attachment.source.renew(&grant());
+    until(|| {
+        attachment.write(b"renewed", soon()).unwrap();
+        refused(&server, Code::GrantExpired) == 1
+    });
 }
 
 #[test]

@@ -13,8 +13,7 @@ use weft_pager::page_source::{PageSink, PageSource};
 use weft_paging::stripes_and_bands::{Band, Layout};
 use weft_sys::memory::Span;
 use weft_transport::{
-    Driven, ExtentLenders, Identity, Lane, RegionSource, RegionSpec, Server, TcpDriven, TcpLane, TransportError,
-    Upgrade,
+    Driven, ExtentLenders, Identity, RegionSource, RegionSpec, Server, TcpDriven, TcpLane, TransportError, Upgrade,
 };
 use weft_wire::Grant;
 
@@ -275,10 +274,6 @@ fn short_outage_loses_nothing() {
 struct Counting(AtomicUsize);
 
 impl Upgrade for Counting {
-    fn upgrade(&self, lane: Box<dyn Lane>, _: Instant) -> Result<Box<dyn Lane>, TransportError> {
-        Ok(lane)
-    }
-
     fn drive(&self, lane: TcpLane, _: Instant) -> Result<Box<dyn Driven>, TransportError> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Ok(Box::new(TcpDriven::over(lane)))

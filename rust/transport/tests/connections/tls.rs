@@ -7,11 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::reading::Attachment;
 use crate::world::*;
-use weft_sys::memory::Span;
-use weft_transport::{
-    ConnectOptions, Identity, Peer, PeerAddress, Server, ServerConfig, TcpLane, Tls, TlsPart, TransportError,
-};
+use weft_transport::{ConnectOptions, Identity, Server, ServerConfig, TcpLane, Tls, TlsPart, TransportError};
 use weft_wire::Range;
 
 fn borrower_with(tls: Option<Arc<Tls>>) -> Identity {
@@ -25,20 +23,6 @@ fn connect(address: SocketAddr, identity: &Identity) -> Result<TcpLane, Transpor
 fn refusal(address: SocketAddr, identity: &Identity) -> (&'static str, String) {
     let error = connect(address, identity).expect_err("it should have been refused");
     (error.code(), error.to_string())
-}
-
-/// A complete exchange: a write, and a read of it.
-pub(crate) fn exchange(peer: &mut Peer, bytes: &[u8], deadline: Instant) -> Result<Vec<u8>, TransportError> {
-    let opened = peer.open(&grant(), 0, LENDER_LIFE, deadline)?;
-    let ranges = [Range { offset: 0, length: bytes.len() as u64 }];
-    peer.write(opened, &ranges, &[Span::of_const(bytes)], deadline)?;
-    let mut back = vec![0; bytes.len()];
-    peer.read(opened, &ranges, &[Span::of(&mut back)], deadline)?;
-    Ok(back)
-}
-
-fn peer_at(address: SocketAddr, identity: Identity) -> Peer {
-    Peer::new(PeerAddress { node: "lender".to_owned(), address }, Arc::new(identity), options())
 }
 
 /// What a proxy does to the bytes in one direction, at byte `at`.
@@ -59,12 +43,13 @@ pub(crate) struct Proxy {
     pub connections: Arc<AtomicUsize>,
 }
 
-/// Forwards to `target`, and applies `harm` at byte `at` of what the first connection returns.
+/// Forwards to `target`, and applies `harm` at byte `at` of what the second connection returns: that of the reads
+/// of an [`Attachment`].
 pub(crate) fn proxy(target: SocketAddr, harm: Harm, at: usize) -> Proxy {
     proxy_both(target, Harm::None, harm, at)
 }
 
-/// The same, for both directions.
+/// The same, and applies `there` to what the first connection sends: that of its flushes.
 pub(crate) fn proxy_both(target: SocketAddr, there: Harm, back: Harm, at: usize) -> Proxy {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("bound");
@@ -74,8 +59,11 @@ pub(crate) fn proxy_both(target: SocketAddr, there: Harm, back: Harm, at: usize)
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let (Ok(client), Ok(server)) = (client, TcpStream::connect(target)) else { return };
-            let first = counted.fetch_add(1, Ordering::SeqCst) == 0;
-            let (there, back) = if first { (there, back) } else { (Harm::None, Harm::None) };
+            let (there, back) = match counted.fetch_add(1, Ordering::SeqCst) {
+                0 => (there, Harm::None),
+                1 => (Harm::None, back),
+                _ => (Harm::None, Harm::None),
+            };
             for (from, to, harm) in [(&client, &server, there), (&server, &client, back)] {
                 let (from, to) = (from.try_clone().expect("a descriptor"), to.try_clone().expect("a descriptor"));
                 let saw = Arc::clone(&saw);
@@ -129,7 +117,7 @@ fn tls_hides_traffic() {
     let server = lender_under_tls();
     let path = proxy(server.address(), Harm::None, 0);
     let secret_page = b"what is in this page is a secret ".repeat(100);
-    let back = exchange(&mut peer_at(path.address, borrower_under_tls()), &secret_page, soon()).unwrap();
+    let back = Attachment::of(borrower_under_tls(), path.address).exchange(&secret_page, soon()).unwrap();
     assert!(back == secret_page);
     let seen = path.seen.lock().unwrap();
     assert!(seen.len() > 2 * secret_page.len(), "both ways went by the proxy");
@@ -143,7 +131,7 @@ fn tls_hides_traffic() {
     // Proof that the proxy would have seen it: the same exchange without TLS.
     let plain = lender();
     let path = proxy(plain.address(), Harm::None, 0);
-    exchange(&mut peer_at(path.address, borrower()), &secret_page, soon()).unwrap();
+    Attachment::of(borrower(), path.address).exchange(&secret_page, soon()).unwrap();
     assert!(path.seen.lock().unwrap().windows(16).any(|window| window == &secret_page[..16]));
 }
 
@@ -312,7 +300,7 @@ fn damaged_records_never_yield_wrong_bytes() {
     let server = lender_under_tls();
     let bytes = pattern(120_000, 9);
     let clean = proxy(server.address(), Harm::None, 0);
-    assert!(exchange(&mut peer_at(clean.address, borrower_under_tls()), &bytes, soon()).unwrap() == bytes);
+    assert!(Attachment::of(borrower_under_tls(), clean.address).exchange(&bytes, soon()).unwrap() == bytes);
     let impatient = ConnectOptions { timeout: Duration::from_millis(400), ..options() };
     let harms = [Harm::Cut, Harm::Flip, Harm::Repeat, Harm::Leave];
     for (harm, there) in harms.into_iter().flat_map(|harm| [(harm, false), (harm, true)]) {
@@ -323,21 +311,21 @@ fn damaged_records_never_yield_wrong_bytes() {
             let at = *at;
             let (out, home) = if there { (harm, Harm::None) } else { (Harm::None, harm) };
             let path = proxy_both(server.address(), out, home, at);
-            let address = PeerAddress { node: "lender".to_owned(), address: path.address };
-            let mut peer = Peer::new(address, Arc::new(borrower_under_tls()), impatient.clone());
+            let mut attachment = Attachment::with(borrower_under_tls(), path.address, impatient.clone());
             // Bytes omitted at the end of an answer are waited for, like anything that does not arrive.
             let retry = if harm == Harm::Leave { 400 } else { 5000 };
-            match exchange(&mut peer, &bytes, Instant::now() + Duration::from_millis(retry)) {
+            match attachment.exchange(&bytes, Instant::now() + Duration::from_millis(retry)) {
                 Ok(back) => assert!(back == bytes, "{harm:?} at {at} let wrong bytes through"),
                 Err(error) => {
-                    let waited = harm == Harm::Leave && error.code() == "timed_out";
+                    let waited = harm == Harm::Leave && error.code == "timed_out";
                     // The first byte decides whether it is TLS at all; if it is neither TLS nor our protocol, the error
                     // is final.
-                    let no_tls = at == 0 && error.code() == "tls_mismatch";
-                    assert!(waited || no_tls, "{harm:?} at {at}: {error}");
+                    let no_tls = at == 0 && error.code == "tls_mismatch";
+                    assert!(waited || no_tls, "{harm:?} at {at}: {error:?}");
                 }
             }
-            assert!(path.connections.load(Ordering::SeqCst) <= 3, "{harm:?} at {at} took many connections");
+            // Two more than the flush and the read need.
+            assert!(path.connections.load(Ordering::SeqCst) <= 2 + 2, "{harm:?} at {at} took many connections");
         }
     }
 }
@@ -397,7 +385,7 @@ fn unfinished_handshakes_do_not_block_others() {
             stream
         })
         .collect();
-    let back = exchange(&mut peer_at(server.address(), borrower_under_tls()), b"in between", soon()).unwrap();
+    let back = Attachment::of(borrower_under_tls(), server.address()).exchange(b"in between", soon()).unwrap();
     assert_eq!(back, b"in between");
     let count =
         |name: &str| server.counters().list().iter().find(|(known, _)| known == name).map_or(0, |(_, count)| *count);
@@ -412,15 +400,15 @@ fn tls_carries_concurrent_transfers() {
     std::thread::scope(|scope| {
         for lane in 0..4u64 {
             scope.spawn(move || {
-                let mut peer = peer_at(address, borrower_under_tls());
+                let mut peer = peer_as(borrower_under_tls(), address);
                 let opened = peer.open(&grant(), 0, LENDER_LIFE, soon()).unwrap();
                 for round in 0..20u64 {
                     let length = [1, 4096, 70_000, 900_000][usize::try_from((lane + round) % 4).unwrap()];
                     let bytes = pattern(length, lane * 100 + round);
-                    let ranges = [Range { offset: lane << 20, length: length as u64 }];
-                    peer.write(opened, &ranges, &[Span::of_const(&bytes)], soon()).unwrap();
+                    let range = Range { offset: lane << 20, length: length as u64 };
+                    peer.write(opened, range, &bytes, soon()).unwrap();
                     let mut back = vec![0; length];
-                    peer.read(opened, &ranges, &[Span::of(&mut back)], soon()).unwrap();
+                    peer.read(opened, range, &mut back, soon()).unwrap();
                     assert!(back == bytes, "lane {lane}, round {round}");
                 }
             });

@@ -1,6 +1,10 @@
 //! Helpers for tests with a server and its clients.
 #![allow(dead_code, reason = "each test file uses its own part")]
 
+mod array;
+mod peer;
+mod valve;
+
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,10 +12,12 @@ use std::time::{Duration, Instant};
 
 use weft_sys::socket::Options;
 use weft_transport::{
-    Authority, Compression, ConnectOptions, Identity, Issued, Peer, PeerAddress, Server, ServerConfig, Tls,
-    TransportError,
+    Authority, Compression, ConnectOptions, Identity, Issued, Server, ServerConfig, Tls, TransportError,
 };
 use weft_wire::{Grant, Mode, Rights, grant_key};
+
+#[allow(unused_imports, reason = "each test file uses its own part")]
+pub use self::{array::*, peer::*, valve::*};
 
 pub const CLUSTER: [u8; 16] = *b"a test's cluster";
 pub const SECRET: &[u8] = b"a test's secret";
@@ -136,14 +142,6 @@ pub fn borrower() -> Identity {
 
 pub fn options() -> ConnectOptions {
     ConnectOptions { timeout: Duration::from_secs(2), ..ConnectOptions::default() }
-}
-
-pub fn peer(address: SocketAddr) -> Peer {
-    peer_as(borrower(), address)
-}
-
-pub fn peer_as(identity: Identity, address: SocketAddr) -> Peer {
-    Peer::new(PeerAddress { node: "lender".to_owned(), address }, Arc::new(identity), options())
 }
 
 pub fn plain_grant() -> Grant {

@@ -30,6 +30,9 @@ const LANDING_BYTES_MIN: usize = 48 << 10;
 /// The pause after such a receive. A loopback connection delivers about 64 KiB in that time.
 const LANDING_PAUSE: Duration = Duration::from_micros(8);
 
+/// Most bytes that a fill copies at once, from a buffer that stays in the CPU's cache.
+const FILLED_BYTES_MAX: usize = 32 << 10;
+
 /// Where a write stores its payload.
 pub struct Target {
     /// The extent.
@@ -98,6 +101,23 @@ impl Landing {
             }
         }
         (used, if self.unit().is_none() { Landed::All } else { Landed::Partial })
+    }
+
+    /// Stores a repeated pattern instead of a payload; see [`weft_wire::Flags::FILL`].
+    pub fn fill(mut self, pattern: [u8; 8]) -> Result<(), Refusal> {
+        let repeated = pattern.repeat(self.left().min(FILLED_BYTES_MAX as u64) as usize / 8 + 2);
+        while let Some(unit) = self.unit() {
+            let (range, extent) = (self.current(), &self.target.extent);
+            let length = if extent.is_incomplete() { unit } else { self.whole_pages(FILLED_BYTES_MAX) };
+            // A copy's unwritten pages are not zeros, but unknown.
+            if pattern == [0; 8] && !extent.is_incomplete() && extent.is_zero(Range { length: length as u64, ..range })
+            {
+                self.advance(length as u64);
+            } else {
+                self.land(&repeated[range.offset as usize % 8..][..length])?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether to call [`receive`](Self::receive) rather than [`take`](Self::take). Ranges below a page are not worth a

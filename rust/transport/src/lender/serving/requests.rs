@@ -9,15 +9,16 @@ use weft_cuda::Staged;
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{
     CACHE_GRANT_TOPIC, CacheOperation, ClientHello, ClientProof, Code, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS,
-    FEATURE_COMPRESSION, FEATURE_ENCRYPTION, Flags, Header, Hello, Kind, PAGE_BYTES, RESERVED_BLOCKS, Range, Refusal,
-    Rights, SPARSE_PAGES_MAX, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC, Unflushed,
+    FEATURE_COMPRESSION, FEATURE_ENCRYPTION, FEATURE_FILL, Flags, Header, Hello, Kind, PAGE_BYTES, RESERVED_BLOCKS,
+    Range, Refusal, Rights, SPARSE_PAGES_MAX, STRIPE_BYTES, STRIPE_DIGEST_TOPIC, ServerHello, UNENCRYPTED_PEERS_TOPIC,
+    Unflushed,
 };
 
 use super::Counters;
 use super::gpu_payload::GpuAnswer;
 use super::grants::{lost, read_only, still_good};
 use super::inbox::{Message, MessageSink, Ticket};
-use super::incoming_writes::Target;
+use super::incoming_writes::{Landing, Target};
 use super::server_state::Shared;
 use super::without_rdma::RESERVED_TOPICS;
 use crate::cache::pages::Block;
@@ -176,6 +177,9 @@ impl Session {
             ))),
             Kind::Hello | Kind::Open | Kind::Message => Intake::Collect,
             Kind::Read => Intake::Answer(self.read(shared, header, ranges).unwrap_or_else(Answer::Refuse)),
+            Kind::Write if header.is_fill() => {
+                Intake::Answer(self.fill(shared, header, ranges).unwrap_or_else(Answer::Refuse))
+            }
             Kind::Write if header.handle == RESERVED_BLOCKS => {
                 self.cache.check_write(header.length).map_or_else(Intake::Discard, |()| Intake::Fill)
             }
@@ -241,6 +245,7 @@ impl Session {
                     ));
                 }
                 let supported = FEATURE_ENCRYPTION
+                    | FEATURE_FILL
                     | if identity.compression == Compression::Off { 0 } else { FEATURE_COMPRESSION }
                     | if identity.has_checksums && !self.is_encrypted { FEATURE_CHECKSUMS } else { 0 };
                 self.features = header.offset & supported;
@@ -391,6 +396,20 @@ impl Session {
             Counters::add(&shared.counters.zero_pages, reply.tag.count_ones().into());
         }
         Ok(Answer::Bytes { header: reply, parts, extent, generation })
+    }
+
+    fn fill(&self, shared: &Shared, header: &Header, ranges: Vec<Range>) -> Result<Answer, Refusal> {
+        // The other connections of this loop wait meanwhile.
+        if header.length > STRIPE_BYTES {
+            return Err(Refusal::new(Code::TooLarge, format!("one request can fill at most {STRIPE_BYTES} bytes")));
+        }
+        let target = self.write(shared, header, ranges)?;
+        if target.extent.is_on_gpu() {
+            return Err(Refusal::new(Code::NotSupported, "GPU memory cannot be filled; send the bytes"));
+        }
+        Landing::new(target).fill(header.tag.to_le_bytes())?;
+        Counters::add(&shared.counters.writes, 1);
+        Ok(Answer::reply(header.request, Vec::new()))
     }
 
     fn write(&self, shared: &Shared, header: &Header, ranges: Vec<Range>) -> Result<Target, Refusal> {

@@ -15,9 +15,9 @@ use weft_sys::socket::{self, Options};
 
 use super::Counters;
 use super::deadlines::FRAME_DEADLINE;
-use super::event_loop::{EventLoop, Mailbox};
 use super::grants::Granted;
 use super::inbox::{Inbox, Message, MessageSink, Ticket};
+use super::loops::Loops;
 use super::server_state::Shared;
 use weft_wire::{Code, Refusal};
 
@@ -65,9 +65,9 @@ impl ServerConfig {
 pub struct Server {
     shared: Arc<Shared>,
     address: SocketAddr,
-    mailboxes: Arc<Vec<Arc<Mailbox>>>,
+    loops: Arc<Loops>,
     accepting: Arc<Accepting>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    acceptor: Mutex<Option<JoinHandle<()>>>,
 }
 
 struct Accepting {
@@ -96,33 +96,16 @@ impl Server {
         let listener = socket::listen(config.host, config.ports.clone())?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared::new(identity, sink, config.now_ms));
-        // One loop for two CPUs: the other CPU is for the client. Connections are independent, so loops share nothing.
-        let loops = (weft_sys::cpu::allowed_count() / 2).clamp(1, 4);
-        let mut mailboxes = Vec::with_capacity(loops);
-        let mut threads = Vec::with_capacity(loops + 1);
-        for index in 0..loops {
-            let mailbox = Arc::new(Mailbox::new()?);
-            let event_loop = EventLoop::new(
-                index,
-                Arc::clone(&shared),
-                Arc::clone(&mailbox),
-                config.spin,
-                config.handshake_deadline,
-                config.drain_deadline,
-            )?;
-            mailboxes.push(mailbox);
-            threads.push(thread::Builder::new().name(format!("weft-serve-{index}")).spawn(move || event_loop.run())?);
-        }
-        let mailboxes = Arc::new(mailboxes);
         let accepting = Arc::new(Accepting { waker: Waker::new()?, closing: AtomicBool::new(false) });
-        let acceptor = {
-            let (shared, mailboxes, accepting) = (Arc::clone(&shared), Arc::clone(&mailboxes), Arc::clone(&accepting));
-            thread::Builder::new()
-                .name("weft-accept".to_owned())
-                .spawn(move || accept(&listener, &config, &shared, &mailboxes, &accepting))?
-        };
-        threads.push(acceptor);
-        Ok(Self { shared, address, mailboxes, accepting, threads: Mutex::new(threads) })
+        let server = Self { shared, address, loops: Arc::default(), accepting, acceptor: Mutex::default() };
+        server.loops.start(&server.shared, &config)?;
+        let (shared, loops) = (Arc::clone(&server.shared), Arc::clone(&server.loops));
+        let accepting = Arc::clone(&server.accepting);
+        let acceptor = thread::Builder::new()
+            .name("weft-accept".to_owned())
+            .spawn(move || accept(&listener, &config, &shared, &loops, &accepting))?;
+        *server.acceptor.lock_unpoisoned() = Some(acceptor);
+        Ok(server)
     }
 
     /// A server that does not listen and has no threads, for processes that only act as clients.
@@ -134,9 +117,9 @@ impl Server {
         Ok(Self {
             shared: Arc::new(Shared::new(identity, None, now_ms)),
             address: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0).into(),
-            mailboxes: Arc::default(),
+            loops: Arc::default(),
             accepting: Arc::new(accepting),
-            threads: Mutex::default(),
+            acceptor: Mutex::default(),
         })
     }
 
@@ -162,7 +145,7 @@ impl Server {
 
     /// Answers a message whose sender waits. A late or repeated answer is dropped.
     pub fn answer(&self, ticket: Ticket, answer: Result<Vec<u8>, Refusal>) {
-        if let Some(mailbox) = self.mailboxes.get(ticket.event_loop) {
+        if let Some(mailbox) = self.loops.mailbox(ticket.event_loop) {
             mailbox.answer(ticket.connection, ticket.request, answer);
         }
     }
@@ -198,13 +181,11 @@ impl Server {
     pub fn close(&self) {
         self.accepting.closing.store(true, Ordering::Release);
         self.accepting.waker.wake();
-        for mailbox in self.mailboxes.iter() {
-            mailbox.close();
+        let acceptor = self.acceptor.lock_unpoisoned().take();
+        if let Some(acceptor) = acceptor {
+            let _ = acceptor.join();
         }
-        let threads = std::mem::take(&mut *self.threads.lock_unpoisoned());
-        for thread in threads {
-            let _ = thread.join();
-        }
+        self.loops.close();
     }
 }
 
@@ -214,14 +195,8 @@ impl Drop for Server {
     }
 }
 
-/// Accepts until told to close; each connection goes to the loop that drives the fewest.
-fn accept(
-    listener: &TcpListener,
-    config: &ServerConfig,
-    shared: &Shared,
-    mailboxes: &[Arc<Mailbox>],
-    accepting: &Accepting,
-) {
+/// Accepts until told to close.
+fn accept(listener: &TcpListener, config: &ServerConfig, shared: &Arc<Shared>, loops: &Loops, accepting: &Accepting) {
     let Ok(poller) = Poller::new() else { return };
     let mut ready = Ready::with_capacity(2);
     if poller.add(listener, 0, Interest::READ).is_err()
@@ -231,6 +206,7 @@ fn accept(
     }
     // A reader that is busy for a while does not take its answer, but is still alive.
     let served = Options { unacknowledged_max: Some(FRAME_DEADLINE), ..config.socket.clone() };
+    let loops_max = Loops::limit(shared);
     while !accepting.closing.load(Ordering::Acquire) {
         if poller.wait(&mut ready, None).is_err() {
             return;
@@ -246,9 +222,7 @@ fn accept(
                     break;
                 }
             };
-            let least = mailboxes.iter().min_by_key(|mailbox| mailbox.connections()).expect("there is a loop");
-            let connected: usize = mailboxes.iter().map(|mailbox| mailbox.connections()).sum();
-            if connected >= config.connections_max {
+            if loops.connections() >= config.connections_max {
                 Counters::add(&shared.counters.connections_turned_away, 1);
                 continue;
             }
@@ -256,7 +230,7 @@ fn accept(
                 continue;
             }
             Counters::add(&shared.counters.connections_accepted, 1);
-            least.hand_over(stream);
+            loops.choose(shared, config, loops_max).hand_over(stream);
         }
     }
     socket::end(listener);

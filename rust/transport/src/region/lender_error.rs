@@ -1,0 +1,55 @@
+//! The error of a request to a lender, with its cause as fields.
+
+use std::io;
+
+use weft_pager::FetchError;
+
+use crate::TransportError;
+use crate::transport_error::GRANT_EXPIRED;
+
+/// Why a lender did not carry out a request. Several requests may end with the same one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LenderError {
+    /// The lender's name.
+    pub node: String,
+    /// As [`TransportError::code`].
+    pub code: &'static str,
+    /// What happened, for people.
+    pub detail: String,
+    /// Whether the same request may succeed later.
+    pub temporary: bool,
+    /// Whether it may succeed at once over a new connection, which presents the newest grant and avoids a failed RDMA path.
+    pub needs_new_connection: bool,
+    /// The number of the system error behind it.
+    pub errno: Option<i32>,
+}
+
+impl LenderError {
+    pub(crate) fn new(error: &TransportError, node: &str) -> Self {
+        let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<io::Error>());
+        Self {
+            node: node.to_owned(),
+            code: error.code(),
+            detail: error.to_string(),
+            temporary: error.temporary(),
+            needs_new_connection: error.code() == GRANT_EXPIRED || matches!(error, TransportError::Disconnected { .. }),
+            errno: cause.and_then(io::Error::raw_os_error),
+        }
+    }
+
+    pub(crate) fn timed_out(node: &str) -> Self {
+        Self::new(&TransportError::TimedOut { peer: node.to_owned(), doing: "waiting for a response" }, node)
+    }
+
+    /// This process cannot wait for the lender's reply.
+    pub(crate) fn cannot_wait(node: &str, cause: io::Error) -> Self {
+        let (peer, cause) = (node.to_owned(), Some(cause));
+        Self::new(&TransportError::Disconnected { peer, doing: "waiting for a response", cause }, node)
+    }
+}
+
+impl From<LenderError> for FetchError {
+    fn from(LenderError { node, code, detail, temporary, .. }: LenderError) -> Self {
+        Self { node, code, detail, temporary }
+    }
+}

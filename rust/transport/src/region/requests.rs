@@ -1,0 +1,209 @@
+//! The requests of flushes and arrays, and how ranges of a region are gathered into them.
+
+use std::sync::{Arc, OnceLock};
+
+use weft_sys::memory::{Span, Spans};
+use weft_wire::{FEATURE_FILL, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
+
+use crate::region::homes::Homes;
+use crate::region::replicas::RegionRouter;
+use crate::{Payload, Submission, question};
+
+/// Most bytes of one request. Replicas divide a read by requests, and a lender's other clients may wait for one.
+const REQUEST_BYTES_MAX: u64 = 1 << 20;
+
+/// Homes, each with some of its stripes.
+pub(crate) type Stripes = Vec<(usize, Vec<u32>)>;
+
+/// One request to a lender.
+pub(crate) enum Request {
+    Transfer(Operation, Frame),
+    /// A message with this topic, in the format of [`UnflushedExtents`].
+    Message(u64, Stripes),
+    /// It only shows whether the lender opens the extent.
+    Ping,
+}
+
+/// What happens to the ranges of a transfer.
+#[derive(Clone)]
+pub(crate) enum Operation {
+    Read,
+    Write,
+    Fill(Arc<Pattern>),
+}
+
+/// Eight bytes that repeat from the start of the region on.
+pub(crate) struct Pattern {
+    bytes: [u8; 8],
+    /// What is sent to lenders that cannot fill.
+    repeated: OnceLock<Vec<u8>>,
+}
+
+impl Pattern {
+    pub fn new(bytes: [u8; 8]) -> Self {
+        Self { bytes, repeated: OnceLock::new() }
+    }
+
+    fn content_of(&self, range: &Range) -> Span {
+        let repeated = self.repeated.get_or_init(|| self.bytes.repeat(REQUEST_BYTES_MAX as usize / 8 + 1));
+        Span::of_const(&repeated[range.offset as usize % 8..][..range.length as usize])
+    }
+}
+
+/// Ranges of one extent, and the memory that they are read into or written from.
+#[derive(Default)]
+pub(crate) struct Frame {
+    pub ranges: Vec<Range>,
+    memory: Spans,
+    pub length: u64,
+}
+
+impl Frame {
+    fn append(&mut self, range: Range, memory: Option<Span>) {
+        match self.ranges.last_mut() {
+            Some(last) if last.offset + last.length == range.offset => last.length += range.length,
+            _ => self.ranges.push(range),
+        }
+        if let Some(memory) = memory {
+            match self.memory.last_mut().and_then(|last| Some((last.joined(memory)?, last))) {
+                Some((joined, last)) => *last = joined,
+                None => self.memory.push(memory),
+            }
+        }
+        self.length += range.length;
+    }
+
+    fn is_full(&self) -> bool {
+        // One span is left for the header.
+        self.length == REQUEST_BYTES_MAX || self.ranges.len().max(self.memory.len()) == RANGES_MAX as usize - 1
+    }
+}
+
+impl Request {
+    /// Its frame, if it is a transfer.
+    pub fn frame(&self) -> Option<&Frame> {
+        if let Self::Transfer(_, frame) = self { Some(frame) } else { None }
+    }
+
+    /// What is sent on a connection with these `features`. A message carries the newest grant.
+    pub fn submission(&self, id: u64, handle: u64, homes: &Homes, features: u64) -> Submission {
+        let (operation, frame) = match self {
+            Self::Transfer(operation, frame) => (operation, frame),
+            Self::Ping => return Submission::owning(id, Header::new(Kind::Message, 0), Vec::new()),
+            Self::Message(topic, stripes) => {
+                let first = stripes[0].0;
+                let incarnation = homes.extents[first].incarnation.expect("a layout names incarnations");
+                let extents = stripes.iter().map(|(home, those)| (homes.extents[*home].index, those.clone())).collect();
+                let body = UnflushedExtents { incarnation, grant: &homes.grant(first), extents }.encode();
+                return Submission::owning(id, question(*topic, body.len()), body);
+            }
+        };
+        let mut header = Header { handle, length: frame.length, ..Header::new(Kind::Write, 0) };
+        let (mut ranges, mut payload, mut into) = (Arc::default(), Payload::Empty, Spans::new());
+        match frame.ranges[..] {
+            [only] => header.offset = only.offset,
+            _ => ranges = frame.ranges[..].into(),
+        }
+        match operation {
+            Operation::Read => (header.kind, into) = (Kind::Read, frame.memory.clone()),
+            Operation::Write => payload = Payload::Spans(frame.memory.clone()),
+            Operation::Fill(pattern) if features & FEATURE_FILL != 0 => {
+                (header.flags, header.tag) = (Flags::FILL, u64::from_le_bytes(pattern.bytes));
+            }
+            Operation::Fill(pattern) => {
+                payload = Payload::Spans(frame.ranges.iter().map(|range| pattern.content_of(range)).collect());
+            }
+        }
+        Submission { id, header, ranges, payload, into }
+    }
+}
+
+/// The requests for one extent, or for its stripes of one `way`, in the order of their ranges.
+pub(crate) struct ExtentRequests {
+    pub extent: usize,
+    pub way: usize,
+    pub requests: Vec<Arc<Request>>,
+}
+
+/// Gathers ranges of a region into the requests of one transfer.
+///
+/// An extent's stripes are dealt to several `ways` in turn, so that each can have a connection of its own. All ranges with
+/// the same byte are in the same way, and so keep their order.
+pub(crate) struct Gatherer<'a> {
+    router: &'a RegionRouter,
+    operation: Operation,
+    ways: usize,
+    /// By extent and way: its place in `gathered`, if it has ranges.
+    places: Vec<Option<u32>>,
+    /// Each with the frame that is not full yet.
+    gathered: Vec<(ExtentRequests, Frame)>,
+}
+
+impl<'a> Gatherer<'a> {
+    pub fn new(router: &'a RegionRouter, operation: Operation, ways: usize) -> Self {
+        Self { router, operation, ways, places: vec![None; router.extent_count() * ways], gathered: Vec::new() }
+    }
+
+    /// Adds a range, with its memory unless it is filled. Returns `None` if it is not inside the region.
+    pub fn add(&mut self, range: Range, memory: Option<Span>) -> Option<()> {
+        let mut done = 0;
+        while done < range.length {
+            let place = self.router.locate_byte(range.offset.checked_add(done)?)?;
+            let extent = place.extent as usize;
+            let way = if self.ways == 1 { 0 } else { (place.offset / STRIPE_BYTES) as usize % self.ways };
+            let index = *self.places[extent * self.ways + way].get_or_insert_with(|| {
+                self.gathered.push((ExtentRequests { extent, way, requests: Vec::new() }, Frame::default()));
+                self.gathered.len() as u32 - 1
+            });
+            let (full, frame) = &mut self.gathered[index as usize];
+            let contiguous = place.contiguous.min(STRIPE_BYTES - place.offset % STRIPE_BYTES);
+            let length = (range.length - done).min(contiguous).min(REQUEST_BYTES_MAX - frame.length);
+            let part = memory.map(|memory| memory.part(done as usize, length as usize).expect("as long as the range"));
+            frame.append(Range { offset: place.offset, length }, part);
+            if frame.is_full() {
+                full.requests.push(Arc::new(Request::Transfer(self.operation.clone(), std::mem::take(frame))));
+            }
+            done += length;
+        }
+        Some(())
+    }
+
+    pub fn finish(self) -> Vec<ExtentRequests> {
+        let finish = |(mut all, last): (ExtentRequests, Frame)| {
+            if last.length > 0 {
+                all.requests.push(Arc::new(Request::Transfer(self.operation.clone(), last)));
+            }
+            all
+        };
+        self.gathered.into_iter().map(finish).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ConnectOptions, Identity, gather};
+
+    #[test]
+    fn fill_sends_its_bytes_only_to_a_lender_that_cannot_fill() {
+        let identity = Arc::new(Identity::new([0; 16], b"secret", "borrower", 1));
+        let homes = Homes::new(identity, ConnectOptions::default(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let (word, range) = (*b"abcdefgh", |offset, length| Range { offset, length });
+        for ranges in [vec![range(7, REQUEST_BYTES_MAX)], vec![range(4099, 10), range(0, 1), range(22, 3)]] {
+            let mut frame = Frame::default();
+            ranges.iter().for_each(|range| frame.append(*range, None));
+            let request = Request::Transfer(Operation::Fill(Arc::new(Pattern::new(word))), frame);
+            let offsets = ranges.iter().flat_map(|range| range.offset..range.offset + range.length);
+            let expected: Vec<u8> = offsets.map(|offset| word[offset as usize % 8]).collect();
+
+            let Submission { header, payload, .. } = request.submission(1, 1, &homes, FEATURE_FILL);
+            assert!(header.is_fill() && payload.is_empty());
+            assert_eq!((header.tag.to_le_bytes(), header.length), (word, expected.len() as u64));
+
+            let Submission { header, payload, .. } = request.submission(1, 1, &homes, !FEATURE_FILL);
+            let (mut sent, Payload::Spans(spans)) = (vec![0; payload.len()], payload) else { panic!("no payload") };
+            gather(&spans, 0, Span::of(&mut sent));
+            assert!(!header.is_fill() && header.payload_bytes() == sent.len() as u64 && sent == expected);
+        }
+    }
+}
