@@ -42,6 +42,9 @@ use crate::{
 
 /// A process asks for its share when it uses this part of the whole.
 const ASKS_AT_PART: u64 = 4;
+/// The child of a paged process asks earlier, because the job is at its limit already: at this part, but not below this size.
+const CHILD_ASKS_AT_PART: u64 = 64;
+const CHILD_ASKS_AT_BYTES_MIN: u64 = 16 << 20;
 /// While the program grows, memory is handed over in steps of this size, which huge pages have.
 const STEP_BYTES: u64 = 2 << 20;
 /// The part of its share that stays ordinary memory, and its limits.
@@ -152,7 +155,10 @@ pub fn begin_anew() {
     if SUPERVISOR.get().is_some() {
         WAKES_AT.store(u64::MAX, Ordering::Relaxed);
         let (until, local_bytes) = (reserved_range::used_until(), LOCAL_BYTES.load(Ordering::Relaxed));
-        ASKS_AT.store(until + local_bytes / ASKS_AT_PART, Ordering::Relaxed);
+        let early_bytes = (local_bytes / CHILD_ASKS_AT_PART).max(CHILD_ASKS_AT_BYTES_MIN);
+        let unasked_bytes =
+            (local_bytes / ASKS_AT_PART).min(if inherited_bytes() > 0 { early_bytes } else { u64::MAX });
+        ASKS_AT.store(until + unasked_bytes, Ordering::Relaxed);
         throttle::allow_threads(u64::MAX);
         throttle::allow(until + local_bytes);
     }
@@ -503,7 +509,8 @@ impl Heap {
     fn report(&self, ordinary_bytes: u64, ordinary_peak_bytes: u64) -> io::Result<()> {
         let outside_bytes = self.outside_bytes.load(Ordering::Relaxed);
         let (whole_bytes, peak_bytes) = (outside_bytes + ordinary_bytes, outside_bytes + ordinary_peak_bytes);
-        let mut used = Use { here_bytes: ordinary_bytes, whole_bytes, peak_bytes, ..Use::default() };
+        let mut used =
+            Use { here_bytes: ordinary_bytes, charged_bytes: whole_bytes, whole_bytes, peak_bytes, ..Use::default() };
         if let Some(served) = self.served.get() {
             use_report::add_paged(&mut used, &served.pager, &served.pages);
             for state in served.places.states() {

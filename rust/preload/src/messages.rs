@@ -37,6 +37,8 @@ pub enum Said {
 pub struct Use {
     /// The memory that its heap takes on this machine.
     pub here_bytes: u64,
+    /// What counts against its share.
+    pub charged_bytes: u64,
     /// Bytes of its heap that are compressed here, and the part of `here_bytes` that they take.
     pub compressed_bytes: u64,
     pub compressed_memory_bytes: u64,

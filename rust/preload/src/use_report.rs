@@ -17,6 +17,7 @@ pub fn add_paged(used: &mut Use, pager: &Pager, pages: &PrivatePages) {
     let (faults, compressed) = (pager.statistics(), pager.compressed());
     let (resident_bytes, (content_bytes, most_bytes)) = (pager.resident_bytes().unwrap_or(0), pager.content_bytes());
     used.here_bytes += resident_bytes;
+    used.charged_bytes += pager.charged_bytes();
     used.whole_bytes += content_bytes;
     used.peak_bytes += most_bytes;
     used.stalled_us = pager.stalls().total(clock::now()).as_micros() as u64;

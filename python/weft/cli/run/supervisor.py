@@ -26,7 +26,7 @@ from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.program import descendants
-from weft.cli.run.shares import share_out
+from weft.cli.run.shares import share_out, within_free_memory
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
 from weft.cli.run.unserved_memory import find_unserved
@@ -41,6 +41,8 @@ from weft.model.sizes import format_size
 
 # What the pager needs, and the newest memory, which it does not serve.
 _SHARE_BYTES_MIN: Final = LOCAL_BYTES_MIN + (2 << 20)
+# How long others wait for a process to evict down to its share. One that cannot do so must not make them thrash.
+_EVICTING_S: Final = 10.0
 # A place smaller than this is not worth its connections.
 _PLACE_BYTES_MIN: Final = 8 << 20
 _RECORD_BYTES_MAX: Final = 1 << 20
@@ -150,7 +152,9 @@ class Supervisor:
             self.peak_bytes = max(self.peak_bytes, sum(process.peak_bytes for process in processes))
             if processes:
                 uses = [process.wanted_bytes for process in processes]
-                shares = share_out(self._sizes.local_bytes, uses, _SHARE_BYTES_MIN)
+                due = share_out(self._sizes.local_bytes, uses, _SHARE_BYTES_MIN)
+                given, held = [one.share_bytes for one in processes], [one.held_bytes for one in processes]
+                shares = within_free_memory(self._sizes.local_bytes, due, given, held, _SHARE_BYTES_MIN)
                 for process, share_bytes in zip(processes, shares, strict=True):
                     process.set_share(share_bytes)
 
@@ -244,7 +248,8 @@ class _Process:
         self._children: dict[int, tuple[int, int, int, int, int | None]] = {}
         self.use: Mapping[str, int] = {}
         self._peak_use: Mapping[str, int] = {}
-        self._share_bytes = 0
+        self.share_bytes = 0
+        self._lowered_at_s = 0.0
         self._has_warned_of_stalls = False
         self.stalls = Stalls(_start_of(number))
         self._name = _name_of(number)
@@ -263,6 +268,13 @@ class _Process:
         return self.use.get("here_bytes", 0)
 
     @property
+    def held_bytes(self) -> int:
+        """What counts against its share: more than that while it is still evicting."""
+        charged_bytes = self.use.get("charged_bytes", 0)
+        is_evicting = time.monotonic() < self._lowered_at_s + _EVICTING_S
+        return charged_bytes if is_evicting else min(charged_bytes, self.share_bytes)
+
+    @property
     def wanted_bytes(self) -> int:
         """What it would use if all of it could be here, and an eighth more to grow."""
         return self.use.get("whole_bytes", 0) * 9 // 8
@@ -279,9 +291,11 @@ class _Process:
 
     def set_share(self, share_bytes: int) -> None:
         """Tell it how much of its memory may be here, unless that is nearly what it has."""
-        if abs(share_bytes - self._share_bytes) * 16 <= self._share_bytes:
+        if abs(share_bytes - self.share_bytes) * 16 <= self.share_bytes:
             return
-        is_first, self._share_bytes = self._share_bytes == 0, share_bytes
+        if share_bytes < self.share_bytes:
+            self._lowered_at_s = time.monotonic()
+        is_first, self.share_bytes = self.share_bytes == 0, share_bytes
         message = msgspec.json.encode({"local": {"size_bytes": share_bytes}})
         with contextlib.suppress(OSError):
             # What the library has to say goes to this process's standard error, whatever the program does with its own.
@@ -377,7 +391,7 @@ class _Process:
     def _report(self) -> None:
         """Have `weft top` show the process with its first place."""
         for place in self._places[:1]:
-            place.report(self.use, self._share_bytes)
+            place.report(self.use, self.share_bytes)
 
     def _end(self) -> None:
         """Free what was kept for it. The missing pages of its children are lost with it, and must not read as zeros."""

@@ -111,6 +111,11 @@ impl Pager {
         used.saturating_sub(self.target.children().counted_pages()) * PAGE_BYTES
     }
 
+    /// How many bytes count against the budget, the pages of forked children included.
+    pub fn charged_bytes(&self) -> u64 {
+        self.target.local().map_or(0, |local| local.budget.used()) * PAGE_BYTES
+    }
+
     /// How many bytes have content, wherever it is: now, and at most since the last call.
     pub fn content_bytes(&self) -> (u64, u64) {
         let (now, peak) = self.target.local().map_or((0, 0), |local| local.footprint.take());
