@@ -127,7 +127,7 @@ def remove_under_load(steps: Sequence[Callable[[], None]], remove: Callable[[], 
     with ThreadPoolExecutor(len(steps)) as threads:
         loads = [threads.submit(load, step) for step in steps]
         try:
-            by_rdma("all three at once", lambda: go_on(3), 4 * BLOCK)
+            by_rdma("all of them at once", lambda: go_on(3), 4 * BLOCK)
             remove()
             go_on(10)
             by_then = rdma_bytes()
@@ -156,6 +156,7 @@ def use() -> None:
     advert = weft.Advert(next(inbox).content)
     region = until("the lender's start", lambda: cluster.region("pages", size="2MiB"))
     memory = region.attach("exclusive", fault_timeout_ms=60_000)
+    array = cluster.array("rows", (8, BLOCK), "u1")
     pages = mmap.mmap(-1, PAGES * PAGE, flags=mmap.MAP_PRIVATE)
     pager = weft.start_pager(pages, len(pages), 0, 2, URL)
     for page in range(PAGES):
@@ -179,19 +180,25 @@ def use() -> None:
         memory.flush()
         assert memory.read(offset, BLOCK) == written, "a region is wrong"
 
+    def use_array() -> None:
+        number = next(rounds)
+        array[number % 8] = written = memoryview(content(number, BLOCK))
+        assert array[number % 8].tobytes() == written, "an array is wrong"
+
     def use_pager(order: Iterator[int] = upwards) -> None:
         page = next(order)
         assert pages[page * PAGE : (page + 1) * PAGE] == content(page), f"page {page} is wrong"
 
     by_rdma("a buffer", use_buffer, 8 * BLOCK)
     by_rdma("a region", use_region, 8 * BLOCK)
+    by_rdma("an array", use_array, 8 * BLOCK)
     by_rdma("start_pager", lambda: use_pager(downwards), 32 * PAGE)
     ask(b"discard")
     assert pages[DISCARDED * PAGE :] == content("new"), "a discarded page was read"
     print("a page that its owner discarded and wrote again has its new bytes")
     by_rdma("start_pager again", use_pager, 32 * PAGE)
 
-    remove_under_load((use_buffer, use_region, use_pager), lambda: ask(b"remove"))
+    remove_under_load((use_buffer, use_region, use_array, use_pager), lambda: ask(b"remove"))
     ask(b"end")
     # The owner waits until its last message is acknowledged, so this machine must stay on until then.
     until("the other machine's end", lambda: time.sleep(1) or is_first_off())

@@ -53,7 +53,7 @@ def repeated_bytes(value: NDArray[Any], dtype: np.dtype[Any]) -> bytes | None:
     if any(stride and length > 1 for stride, length in zip(value.strides, value.shape, strict=True)):
         return None
     element = np.zeros(1, dtype)
-    element[...] = value[(*[slice(1)] * value.ndim, ...)].reshape(1)
+    element[...] = value.flat[:1]
     stored = element.tobytes()
     period = stored[: math.gcd(len(stored), 8)]
     return period * (8 // len(period)) if period * (len(stored) // len(period)) == stored else None

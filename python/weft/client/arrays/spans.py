@@ -84,7 +84,7 @@ class SpanReader:
             for positions in _neighbours(axis, *bounds[number], width):
                 part = np.empty((*target.shape[:number], len(positions), *target.shape[number + 1 :]), self._run)
                 self._read(base, [*axes[:number], axis[positions], *axes[number + 1 :]], part)
-                target[(*[slice(None)] * number, positions)] = part
+                target.swapaxes(0, number)[positions] = part.swapaxes(0, number)
 
     def _read_parts(self, base: int, axes: list[Axis], target: NDArray[Any], number: int, step: int) -> None:
         """Read `step` positions of one axis at a time."""
@@ -112,15 +112,16 @@ class SpanReader:
         for axis, (low, high) in zip(axes, bounds, strict=True):
             if isinstance(axis, Strided):
                 first -= low
-                length, stride, positions = axis.length, axis.stride, slice(None)
+                length, stride = axis.length, axis.stride
+                index.append(slice(None))
             else:
                 offsets = axis - low
                 # The largest power of two that divides all of them, so that NumPy finds the runs aligned.
                 stride = (bits := int(np.bitwise_or.reduce(offsets)) or 1) & -bits
-                length, positions = (high - low) // stride + 1, offsets >> (stride.bit_length() - 1)
+                length = (high - low) // stride + 1
+                index.append(offsets >> (stride.bit_length() - 1))
             shape.append(length)
             strides.append(stride)
-            index.append(positions)
         runs: NDArray[Any] = np.ndarray(shape, self._run, spans, first, strides)[tuple(index)]
         return runs
 

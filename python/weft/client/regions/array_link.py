@@ -289,11 +289,15 @@ class ArrayLink:
         layout = _with_last(granted.region.layout, frozenset(granted.region.silent))
         _, only = transport_settings()
         records = prefer_loopback(endpoint_records(granted.endpoints))
+        lenders = LenderTransports(self.key.name, self.session.holder, only=only).lenders(records)
         native = ArrayAccess(
             bands=bands_of(layout),
             replicas=replicas_of(layout),
             copies=copies_of(layout),
-            peers=LenderTransports(self.key.name, self.session.holder, only=only).lenders(records),
+            peers=[
+                (name, host, port, None if rdma is None else structs.astuple(rdma))
+                for name, host, port, rdma in lenders
+            ],
             near=only in (None, "ipc"),
             grant=granted.grant,
             is_sealed=granted.region.sealed,
