@@ -36,13 +36,28 @@ fn before_call(number: c_long) {
     // This library makes these calls under its locks. They use no memory.
     let is_under_lock =
         matches!(number, libc::SYS_mmap | libc::SYS_munmap | libc::SYS_mprotect | libc::SYS_sched_yield);
-    if is_under_lock || threads::is_ours() || weft_pager::FORKS.is_closed() {
+    if is_under_lock || has_thread_locals() && threads::is_ours() || weft_pager::FORKS.is_closed() {
         return;
     }
-    child_threads::evict_inherited();
+    if has_thread_locals() {
+        child_threads::evict_inherited();
+    }
     if PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid() {
         evict_own();
     }
+}
+
+/// A thread of a raw `clone` may have a control block of the program's making, without the C library's table of them.
+fn has_thread_locals() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    {
+        let table: usize;
+        // SAFETY: it is the second word of the thread's control block.
+        unsafe { std::arch::asm!("mov {}, fs:[8]", out(reg) table, options(nostack, readonly, preserves_flags)) };
+        table != 0
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    true
 }
 
 fn evict_own() {
