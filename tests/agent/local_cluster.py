@@ -130,7 +130,7 @@ class FakeMemory:
     def counters(self) -> Mapping[str, int]:
         return {"bytes_served": 0}
 
-    async def measure(self, host: str, port: int) -> PeerDistance:
+    async def measure(self, host: str, port: int, timeout_ms: int = 2_000) -> PeerDistance:
         self.measured.append((host, port))
         return self.distance
 

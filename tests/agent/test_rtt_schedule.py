@@ -60,6 +60,17 @@ def test_unanswered_measurement_is_retried_later() -> None:
     assert peers.next_due(102.0) is None
 
 
+def test_peer_that_answered_last_time_may_be_slow() -> None:
+    peers = Peers()
+    peers.learn([peer("b")])
+    first_ms = peers.timeout_ms(NodeId("b"))
+    peers.measured(peer("b"), 40.0, "fast", 100.0)
+    reached_ms = peers.timeout_ms(NodeId("b"))
+    peers.missed(peer("b"), 130.0)
+
+    assert (first_ms, reached_ms, peers.timeout_ms(NodeId("b"))) == (2_000, 15_000, 2_000)
+
+
 def test_nodes_of_large_cluster_measure_different_peers() -> None:
     all_peers = [peer(f"n{number}") for number in range(1_000)]
     measured: list[set[str]] = []

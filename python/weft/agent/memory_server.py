@@ -113,7 +113,7 @@ class Memory(Protocol):
     async def find_rdma(self) -> tuple[RdmaRecord | None, str]:
         """The RDMA endpoint to publish now, and a message if the device has changed."""
 
-    async def measure(self, host: str, port: int) -> PeerDistance:
+    async def measure(self, host: str, port: int, timeout_ms: int = 2_000) -> PeerDistance:
         """Measure the round-trip time to a peer."""
 
     async def close(self) -> None:
@@ -249,8 +249,8 @@ class NativeMemory:
                 self.rdma = self._lender.lend_rdma()
         return self.rdma, "memory is now lent over RDMA too" if self.rdma is not None else ""
 
-    async def measure(self, host: str, port: int) -> PeerDistance:
-        return await asyncio.to_thread(self._lender.measure, host, port)
+    async def measure(self, host: str, port: int, timeout_ms: int = 2_000) -> PeerDistance:
+        return await asyncio.to_thread(self._lender.measure, host, port, timeout_ms)
 
     async def close(self) -> None:
         if self.stock is not None:

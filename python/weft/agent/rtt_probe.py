@@ -55,7 +55,7 @@ class RttProbe:
                 await self._until_due()
                 continue
             try:
-                distance = await self._memory.measure(peer.host, peer.port)
+                distance = await self._memory.measure(peer.host, peer.port, self.peers.timeout_ms(peer.node_id))
             except WeftError as error:
                 # Not logged: the coordinator learns it, and tells the people who look at the cluster.
                 is_news = not self.peers.is_unreachable(peer.node_id)

@@ -26,6 +26,10 @@ assert PEERS_MEASURED_MAX <= PEERS_REPORTED_MAX, "a heartbeat has room for all t
 MEASURE_AGAIN_S = 15.0
 # A peer that did not answer is tried again sooner, so that it is used soon after its port was opened.
 TRY_AGAIN_S = 3.0
+# A closed port must show soon after a node joins. On saturated links, a measurement's round trips take seconds, so a
+# peer that answered last time gets longer: otherwise large transfers would exclude healthy lenders from placement.
+_TIMEOUT_MS = 2_000
+_REACHED_TIMEOUT_MS = 15_000
 
 _SLOW_TIER = "slow"
 _HINT = "every remote page fault takes at least that long; use a wired 10 Gbit/s network, or a closer node"
@@ -100,6 +104,10 @@ class Peers:
         """How long until the next peer is due."""
         first_s = min((self._due_s.get(node_id, now_s) for node_id in self._sample), default=now_s + MEASURE_AGAIN_S)
         return max(0.0, first_s - now_s)
+
+    def timeout_ms(self, node_id: NodeId) -> int:
+        """How long a measurement of this peer may take."""
+        return _REACHED_TIMEOUT_MS if self.is_reached(node_id) else _TIMEOUT_MS
 
     def measured(self, address: PeerAddress, rtt_us: float, tier: str, now_s: float) -> str | None:
         """Store a measurement; returns a warning if the peer has become slow."""

@@ -200,7 +200,7 @@ class LenderDouble:
         """Counts of what was served."""
         return {"requests_served": len(self.served)}
 
-    async def measure(self, host: str, port: int) -> PeerDistance:
+    async def measure(self, host: str, port: int, timeout_ms: int = 2_000) -> PeerDistance:  # noqa: ARG002
         """The distance to a peer."""
         await self._take_s(0.001, slow=0.0, slow_s=0.0)
         self._check_open()

@@ -242,7 +242,12 @@ impl Endpoint {
     pub fn measure(&self, address: SocketAddr, deadline: Instant) -> Result<(Duration, Facts), Failure> {
         self.check_open()?;
         let greeting = Greeting { port: 0, ..self.router.greeting() };
-        let link = Arc::new(self.link_to(0, address, &greeting, deadline)?);
+        // On a saturated link, the handshake takes longer than the usual limit.
+        let options =
+            ConnectOptions { timeout: deadline.saturating_duration_since(clock::now()), ..self.connect.clone() };
+        let link =
+            Link::connect(0, address, Arc::clone(&self.identity), options, &greeting, self.interrupted, deadline);
+        let link = Arc::new(link?);
         let round_trip = link.ping(deadline)?;
         link.probe_path(deadline)?;
         Ok((round_trip, self.facts(&link)))
