@@ -9,7 +9,7 @@
 //! ```
 //!
 //! A short scan would pay for a band that it never reads. So only a scan from the start of the region is taken for one of
-//! the whole, and any other once it has covered several bands. Each fault of the scan allows two more rounds.
+//! the whole, and any other once it has covered several bands. Each fault of the scan allows a few more batches.
 
 use super::{Advice, Run, WINDOW_PAGES_MAX};
 
@@ -25,6 +25,8 @@ const START_PAGES: u64 = 256;
 const BANDS_MIN: u64 = 4;
 /// A batch of readahead of this size shows that a fault belongs to a sequential scan.
 const SCAN_BATCH_PAGES_MIN: u32 = 16;
+/// The batches that may be requested between two faults of the scan: about twice as many as can be in flight.
+const CREDIT: u64 = 32;
 /// How far a fault may lie behind what was fetched for a scan, and still continue it.
 const GAP_PAGES_MAX: u64 = 17 * BATCH_PAGES;
 
@@ -83,7 +85,7 @@ impl AcrossLenders {
         }
         self.band.take_if(|band| band.end() <= page);
         let first = page - page % STRIPE_PAGES;
-        self.band.get_or_insert(Band { first, width, requested: 0, credit: 0 }).credit = 2 * width;
+        self.band.get_or_insert(Band { first, width, requested: 0, credit: 0 }).credit = CREDIT;
     }
 
     /// The next batch to request, if any is due. Some or all of its pages may be resident or under way.
@@ -158,7 +160,7 @@ mod tests {
             pages_of(&runs)
         };
         assert_eq!([beyond(0..4), beyond(1_000..9_000)], [0, 0]);
-        assert!((1..=4 * 8 * BATCH_PAGES).contains(&beyond(0..40)));
+        assert!((1..=2 * CREDIT * BATCH_PAGES).contains(&beyond(0..40)));
         assert!((1..=2 * 8 * STRIPE_PAGES).contains(&beyond(1_000..30_000)));
     }
 

@@ -13,7 +13,7 @@ use crate::array::error::ArrayError;
 use crate::array::selection::Selection;
 use crate::region::attached_region::place;
 use crate::region::batch::Batch;
-use crate::region::client::RegionClient;
+use crate::region::client::{Division, RegionClient};
 use crate::region::exchange::{Failures, Policy};
 use crate::region::heat::ExtentHeat;
 use crate::region::replicas::Placement;
@@ -78,8 +78,8 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    fn requests(&self, access: &ArrayAccess, ways: usize) -> Result<Vec<ExtentRequests>, ArrayError> {
-        let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, self.operation.clone(), ways), 0);
+    fn requests(&self, access: &ArrayAccess, division: Division) -> Result<Vec<ExtentRequests>, ArrayError> {
+        let (mut gatherer, mut at) = (Gatherer::new(&access.placement.router, self.operation.clone(), division), 0);
         for range in self.selection.ranges(self.start, self.length).ok_or(ArrayError::OutOfRange)? {
             let memory = self.memory.map(|all| all.part(at, range.length as usize).expect("as long as the selection"));
             gatherer.add(range, memory).ok_or(ArrayError::OutOfRange)?;
@@ -126,10 +126,10 @@ impl ArrayChannel {
     ) -> Result<Unconfirmed, ArrayError> {
         let (router, length, mut should_stop) = (&access.placement.router, into.len() as u64, self.should_stop);
         let client = self.client(access);
-        let parallelism = client.parallelism(length);
+        let division = client.division(length);
         let transfer = Transfer { operation: Operation::Read, selection, start, length, memory: Some(into) };
         let (mut batches, mut witnesses) = (Vec::new(), Vec::new());
-        for ExtentRequests { extent, way, requests } in transfer.requests(access, parallelism.ways)? {
+        for ExtentRequests { extent, way, requests } in transfer.requests(access, division)? {
             batches.push(Batch::new(&router.replicas_in_turn(extent), requests).in_way(way));
             witnesses.extend(router.homes_of(extent).all.iter().filter(|_| !access.is_sealed));
         }
@@ -140,7 +140,7 @@ impl ArrayChannel {
         batches.extend(others.map(|home| grant_check(*home).optional()));
         let policy =
             if access.is_sealed { Policy::FailOver { spreads: length >= SPREAD_BYTES_MIN } } else { Policy::Abort };
-        let failures = client.run_in_threads(&mut batches, parallelism.threads, policy, &mut should_stop);
+        let failures = client.run_in_threads(&mut batches, division.threads, policy, &mut should_stop);
         for home in batches.iter().flat_map(|batch| &batch.passed_over) {
             router.avoid_home(access.extent_index(*home) as usize, *home);
         }
@@ -219,9 +219,9 @@ impl ArrayChannel {
 
     /// Copies get the bytes after the replicas. A copy may then ignore bytes of pages that it has yet to fetch from a replica.
     fn store(&mut self, access: &ArrayAccess, transfer: &Transfer<'_>) -> Result<(), ArrayError> {
-        let parallelism = self.client(access).parallelism(transfer.memory.map_or(0, |_| transfer.length));
+        let division = self.client(access).division(transfer.memory.map_or(0, |_| transfer.length));
         let (mut to_replicas, mut to_copies) = (Vec::new(), Vec::new());
-        for ExtentRequests { extent, way, requests } in transfer.requests(access, parallelism.ways)? {
+        for ExtentRequests { extent, way, requests } in transfer.requests(access, division)? {
             let batch = |home: &usize| Batch::new(&[*home], requests.iter().cloned()).in_way(way);
             let homes = access.placement.router.homes_of(extent);
             to_replicas.extend(homes.replicas.iter().map(batch));
@@ -237,7 +237,7 @@ impl ArrayChannel {
                 }
             }
             let client = self.client(access);
-            let failures = client.run_in_threads(&mut batches, parallelism.threads, Policy::Abort, &mut should_stop);
+            let failures = client.run_in_threads(&mut batches, division.threads, Policy::Abort, &mut should_stop);
             let unfinished = batches.iter().filter(|batch| batch.answers().any(|answer| answer.is_none()));
             self.unfenced.extend(unfinished.map(name_of).cloned());
             access.check(failures)?;

@@ -8,8 +8,8 @@ use weft_wire::Range;
 
 use crate::region::requests::Request;
 
-/// Most requests in flight to one lender: 32 MiB, which a link of 5 Gbit/s carries in 50 ms.
-const IN_FLIGHT_MAX: usize = 32;
+/// Most requests in flight to one lender: up to 64 MiB, which a link of 10 Gbit/s carries in 50 ms.
+const IN_FLIGHT_MAX: usize = 64;
 
 /// Requests that are sent in order.
 pub(crate) struct Batch {
@@ -77,9 +77,9 @@ impl Batch {
         self.entries.iter().filter_map(|entry| entry.request.frame()).flat_map(|frame| &frame.ranges).copied()
     }
 
-    /// The bytes that it transfers.
+    /// The bytes of its data that cross the link.
     pub fn bytes(&self) -> u64 {
-        self.entries.iter().filter_map(|entry| entry.request.frame()).map(|frame| frame.length).sum()
+        self.entries.iter().map(|entry| entry.request.payload_bytes()).sum()
     }
 
     /// The body of each request's answer; `None` if it has none.

@@ -11,15 +11,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use weft_pager::{Dialing, Reactor};
+use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::Waker;
 
 use crate::Spin;
 use crate::identity::THREADS_DEFAULT_MAX;
 use crate::region::batch::Batch;
-use crate::region::exchange::{Exchange, Failures, Link, Policy};
+use crate::region::exchange::{Exchange, Failures, Link, Policy, STREAMED_BYTES_MIN};
 use crate::region::homes::Homes;
 use crate::region::lender_error::LenderError;
+use crate::region::pacing::{Pacing, REQUEST_BYTES_MAX};
 use crate::region::requests::Request;
 
 /// A thread is started for each so many bytes. They take milliseconds, and starting it a tenth of one.
@@ -34,10 +36,11 @@ type Links = Vec<Option<Link>>;
 
 /// How an operation is divided.
 #[derive(Clone, Copy)]
-pub(crate) struct Parallelism {
+pub(crate) struct Division {
     pub threads: usize,
     /// Connections to each lender.
     pub ways: usize,
+    pub request_bytes: u64,
 }
 
 /// One thread's part of an operation.
@@ -57,6 +60,7 @@ pub(crate) struct RegionClient {
     /// Made at the first operation, in the thread whose descriptors it uses.
     reactor: Option<Reactor>,
     spin: Spin,
+    pacing: Pacing,
 }
 
 impl RegionClient {
@@ -73,7 +77,8 @@ impl RegionClient {
     fn with(homes: &Arc<Homes>, dialing: Dialing) -> Self {
         let spare = homes.lenders.iter().map(|_| Vec::new()).collect();
         let spin = Spin::new(homes.options.spin).that_takes_turns();
-        Self { homes: Arc::clone(homes), dialing, links: no_links(homes), spare, reactor: None, spin }
+        let pacing = Pacing { bytes_per_s: 0.0, threads: 1 };
+        Self { homes: Arc::clone(homes), dialing, links: no_links(homes), spare, reactor: None, spin, pacing }
     }
 
     pub fn homes(&self) -> &Arc<Homes> {
@@ -96,13 +101,20 @@ impl RegionClient {
     }
 
     /// How a transfer of so many bytes is divided.
-    pub fn parallelism(&self, bytes: u64) -> Parallelism {
+    pub fn division(&self, bytes: u64) -> Division {
         let cpus = || thread::available_parallelism().map_or(1, NonZeroUsize::get).min(THREADS_DEFAULT_MAX);
         let threads = match (bytes / THREAD_BYTES) as usize {
             0 | 1 => 1,
+            _ if matches!(self.dialing, Dialing::Inline) => 1,
             wanted => wanted.min(self.homes.identity.threads_max.map_or_else(cpus, NonZeroUsize::get)),
         };
-        Parallelism { threads, ways: threads.div_ceil(self.links.len().max(1)).min(WAYS_MAX) }
+        let ways = threads.div_ceil(self.links.len().max(1)).min(WAYS_MAX);
+        let request_bytes = if bytes < STREAMED_BYTES_MIN {
+            REQUEST_BYTES_MAX
+        } else {
+            self.pacing.request_bytes(self.links.len() * ways)
+        };
+        Division { threads, ways, request_bytes }
     }
 
     /// Carries out batches in the calling thread, and retries each lender until the deadline. Returns the errors of those that
@@ -117,11 +129,31 @@ impl RegionClient {
 
     /// Carries out batches in the calling thread.
     pub fn run(&mut self, batches: &mut [Batch], policy: Policy, should_stop: &mut dyn FnMut() -> bool) -> Failures {
+        let began = clock::now();
+        let failures = self.run_here(batches, policy, self.pacing, should_stop);
+        self.note_rate(batches, began, &failures);
+        failures
+    }
+
+    fn note_rate(&mut self, batches: &[Batch], began: Instant, failures: &Failures) {
+        let bytes: u64 = batches.iter().map(Batch::bytes).sum();
+        if bytes >= STREAMED_BYTES_MIN && failures.errors.is_empty() && !failures.is_stopped {
+            self.pacing.bytes_per_s = bytes as f64 / clock::since(began).max(Duration::from_micros(1)).as_secs_f64();
+        }
+    }
+
+    fn run_here(
+        &mut self,
+        batches: &mut [Batch],
+        policy: Policy,
+        pacing: Pacing,
+        should_stop: &mut dyn FnMut() -> bool,
+    ) -> Failures {
         let reactor = match self.reactor.take().map_or_else(|| new_reactor(self.dialing.clone()), Ok) {
             Ok(reactor) => self.reactor.insert(reactor),
             Err(cause) => return without_reactor(&self.homes, batches, &cause),
         };
-        Exchange::new(&self.homes, &mut self.links, batches, policy).run(reactor, &mut self.spin, should_stop)
+        Exchange::new(&self.homes, &mut self.links, batches, policy, pacing).run(reactor, &mut self.spin, should_stop)
     }
 
     /// Carries out batches in up to so many threads, the calling one included. The first failure stops all of them. The
@@ -139,10 +171,11 @@ impl RegionClient {
         let mut divided = divide(std::mem::take(batches), threads, &self.homes).into_iter();
         *batches = divided.next().unwrap_or_default();
         let shares: Vec<_> = divided.map(|theirs| Mutex::new(self.share(theirs, batches))).collect();
+        let (began, pacing) = (clock::now(), Pacing { threads: shares.len() + 1, ..self.pacing });
         let (homes, is_over) = (Arc::clone(&self.homes), AtomicBool::new(false));
         let run_share = |share: &Mutex<Share>, should_stop: &mut dyn FnMut() -> bool| {
             let mut share = share.lock_unpoisoned();
-            let failures = share.run(&homes, policy, should_stop);
+            let failures = share.run(&homes, policy, pacing, should_stop);
             is_over.fetch_or(!failures.errors.is_empty(), Ordering::Relaxed);
             share.failures = Some(failures);
         };
@@ -166,7 +199,7 @@ impl RegionClient {
                 unstarted.extend(started.is_err().then_some(share));
             }
             drop(running);
-            let errors = self.run(batches, policy, &mut is_over_here).errors;
+            let errors = self.run_here(batches, policy, pacing, &mut is_over_here).errors;
             is_over.fetch_or(!errors.is_empty(), Ordering::Relaxed);
             unstarted.into_iter().for_each(|share| run_share(share, &mut is_over_here));
             while ended.recv_timeout(STOP_CHECKED) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -180,7 +213,9 @@ impl RegionClient {
             errors.extend(share.failures.expect("every share has run").errors);
             share.links.into_iter().flatten().for_each(|link| self.keep(link));
         }
-        Failures { errors, is_stopped }
+        let failures = Failures { errors, is_stopped };
+        self.note_rate(batches, began, &failures);
+        failures
     }
 
     /// Makes every link to a home's lender connect, if it was closed. The lender then refuses what is still on its way over
@@ -241,12 +276,18 @@ impl RegionClient {
 }
 
 impl Share {
-    fn run(&mut self, homes: &Arc<Homes>, policy: Policy, should_stop: &mut dyn FnMut() -> bool) -> Failures {
+    fn run(
+        &mut self,
+        homes: &Arc<Homes>,
+        policy: Policy,
+        pacing: Pacing,
+        should_stop: &mut dyn FnMut() -> bool,
+    ) -> Failures {
         let mut reactor = match new_reactor(Dialing::Threads) {
             Ok(reactor) => reactor,
             Err(cause) => return without_reactor(homes, &self.batches, &cause),
         };
-        let exchange = Exchange::new(homes, &mut self.links, &mut self.batches, policy);
+        let exchange = Exchange::new(homes, &mut self.links, &mut self.batches, policy, pacing);
         // It does not spin, because all CPUs may be in use.
         let failures = exchange.run(&mut reactor, &mut Spin::new(Duration::ZERO), should_stop);
         self.links.iter_mut().flatten().for_each(Link::unwatch);

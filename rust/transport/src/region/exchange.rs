@@ -15,6 +15,7 @@ use crate::region::batch::Batch;
 use crate::region::homes::{GREET_DEADLINE, Homes};
 use crate::region::lender_error::LenderError;
 use crate::region::lender_link::{self, Ended, LinkRequest, SILENCE_MAX, Timeouts};
+use crate::region::pacing::{Flow, Pacing};
 use crate::region::requests::Request;
 use crate::{Spin, Submission, TransportError};
 
@@ -28,8 +29,8 @@ const UNRESPONSIVE_MAX: Duration = Duration::from_secs(7);
 const REQUEST_MAX: Duration = Duration::from_secs(30);
 /// The requests that each replica gets at first if several share a batch. Every answer adds one, so a slow one gets few.
 const SPREAD_FIRST: usize = 2;
-/// From this size on, the next bytes of an exchange are always on their way.
-const STREAMED_BYTES_MIN: u64 = 1 << 20;
+/// From this size on, the next bytes of an exchange are always on their way, and it is paced.
+pub(super) const STREAMED_BYTES_MIN: u64 = 1 << 20;
 
 /// What an exchange does about lenders that fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +92,11 @@ pub(super) type Link = lender_link::Link<Sent>;
 #[derive(Default)]
 struct Lender {
     in_flight: usize,
+    in_flight_bytes: u64,
     answered: usize,
+    answered_bytes: u64,
+    /// The bytes that it may have in flight; `None` if it has nothing to do, or the exchange is not paced.
+    window: Option<u64>,
     /// When it last answered, or got a request while it had none.
     progress_at: Option<Instant>,
     has_reconnected: bool,
@@ -101,6 +106,18 @@ struct Lender {
     retrying: Option<Box<(LenderError, Retry, Instant)>>,
 }
 
+impl Lender {
+    fn has_room(&self, requests_max: usize) -> bool {
+        self.in_flight < requests_max && self.window.is_none_or(|window| self.in_flight_bytes < window)
+    }
+
+    /// A request is no longer in flight.
+    fn release(&mut self, bytes: u64) {
+        self.in_flight -= 1;
+        self.in_flight_bytes -= bytes;
+    }
+}
+
 /// One thread's part of an operation.
 pub(super) struct Exchange<'a> {
     homes: &'a Arc<Homes>,
@@ -108,6 +125,7 @@ pub(super) struct Exchange<'a> {
     links: &'a mut [Option<Link>],
     batches: &'a mut [Batch],
     policy: Policy,
+    pacing: Pacing,
     lenders: Vec<Lender>,
     in_flight: usize,
     ended: Vec<Ended<Sent>>,
@@ -115,10 +133,26 @@ pub(super) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub fn new(homes: &'a Arc<Homes>, links: &'a mut [Option<Link>], batches: &'a mut [Batch], policy: Policy) -> Self {
+    pub fn new(
+        homes: &'a Arc<Homes>,
+        links: &'a mut [Option<Link>],
+        batches: &'a mut [Batch],
+        policy: Policy,
+        pacing: Pacing,
+    ) -> Self {
         let has_old_dial = links.iter().map(|link| link.as_ref().is_some_and(Link::is_dialing));
         let lenders = has_old_dial.map(|has_old_dial| Lender { has_old_dial, ..Lender::default() }).collect();
-        Self { homes, links, batches, policy, lenders, in_flight: 0, ended: Vec::new(), failures: Failures::default() }
+        Self {
+            homes,
+            links,
+            batches,
+            policy,
+            pacing,
+            lenders,
+            in_flight: 0,
+            ended: Vec::new(),
+            failures: Failures::default(),
+        }
     }
 
     /// Runs until every request is answered or given up. `should_stop` is called now and then while it lasts.
@@ -131,12 +165,15 @@ impl<'a> Exchange<'a> {
             self.poll(reactor);
             self.advance(reactor);
         }
-        let mut check_at = reactor.now() + CHECKED;
+        let (began, mut check_at) = (reactor.now(), reactor.now() + CHECKED);
         loop {
             if reactor.now() >= check_at {
                 check_at = reactor.now() + CHECKED;
                 self.failures.is_stopped = should_stop();
                 self.check(reactor.now());
+            }
+            if is_streamed {
+                self.set_windows(reactor.now().saturating_duration_since(began));
             }
             if self.is_aborted() || !self.send(reactor.now()) {
                 break;
@@ -184,6 +221,24 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    fn set_windows(&mut self, elapsed: Duration) {
+        self.lenders.iter_mut().for_each(|lender| lender.window = (lender.in_flight_bytes > 0).then_some(0));
+        let used = if self.policy == (Policy::FailOver { spreads: true }) { usize::MAX } else { 1 };
+        for batch in self.batches.iter().filter(|batch| !batch.waiting.is_empty() && !batch.is_optional) {
+            batch
+                .homes
+                .iter()
+                .take(used)
+                .for_each(|home| self.lenders[self.homes.extents[*home].lender].window = Some(0));
+        }
+        let busy = self.lenders.iter().filter(|lender| lender.window.is_some()).count();
+        for (lender, link) in self.lenders.iter_mut().zip(&*self.links) {
+            let bytes_per_s = lender.answered_bytes as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
+            let flow = Flow { bytes_per_s, round_trip: link.as_ref().map_or(Duration::ZERO, Link::round_trip) };
+            lender.window = lender.window.map(|_| self.pacing.window(flow, busy));
+        }
+    }
+
     /// Queues requests on every link that has room. Returns whether any are unanswered.
     fn send(&mut self, now: Instant) -> bool {
         let mut is_waiting = false;
@@ -201,6 +256,7 @@ impl<'a> Exchange<'a> {
                 }
                 link.push(Sent { batch: number, entry, home, request: Arc::clone(&batch.entries[entry].request) }, now);
                 self.lenders[lender].in_flight += 1;
+                self.lenders[lender].in_flight_bytes += batch.entries[entry].request.payload_bytes();
                 self.in_flight += 1;
             }
             let batch = &self.batches[number];
@@ -218,7 +274,7 @@ impl<'a> Exchange<'a> {
             None if batch.is_optional => return None,
             None => batch.homes[0],
             Some(_) if batch.homes.len() > 1 && self.policy == (Policy::FailOver { spreads: true }) => {
-                let has_room = |home: &usize| lender(*home).in_flight < SPREAD_FIRST + lender(*home).answered;
+                let has_room = |home: &usize| lender(*home).has_room(SPREAD_FIRST + lender(*home).answered);
                 responsive.filter(has_room).min_by_key(|home| lender(*home).in_flight)?
             }
             Some(preferred) => preferred,
@@ -228,7 +284,7 @@ impl<'a> Exchange<'a> {
             .retrying
             .as_ref()
             .is_some_and(|retrying| now < retrying.2 || self.in_flight > lender(home).in_flight);
-        (!is_paused && lender(home).in_flight < batch.in_flight_max).then_some(home)
+        (!is_paused && lender(home).has_room(batch.in_flight_max)).then_some(home)
     }
 
     fn is_stalled(&self, batch: &Batch, home: usize, now: Instant) -> bool {
@@ -262,13 +318,15 @@ impl<'a> Exchange<'a> {
                 let (number, entry) = ((id >> 32) as usize, id as u32 as usize);
                 let batch = &mut self.batches[number];
                 let home = batch.entries[entry].sent_to.take().expect("a request ends once");
+                let bytes = batch.entries[entry].request.payload_bytes();
                 self.in_flight -= 1;
-                self.lenders[lender].in_flight -= 1;
+                self.lenders[lender].release(bytes);
                 match result {
                     Ok(answer) => {
                         batch.entries[entry].answer = Some(answer);
                         batch.answered_by.extend((!batch.answered_by.contains(&home)).then_some(home));
                         self.lenders[lender].answered += 1;
+                        self.lenders[lender].answered_bytes += bytes;
                         (self.lenders[lender].retrying, self.lenders[lender].has_old_dial) = (None, false);
                         self.lenders[lender].progress_at = Some(reactor.now());
                     }
@@ -353,7 +411,7 @@ impl<'a> Exchange<'a> {
             if let Some(link) = self.links[lender].as_mut().filter(|_| batch.entries[entry].sent_to == Some(home)) {
                 link.cancel(id_of(number, entry));
                 batch.put_back(entry);
-                self.lenders[lender].in_flight -= 1;
+                self.lenders[lender].release(batch.entries[entry].request.payload_bytes());
                 self.in_flight -= 1;
             }
         }

@@ -12,7 +12,7 @@ use weft_wire::{PAGE_BYTES, Range};
 
 use crate::LenderError;
 use crate::region::batch::Batch;
-use crate::region::client::RegionClient;
+use crate::region::client::{Division, RegionClient};
 use crate::region::keep_old_content::UnflushedWrites;
 use crate::region::replicas::{InUse, Placement, Placements};
 use crate::region::requests::{Gatherer, Operation};
@@ -50,8 +50,9 @@ impl RegionSink {
     ) -> Result<(), Vec<FetchError>> {
         let in_use = self.enter();
         let Placement { homes, router, .. } = &*in_use.0;
+        let division = self.client.division(writes.iter().map(|(_, memory)| memory.len() as u64).sum());
         loop {
-            let mut batches = batches_of(&in_use.0, writes)?;
+            let mut batches = batches_of(&in_use.0, writes, division)?;
             let is_written = |copy: &usize| batches.iter().any(|batch| batch.homes[0] == *copy);
             let mut without_memory: BTreeSet<usize> = router.copies().filter(is_written).collect();
             without_memory.retain(|copy| matches!(self.client.has_memory(*copy, halfway(deadline)), Ok(false)));
@@ -105,8 +106,12 @@ impl PageSink for RegionSink {
 }
 
 /// A batch for each home of the written extents. Every replica gets the same.
-fn batches_of(placement: &Placement, writes: &[(u64, Span)]) -> Result<Vec<Batch>, Vec<FetchError>> {
-    let mut gatherer = Gatherer::new(&placement.router, Operation::Write, 1);
+fn batches_of(
+    placement: &Placement,
+    writes: &[(u64, Span)],
+    division: Division,
+) -> Result<Vec<Batch>, Vec<FetchError>> {
+    let mut gatherer = Gatherer::new(&placement.router, Operation::Write, division);
     for &(offset, memory) in writes {
         gatherer.add(Range { offset, length: memory.len() as u64 }, Some(memory)).ok_or_else(|| {
             let detail = format!("the {} bytes at {offset} are not inside the region", memory.len());

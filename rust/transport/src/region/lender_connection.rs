@@ -1,9 +1,10 @@
 //! Connects to a lender for requests that never block: the handshake, the faster transport, and the grants. This step blocks.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use weft_sys::clock;
+use weft_sys::socket::send_progress;
 use weft_wire::open_request;
 
 use crate::region::homes::Homes;
@@ -38,6 +39,8 @@ pub(crate) struct LenderConnection {
     pub upgrade: Option<Arc<dyn Upgrade>>,
     /// What both sides support.
     pub features: u64,
+    /// The shortest of the handshake.
+    pub round_trip: Duration,
 }
 
 impl LenderConnection {
@@ -51,6 +54,7 @@ impl LenderConnection {
         let connect = || {
             let tcp = TcpLane::connect(address, name, &homes.identity, &homes.options.until(deadline, name)?)?;
             let (met, features) = (tcp.peer().incarnation, tcp.features);
+            let round_trip = send_progress(&tcp.connection.stream).map_or(Duration::ZERO, |progress| progress.rtt_min);
             let mut lane = match &upgrade {
                 Some(upgrade) => upgrade.drive(tcp, deadline)?,
                 None => Box::new(TcpDriven::over(tcp)),
@@ -62,10 +66,10 @@ impl LenderConnection {
                 lane.submit(Submission::owning(number as u64, header, payload));
             }
             let handles = await_handles(lane.as_mut(), name, deadline)?;
-            Ok((lane, handles, features))
+            Ok((lane, handles, features, round_trip))
         };
-        let (lane, handles, features) = connect().map_err(|error| LenderError::new(&error, name))?;
-        Ok(Self { lane, handles, version, address, upgrade, features })
+        let (lane, handles, features, round_trip) = connect().map_err(|error| LenderError::new(&error, name))?;
+        Ok(Self { lane, handles, version, address, upgrade, features, round_trip })
     }
 
     /// The handle of one of the lender's extents.

@@ -132,6 +132,11 @@ impl<R: LinkRequest> Link<R> {
         }
     }
 
+    /// Zero without a connection.
+    pub fn round_trip(&self) -> Duration {
+        if let State::Connected(connection, _) = &self.state { connection.round_trip } else { Duration::ZERO }
+    }
+
     pub fn shares_cpu(&self) -> bool {
         !matches!(&self.state, State::Connected(connection, _) if !connection.lane.shares_cpu())
     }

@@ -22,6 +22,7 @@ mod lender_connection;
 pub(crate) mod lender_error;
 mod lender_link;
 pub(crate) mod own_pages_for_others;
+mod pacing;
 mod page_channel;
 mod page_requests;
 pub(crate) mod pages_of_other_programs;

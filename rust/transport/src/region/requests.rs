@@ -5,12 +5,11 @@ use std::sync::{Arc, OnceLock};
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{FEATURE_FILL, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
 
+use crate::region::client::Division;
 use crate::region::homes::Homes;
+use crate::region::pacing::REQUEST_BYTES_MAX;
 use crate::region::replicas::RegionRouter;
 use crate::{Payload, Submission, question};
-
-/// Most bytes of one request. Replicas divide a read by requests, and a lender's other clients may wait for one.
-const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
 /// Homes, each with some of its stripes.
 pub(crate) type Stripes = Vec<(usize, Vec<u32>)>;
@@ -73,9 +72,9 @@ impl Frame {
         self.length += range.length;
     }
 
-    fn is_full(&self) -> bool {
+    fn is_full(&self, bytes_max: u64) -> bool {
         // One span is left for the header.
-        self.length == REQUEST_BYTES_MAX || self.ranges.len().max(self.memory.len()) == RANGES_MAX as usize - 1
+        self.length == bytes_max || self.ranges.len().max(self.memory.len()) == RANGES_MAX as usize - 1
     }
 }
 
@@ -83,6 +82,11 @@ impl Request {
     /// Its frame, if it is a transfer.
     pub fn frame(&self) -> Option<&Frame> {
         if let Self::Transfer(_, frame) = self { Some(frame) } else { None }
+    }
+
+    /// The bytes of its data that cross the link.
+    pub fn payload_bytes(&self) -> u64 {
+        if let Self::Transfer(Operation::Read | Operation::Write, frame) = self { frame.length } else { 0 }
     }
 
     /// What is sent on a connection with these `features`. A message carries the newest grant.
@@ -133,6 +137,7 @@ pub(crate) struct Gatherer<'a> {
     router: &'a RegionRouter,
     operation: Operation,
     ways: usize,
+    request_bytes: u64,
     /// By extent and way: its place in `gathered`, if it has ranges.
     places: Vec<Option<u32>>,
     /// Each with the frame that is not full yet.
@@ -140,8 +145,15 @@ pub(crate) struct Gatherer<'a> {
 }
 
 impl<'a> Gatherer<'a> {
-    pub fn new(router: &'a RegionRouter, operation: Operation, ways: usize) -> Self {
-        Self { router, operation, ways, places: vec![None; router.extent_count() * ways], gathered: Vec::new() }
+    pub fn new(router: &'a RegionRouter, operation: Operation, Division { ways, request_bytes, .. }: Division) -> Self {
+        Self {
+            router,
+            operation,
+            ways,
+            request_bytes,
+            places: vec![None; router.extent_count() * ways],
+            gathered: Vec::new(),
+        }
     }
 
     /// Adds a range, with its memory unless it is filled. Returns `None` if it is not inside the region.
@@ -157,10 +169,10 @@ impl<'a> Gatherer<'a> {
             });
             let (full, frame) = &mut self.gathered[index as usize];
             let contiguous = place.contiguous.min(STRIPE_BYTES - place.offset % STRIPE_BYTES);
-            let length = (range.length - done).min(contiguous).min(REQUEST_BYTES_MAX - frame.length);
+            let length = (range.length - done).min(contiguous).min(self.request_bytes - frame.length);
             let part = memory.map(|memory| memory.part(done as usize, length as usize).expect("as long as the range"));
             frame.append(Range { offset: place.offset, length }, part);
-            if frame.is_full() {
+            if frame.is_full(self.request_bytes) {
                 full.requests.push(Arc::new(Request::Transfer(self.operation.clone(), std::mem::take(frame))));
             }
             done += length;

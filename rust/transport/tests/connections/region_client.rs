@@ -394,8 +394,8 @@ fn lender_that_replies_at_once_does_not_starve_the_others() {
     }
     array.read(STRIPE_BYTES - 1, 2).unwrap();
     log.lock().unwrap().clear();
-    // Three windows of 32 requests for the first lender, and one byte for the second.
-    let offsets = (0..96 * i64::from(RANGES_MAX - 1)).map(|index| 2 * index).chain([STRIPE as i64]);
+    // Three windows of 64 requests for the first lender, and one byte for the second.
+    let offsets = (0..192 * i64::from(RANGES_MAX - 1)).map(|index| 2 * index).chain([STRIPE as i64]);
     let listed: Vec<_> = offsets.map(i64::to_ne_bytes).collect();
     let (selection, mut bytes) =
         (Selection { base: 0, axes: &[Axis::Listed(&listed)], run_bytes: 1 }, vec![0; listed.len()]);
