@@ -74,7 +74,9 @@ def _read_statuses(text: str) -> Outcomes:
     """A test is refused if it did not pass after Weft had named the cause."""
     outcomes, begin = {}, 0
     for found in re.finditer(r"(\S+): status (\d+)$", text, re.MULTILINE):
-        is_refused = re.search(r"weft: .*(ask an administrator|the program is stopped)", text[begin : found.start()]) is not None
+        is_refused = (
+            re.search(r"weft: .*(ask an administrator|the program is stopped)", text[begin : found.start()]) is not None
+        )
         failure = REFUSED if is_refused else "skipped" if found[2] == "32" else "failed"
         outcomes[found[1]], begin = "ok" if found[2] == "0" else failure, found.end()
     return outcomes
