@@ -13,11 +13,11 @@ use crate::array::error::ArrayError;
 use crate::array::selection::Selection;
 use crate::region::attached_region::place;
 use crate::region::batch::Batch;
-use crate::region::client::{Division, RegionClient};
+use crate::region::client::RegionClient;
 use crate::region::exchange::{Failures, Policy};
 use crate::region::heat::ExtentHeat;
 use crate::region::replicas::Placement;
-use crate::region::requests::{ExtentRequests, Gatherer, Operation, Pattern, Request};
+use crate::region::requests::{Division, ExtentRequests, Gatherer, Operation, Pattern, Request};
 use crate::{ConnectOptions, Identity, LenderError, RegionSpec, TransportError, Upgrade};
 
 /// From this size on, a read of a sealed array uses all replicas. Sealing repairs single stripes from the first one.

@@ -22,7 +22,7 @@ use crate::region::exchange::{Exchange, Failures, Link, Policy, STREAMED_BYTES_M
 use crate::region::homes::Homes;
 use crate::region::lender_error::LenderError;
 use crate::region::pacing::{Pacing, REQUEST_BYTES_MAX};
-use crate::region::requests::Request;
+use crate::region::requests::{Division, Request};
 
 /// A thread is started for each so many bytes. They take milliseconds, and starting it a tenth of one.
 const THREAD_BYTES: u64 = 8 << 20;
@@ -33,15 +33,6 @@ const STOP_CHECKED: Duration = Duration::from_millis(20);
 
 /// Links by lender; each is made when it is first needed.
 type Links = Vec<Option<Link>>;
-
-/// How an operation is divided.
-#[derive(Clone, Copy)]
-pub(crate) struct Division {
-    pub threads: usize,
-    /// Connections to each lender.
-    pub ways: usize,
-    pub request_bytes: u64,
-}
 
 /// One thread's part of an operation.
 struct Share {

@@ -12,10 +12,10 @@ use weft_wire::{PAGE_BYTES, Range};
 
 use crate::LenderError;
 use crate::region::batch::Batch;
-use crate::region::client::{Division, RegionClient};
+use crate::region::client::RegionClient;
 use crate::region::keep_old_content::UnflushedWrites;
 use crate::region::replicas::{InUse, Placement, Placements};
-use crate::region::requests::{Gatherer, Operation};
+use crate::region::requests::{Division, Gatherer, Operation};
 
 /// Writes pages to all their lenders at once. It starts no thread, because a pager's threads use it.
 pub struct RegionSink {

@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use weft_sys::memory::{Span, Spans};
 use weft_wire::{FEATURE_FILL, Flags, Header, Kind, RANGES_MAX, Range, STRIPE_BYTES, UnflushedExtents};
 
-use crate::region::client::Division;
 use crate::region::homes::Homes;
 use crate::region::pacing::REQUEST_BYTES_MAX;
 use crate::region::replicas::RegionRouter;
@@ -127,6 +126,15 @@ pub(crate) struct ExtentRequests {
     pub extent: usize,
     pub way: usize,
     pub requests: Vec<Arc<Request>>,
+}
+
+/// How an operation is divided.
+#[derive(Clone, Copy)]
+pub(crate) struct Division {
+    pub threads: usize,
+    /// Connections to each lender.
+    pub ways: usize,
+    pub request_bytes: u64,
 }
 
 /// Gathers ranges of a region into the requests of one transfer.
