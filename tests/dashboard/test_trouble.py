@@ -57,7 +57,8 @@ def check_page(page: BrowserPage) -> None:
     assert page.log_entries == []
 
 
-def test_every_view_begins_with_a_killed_lender() -> None:
+def test_every_view_begins_with_a_killed_lender(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WEFT_TRANSPORT", "tcp")  # Reads through shared memory are not traffic.
     with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew, open_browser() as page:
         url = start_coordinator(crew, {"ORCHESTRATORD_NODE_TIMEOUT_MS": "9000"})
         nodes = {name: start_node(crew, name, url, 64 << 20) for name in ("ada", "bob", "cyd")}
