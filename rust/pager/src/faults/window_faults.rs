@@ -267,11 +267,7 @@ impl Memory for WindowFaults {
     }
 
     fn next_wanted(&mut self) -> Option<Run> {
-        self.recovering.pop_front()
-    }
-
-    fn next_across_lenders(&mut self) -> Option<Run> {
-        self.across_lenders.as_mut()?.next_run()
+        self.recovering.pop_front().or_else(|| self.across_lenders.as_mut()?.next_run())
     }
 
     fn take_room(&mut self, pages: u32, need: Need) -> bool {

@@ -11,8 +11,6 @@ use crate::readahead::{BATCHES_AHEAD, BATCHES_AHEAD_MAX, WINDOW_PAGES_MAX};
 const ROUND_TRIP_PAGES_MAX: u32 = 4;
 /// The part of the best rate and of the best round trip that is forgotten with each sample, so that both follow the link.
 const FORGOTTEN_PART: u32 = 32;
-/// These keep the link busy while some lenders serve other hosts. More overflow a switch's queue, and starve some hosts.
-const BATCHES_QUEUED: usize = 4;
 
 /// The state of the link when a read was sent.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +37,6 @@ impl Depth {
 
     pub fn round_trip(&self) -> Option<Duration> {
         self.round_trip
-    }
-
-    /// The reads to keep in flight when a scan reads from all lenders.
-    pub fn batches_across_lenders(&self) -> usize {
-        self.batches + BATCHES_QUEUED
     }
 
     pub fn sent(&self, now: Instant) -> Sent {

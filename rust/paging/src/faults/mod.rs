@@ -125,10 +125,6 @@ pub trait Memory {
     fn next_wanted(&mut self) -> Option<Run> {
         None
     }
-    /// Pages that a scan will reach, on other lenders than its ordinary readahead.
-    fn next_across_lenders(&mut self) -> Option<Run> {
-        None
-    }
 
     /// Takes room in the budget for `pages`, and returns whether there was any.
     fn take_room(&mut self, pages: u32, need: Need) -> bool;

@@ -41,15 +41,10 @@ impl<R> FaultTable<R> {
         self.planned = planned;
         while !pass.is_blocked
             && self.buffers.has(RUN_PAGES_MAX, Use::Ahead)
-            && let Some(run) = self.next_unawaited(pass.memory)
+            && let Some(run) = pass.memory.next_wanted()
         {
             self.read_ahead(&mut pass, Planned { run, round: None, write: false });
         }
-    }
-
-    fn next_unawaited<M: Memory>(&self, memory: &mut M) -> Option<Run> {
-        let has_room = self.fetches.len() - self.free_ids.len() < self.depth.batches_across_lenders();
-        memory.next_wanted().or_else(|| has_room.then(|| memory.next_across_lenders())?)
     }
 
     /// Returns `false` if the fault stays queued.

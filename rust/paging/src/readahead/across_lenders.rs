@@ -25,7 +25,7 @@ const START_PAGES: u64 = 256;
 const BANDS_MIN: u64 = 4;
 /// A batch of readahead of this size shows that a fault belongs to a sequential scan.
 const SCAN_BATCH_PAGES_MIN: u32 = 16;
-/// The batches that may be requested between two faults of the scan: more than can be in flight.
+/// The batches that may be requested between two faults of the scan: about twice as many as can be in flight.
 const CREDIT: u64 = 32;
 /// How far a fault may lie behind what was fetched for a scan, and still continue it.
 const GAP_PAGES_MAX: u64 = 17 * BATCH_PAGES;
