@@ -12,6 +12,7 @@ import os
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future
 from typing import Protocol
 
 from weft import config
@@ -250,7 +251,18 @@ class NativeMemory:
         return self.rdma, "memory is now lent over RDMA too" if self.rdma is not None else ""
 
     async def measure(self, host: str, port: int, timeout_ms: int = 2_000) -> PeerDistance:
-        return await asyncio.to_thread(self._lender.measure, host, port, timeout_ms)
+        outcome: Future[PeerDistance] = Future()
+        outcome.set_running_or_notify_cancel()
+
+        def measure() -> None:
+            try:
+                outcome.set_result(self._lender.measure(host, port, timeout_ms))
+            except Exception as error:
+                outcome.set_exception(error)
+
+        # An exit joins the threads of `asyncio.to_thread`, and so would wait for an unresponsive peer.
+        threading.Thread(target=measure, name="weft measure", daemon=True).start()
+        return await asyncio.wrap_future(outcome)
 
     async def close(self) -> None:
         if self.stock is not None:
