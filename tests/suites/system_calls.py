@@ -27,8 +27,6 @@ _OTHER_FOLDERS = (
     "sigtimedwait sigwait sigwaitinfo wait waitpid"
 )
 _QUICK_S = 2
-# They fail in library mode with privileges too; `docs/reference/library-mode.md` has both limits.
-_LEFT_OUT = {"mmap18", "munlockall01"}
 # Some tests run a program that lies beside them, and some leave processes behind.
 _RUN_EACH = """
 for test; do
@@ -62,7 +60,7 @@ def ltp(_: Path) -> Suite:
     listed = {
         line.split()[1] for line in (root / "runtest/syscalls").read_text().splitlines() if len(line.split()) == 2
     }
-    built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed - _LEFT_OUT]
+    built = [path for folder in folders for path in sorted(folder.glob("*")) if path.name in listed]
     quick = subprocess.run(["bash", "-c", _RUN_EACH, str(_QUICK_S), *built], capture_output=True, check=True).stdout
     passing = _read_statuses(quick.decode(errors="replace"))
     tests = [str(path) for path in built if passing.get(path.name) == "ok"]
