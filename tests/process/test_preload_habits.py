@@ -32,8 +32,8 @@ def output_of(pool: Pool, *command: str) -> list[str]:
 @pytest.mark.parametrize(
     "habits",
     [
-        "locale fork-thread advise dlopen fixed",
-        "grow shrink fork-exec check",
+        "locale fork-thread advise dlopen fixed stack",
+        "grow shrink stack fork-exec check",
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),
@@ -68,6 +68,7 @@ def test_program_with_its_own_allocator_is_paged(pool: Pool, tmp_path: Path, nam
         ("few-files grow check", "only 8 files (RLIMIT_NOFILE)"),
         ("grow shrink few-files check", "RLIMIT_NOFILE cannot be lowered"),
         ("grow shrink few-files-soft check", "RLIMIT_NOFILE cannot be lowered"),
+        pytest.param("setuid lock-all", "ulimit -l unlimited", marks=as_root),
         pytest.param("setuid no-threads grow check", "its RLIMIT_NPROC is 0", marks=as_root),
     ],
 )

@@ -77,6 +77,14 @@ impl Holes {
         taken
     }
 
+    /// Takes the free bytes that end at `offset`, and returns where they begin.
+    pub fn take_below(&mut self, offset: u64) -> u64 {
+        let hole = self.by_offset.range(..offset).next_back().filter(|(start, length)| *start + *length >= offset);
+        let from = hole.map_or(offset, |(start, _)| *start).min(self.free_from);
+        self.take_again(from, offset);
+        from
+    }
+
     /// Gives bytes back that were taken, in any parts.
     pub fn give_back(&mut self, offset: u64, length: u64) {
         let (mut start, mut end) = (offset, offset + length);
@@ -132,6 +140,18 @@ mod tests {
             holes.give_back(page * PAGE_BYTES, PAGE_BYTES);
         }
         assert_eq!((holes.take(9 * PAGE_BYTES), holes.take(1)), (Some(PAGE_BYTES), None));
+    }
+
+    #[test]
+    fn only_adjacent_free_bytes_are_taken_below_an_offset() {
+        for (page, expected) in [(1, 1), (3, 1), (4, 1), (5, 5), (7, 7), (9, 7)] {
+            let mut holes = Holes::new(10 * PAGE_BYTES, 0);
+            assert_eq!(holes.take(10 * PAGE_BYTES), Some(0));
+            holes.give_back(PAGE_BYTES, 3 * PAGE_BYTES);
+            holes.give_back(7 * PAGE_BYTES, 3 * PAGE_BYTES);
+            assert_eq!(holes.take_below(page * PAGE_BYTES), expected * PAGE_BYTES);
+            assert_eq!(std::iter::from_fn(|| holes.take(PAGE_BYTES)).count() as u64, 6 - (page - expected));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Calls that concern the whole address space, of which the room reserves far more than the program uses.
 
 use std::ffi::c_int;
+use std::io;
 use std::ptr::{null, null_mut};
 
 use libc::{MCL_ONFAULT, RLIM_INFINITY, RLIMIT_AS, RLIMIT_DATA, RLIMIT_NOFILE, pid_t, rlimit};
@@ -25,6 +26,12 @@ extern "C" fn mlockall(flags: c_int) -> c_int {
         let (base, len) = reserved_range::span();
         // SAFETY: as above.
         unsafe { libc::syscall(libc::SYS_munlock, base, len) };
+    } else if reserved_range::is_reserved() && io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
+        warn(
+            "mlockall(MCL_CURRENT) fails, because the address space that is reserved for paging exceeds RLIMIT_MEMLOCK. \
+             If the program needs it, ask an administrator for `ulimit -l unlimited`",
+        );
+        set_errno(libc::ENOMEM);
     }
     locked
 }

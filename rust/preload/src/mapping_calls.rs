@@ -5,7 +5,7 @@
 
 use std::ffi::{c_int, c_void};
 
-use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_PRIVATE, PROT_READ, PROT_WRITE, off_t, size_t};
+use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_FIXED, MAP_GROWSDOWN, MAP_PRIVATE, PROT_READ, PROT_WRITE, off_t, size_t};
 use weft_sys::memory::PAGE_BYTES;
 use weft_sys::{access_check, call_pins};
 
@@ -83,11 +83,25 @@ unsafe fn map(
     // SAFETY: the caller's promise.
     let map = || unsafe { own_mappings::mmap(at, len, protection, flags, file, offset) };
     if flags & MAP_FIXED != 0 && reserved_range::has(at.cast()) {
-        let is_private = flags & (MAP_PRIVATE | MAP_ANONYMOUS) == MAP_PRIVATE | MAP_ANONYMOUS;
+        let is_private = flags & (MAP_PRIVATE | MAP_ANONYMOUS | MAP_GROWSDOWN) == MAP_PRIVATE | MAP_ANONYMOUS;
+        if flags & MAP_GROWSDOWN != 0 && (at as usize).is_multiple_of(PAGE_BYTES) {
+            unmap_free_pages_below(at);
+        }
         // SAFETY: the caller's promise.
         return unsafe { map_over(at, len.next_multiple_of(PAGE_BYTES), is_private.then_some(protection), map) };
     }
     map()
+}
+
+/// Returns free pages to the kernel, which grows a stack only into unmapped addresses, and keeps its guard gap there.
+fn unmap_free_pages_below(stack: *mut c_void) {
+    let (from, to) = (reserved_range::take_below(stack.cast()), reserved_range::offset_of(stack.cast()));
+    if from < to {
+        let _no_fork = announced_forks::exclude();
+        // SAFETY: these pages are free.
+        let unmap = || unsafe { own_mappings::munmap(reserved_range::at(from).cast(), (to - from) as usize) };
+        replaced::replace(from, to, unmap);
+    }
 }
 
 /// Replaces memory of the room: by private memory with these permissions, or by whatever `map` maps there.

@@ -165,6 +165,12 @@ pub fn take_again(at: *const u8, len: usize) {
     TAKEN.fetch_add(HOLES.with(|holes| holes.take_again(from, from + len as u64)), Ordering::Relaxed);
 }
 
+/// Takes the free pages directly below an address, and returns the offset of the first. They do not count as the program's.
+pub fn take_below(at: *const u8) -> u64 {
+    let offset = offset_of(at);
+    HOLES.with(|holes| if offset <= holes.used_until() { holes.take_below(offset) } else { offset })
+}
+
 /// Gives whole pages back, which must be empty.
 pub fn give_back(at: *mut u8, len: usize) {
     TAKEN.fetch_sub(len as u64, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 /* Things that programs do, one for each argument, in order. Each prints nothing unless it goes wrong. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <locale.h>
 #include <pthread.h>
@@ -87,6 +88,27 @@ static void reuse_unmapped_addresses(void) {
     CHECK(moved != MAP_FAILED && !has_sevens(moved) && old[MIB / 2] == 0 && map() != old);
 }
 
+static void *fill_downwards(void *top) {
+    for (volatile char *at = (char *)top - 1; at > (char *)top - 3 * MIB / 2; at -= 4096) *at = 1;
+    return NULL;
+}
+
+/* A stack grows into addresses that the program has unmapped, but not up to the next mapping. */
+static void grow_stack(void) {
+    for (int has_neighbour = 0, status; has_neighbour < 2; has_neighbour++) {
+        if (fork() == 0) {
+            int flags = MAP_PRIVATE | MAP_ANONYMOUS, both = PROT_READ | PROT_WRITE;
+            char *top = (char *)mmap(NULL, 4 * MIB, both, flags, -1, 0) + 4 * MIB;
+            setrlimit(RLIMIT_CORE, &(struct rlimit){0, 0});
+            CHECK(munmap(top - 4 * MIB, 4 * MIB) == 0);
+            CHECK(mmap(top - 4096, 4096, both, flags | MAP_FIXED | MAP_GROWSDOWN, -1, 0) != MAP_FAILED);
+            if (has_neighbour) CHECK(mmap(top - 2 * MIB, 4096, both, flags | MAP_FIXED, -1, 0) != MAP_FAILED);
+            _exit(fill_downwards(top) != NULL);
+        }
+        CHECK(wait(&status) > 0 && (has_neighbour ? WIFSIGNALED(status) && WTERMSIG(status) == SIGSEGV : status == 0));
+    }
+}
+
 /* As a server's master does: the child goes on with the memory, and the parent runs another program. */
 static void fork_and_exec(void) {
     int ends[2];
@@ -110,6 +132,8 @@ int main(int count, char **words) {
         ON("daemon") CHECK(daemon(1, 1) == 0);
         ON("advise") reuse_advised_memory();
         ON("fixed") reuse_unmapped_addresses();
+        ON("stack") grow_stack();
+        ON("lock-all") CHECK(limit(RLIMIT_MEMLOCK, 65536) == 0 && mlockall(MCL_CURRENT) != 0 && errno == ENOMEM);
         ON("dlopen") CHECK(dlopen("libplug.so", RTLD_NOW | RTLD_DEEPBIND) && dlopen("$ORIGIN/lib/libplug.so", RTLD_NOW | RTLD_DEEPBIND));
         ON("locale") CHECK(setlocale(LC_ALL, "C.UTF-8") && setlocale(LC_ALL, "C"));
         ON("chroot") CHECK(chroot(".") == 0);
