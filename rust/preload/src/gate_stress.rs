@@ -36,15 +36,22 @@ fn before_call(number: c_long) {
     // This library makes these calls under its locks. They use no memory.
     let is_under_lock =
         matches!(number, libc::SYS_mmap | libc::SYS_munmap | libc::SYS_mprotect | libc::SYS_sched_yield);
-    if is_under_lock || has_thread_locals() && threads::is_ours() || weft_pager::FORKS.is_closed() {
+    if is_under_lock || weft_pager::FORKS.is_closed() || has_thread_locals() && !begin_with_thread_locals() {
         return;
-    }
-    if has_thread_locals() {
-        child_threads::evict_inherited();
     }
     if PROCESS.load(Ordering::Relaxed) == rustix::process::getpid().as_raw_pid() {
         evict_own();
     }
+}
+
+/// Returns whether the thread is the program's. If this were inlined, the compiler could look up its thread-local data early.
+#[inline(never)]
+fn begin_with_thread_locals() -> bool {
+    let is_programs = !threads::is_ours();
+    if is_programs {
+        child_threads::evict_inherited();
+    }
+    is_programs
 }
 
 /// A thread of a raw `clone` may have a control block of the program's making, without the C library's table of them.
