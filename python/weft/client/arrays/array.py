@@ -12,15 +12,17 @@ from typing import Any, Self
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from weft.client.arrays.assigned_value import broadcast_value, bytes_of
+from weft.client.arrays.assigned_value import broadcast_value
 from weft.client.arrays.copying import read_masked, read_selection, write_selection
 from weft.client.arrays.indexing import Selection, leading_mask, select
 from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.local_view import local_view
 from weft.client.arrays.lost_writes import warn_if_written
-from weft.client.arrays.opening import ShapeLike, dtype_of, find_array, find_or_create_array
+from weft.client.arrays.opening import ShapeLike, find_array, find_or_create_array
 from weft.client.arrays.protocols import ArrayProtocols
 from weft.client.arrays.spans import is_dense_mask
+from weft.client.formats.blocks import bytes_of
+from weft.client.formats.element_types import dtype_of
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.session import Session

@@ -8,6 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from weft.client.arrays.indexing import Selection
+from weft.client.formats.blocks import bytes_of
 
 
 def broadcast_value(value: Any, dtype: np.dtype[Any], selection: Selection) -> NDArray[Any]:
@@ -57,11 +58,6 @@ def repeated_bytes(value: NDArray[Any], dtype: np.dtype[Any]) -> bytes | None:
     stored = element.tobytes()
     period = stored[: math.gcd(len(stored), 8)]
     return period * (8 // len(period)) if period * (len(stored) // len(period)) == stored else None
-
-
-def bytes_of(array: NDArray[Any]) -> NDArray[np.uint8]:
-    """The bytes of a C-contiguous array, without a copy. Unlike `memoryview`, this works for every dtype."""
-    return np.asarray(array).reshape(-1).view(np.uint8)
 
 
 def _is_safe_to_defer(source: np.dtype[Any], target: np.dtype[Any]) -> bool:

@@ -9,9 +9,10 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from weft.client.arrays.assigned_value import bytes_of, contiguous_parts, repeated_bytes
+from weft.client.arrays.assigned_value import contiguous_parts, repeated_bytes
 from weft.client.arrays.indexing import Axis, Selection
 from weft.client.arrays.spans import SpanReader, has_dense_runs
+from weft.client.formats.blocks import bytes_of
 from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.worker_exit import is_multiprocessing_child
 

@@ -8,10 +8,10 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from weft.client.arrays.assigned_value import bytes_of
 from weft.client.arrays.copying import progress, read_selection
 from weft.client.arrays.indexing import select
 from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.formats.blocks import bytes_of
 from weft.client.regions.array_link import ArrayLink, RegionKey
 from weft.client.regions.region import Mode, Region
 from weft.client.session import Session

@@ -4,7 +4,7 @@ from typing import Any
 
 import numpy as np
 
-from weft.client.arrays.opening import with_field_types
+from weft.client.formats.element_types import with_field_types
 from weft.client.sharing.stored_form import Bytes, Packer
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 import numpy as np
 
 from weft.client.arrays.assigned_value import contiguous_parts
-from weft.client.arrays.opening import descr_of, dtype_of
+from weft.client.formats.element_types import descr_of, dtype_of
 from weft.client.sharing.dtypes import extras_of, with_extras, without_gaps
 from weft.client.sharing.stored_form import (
     CyclicValueError,

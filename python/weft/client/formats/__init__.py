@@ -1,0 +1,1 @@
+"""File formats of arrays and tables, read and written in bounded memory. Nothing here uses the cluster."""
