@@ -4,6 +4,7 @@ import os
 import shlex
 import stat
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import weft
@@ -14,14 +15,15 @@ HOME = "/mnt/home"
 _DEVICE = Path("/dev/userfaultfd")
 
 
-def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None) -> list[str]:
+def as_ordinary_user(*, may_serve_faults: bool, python: Path | None = None, first: Sequence[str] = ()) -> list[str]:
     """The words before such a command. It has a loopback of its own, on which nothing listens. Needs root.
 
     With `may_serve_faults` the user may open /dev/userfaultfd, as after the `setfacl` of the recipe. `python` is an
-    interpreter other than this one that the user must be able to run.
+    interpreter other than this one that the user must be able to run. Root runs the commands in `first` before.
     """
     steps = ["ip link set lo up", "mount -t tmpfs -o mode=755 scratch /mnt", f"install -d -o {USER} {HOME}"]
     steps += [
+        *first,
         *own_device(USER if may_serve_faults else 0),
         *reveal(
             [

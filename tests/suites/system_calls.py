@@ -16,8 +16,6 @@ TABLE = Path(__file__).parents[2] / "rust/gate/src"
 _RUN_PAGED = """
 import os
 ballast, os.environ["WEFT_RUN_GATE"] = os.urandom(24 << 20), "on"
-from test import support
-support.LOOPBACK_TIMEOUT *= 60  # Some tests fill a socket by thousands of calls.
 from test.libregrtest.main import main
 main()
 """

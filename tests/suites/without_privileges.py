@@ -16,6 +16,9 @@ from pathlib import Path
 from tests.process.ordinary_user import USER, as_ordinary_user
 from tests.suites.system_calls import CPYTHON_FILES
 
+# Some tests must fill a socket within a second, and the stress mode slows each call. This applies to their namespace only.
+_SMALL_SOCKET_BUFFERS = [f"echo 4096 65536 65536 >/proc/sys/net/ipv4/tcp_{side}mem" for side in "rw"]
+
 
 def main(parts: list[str]) -> int:
     if Path("/proc/sys/vm/unprivileged_userfaultfd").read_text().strip() != "0":
@@ -24,13 +27,14 @@ def main(parts: list[str]) -> int:
     shutil.chown(folder, USER)
     print(f"weft: the output is in {folder}", flush=True)
     settings = {"WEFT_RUN_GATE": "stress", "PYTHONPATH": str(Path(__file__).parents[2]), "WEFT_DATA_DIR": folder}
-    python = [*as_ordinary_user(may_serve_faults=False), "env", f"--chdir={folder}", sys.executable, "-m"]
     failed = 0
     for part in parts or ["sweep", *CPYTHON_FILES, *(["ltp"] if os.environ.get("LTP") else [])]:
         name, _, programs = part.partition(":")
         words = (
             ["tests.suites.sweep", *programs.replace(",", " ").split()] if name == "sweep" else ["tests.suites", name]
         )
+        user = as_ordinary_user(may_serve_faults=False, first=_SMALL_SOCKET_BUFFERS if name == "test_socket" else ())
+        python = [*user, "env", f"--chdir={folder}", sys.executable, "-m"]
         failed |= subprocess.run([*python, *words], env=settings | dict(os.environ), check=False).returncode
     return int(failed != 0)
 
