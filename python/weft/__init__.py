@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from weft.client.cluster import Cluster, connect
     from weft.client.regions.attachment import Attachment
     from weft.client.regions.region import Region
+    from weft.client.sharing.shared_value import SharedValue
     from weft.client.start_pager import PagerHandle, start_pager
     from weft.client.transfers.endpoint import Endpoint
     from weft.client.transfers.member import Member
@@ -52,6 +53,7 @@ __all__ = [
     "Region",
     "Registration",
     "Remote",
+    "SharedValue",
     "Transfer",
     "Unknown",
     "__version__",
@@ -68,6 +70,7 @@ _NAMES_BY_MODULE: Final = {
     "weft.client.cluster": ("Cluster", "connect"),
     "weft.client.regions.attachment": ("Attachment",),
     "weft.client.regions.region": ("Region",),
+    "weft.client.sharing.shared_value": ("SharedValue",),
     "weft.client.start_pager": ("PagerHandle", "start_pager"),
     "weft.client.transfers.endpoint": ("Endpoint",),
     "weft.client.transfers.member": ("Member",),
@@ -92,4 +95,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*(name for name in globals() if name.startswith("__")), *__all__})

@@ -108,9 +108,13 @@ def test_subclass_of_a_numpy_scalar_becomes_its_base_with_a_warning() -> None:
     assert (type(found), found) == (np.float64, 1)
 
 
-def test_array_that_occurs_twice_comes_back_as_two() -> None:
-    zeros = np.zeros(3)
-    assert not np.shares_memory(*round_trip([zeros, zeros]))
+def test_array_that_occurs_twice_is_stored_once_and_tied_while_read_only() -> None:
+    zeros = np.zeros(3000)
+    content = stored([zeros, zeros[:], zeros[1:]])
+    first, tied, shorter = loaded(content)
+    assert (np.shares_memory(first, tied), np.shares_memory(first, shorter)) == (True, False)
+    assert len(content) < 2.1 * zeros.nbytes
+    assert not np.shares_memory(*loaded(bytearray(content))[:2])
 
 
 def test_attributes_are_kept_or_named() -> None:

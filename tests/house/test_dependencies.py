@@ -10,9 +10,9 @@ PROJECT = tomllib.loads((PACKAGE.parents[1] / "pyproject.toml").read_text())["pr
 MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 """Distributions whose module has another name."""
 OPTIONAL = {
-    "fsspec": ("client/filesystem.py",),
+    "fsspec": ("client/filesystem.py", "client/formats/location.py"),
     "journals": ("journal/nats", "journal/postgres"),
-    "tables": ("client/sharing/arrow_", "client/sharing/pandas_"),
+    "tables": ("client/formats/tables.py", "client/sharing/arrow_", "client/sharing/pandas_"),
     "torch": ("client/sharing/tensors.py",),
     "gpu": ("dataplane/gpu",),
 }

@@ -50,6 +50,10 @@ SPECIAL: dict[str, list[Use]] = {
     "__len__": [len],
     "__setitem__": [lambda x: operator.setitem(x, x != 0, 9), lambda x: operator.setitem(x, x == 0, 9)],
     "__setattr__": [lambda x, name=name: setattr(x, name, 7) for name in ("flat", "real", "imag")],
+    **{
+        name: [operator.methodcaller(name), operator.methodcaller(name, 0)]
+        for name in ("all", "any", "argmax", "argmin", "max", "mean", "min", "std", "sum", "var")
+    },
     **{f"__{kind.__name__}__": [kind] for kind in (int, float, complex)},
 }
 

@@ -40,10 +40,11 @@ class ArrayGrant(msgspec.Struct, frozen=True, kw_only=True):
     is_current: bool = False
 
 
-class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The name under which a shared value is found."""
+class PublishBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The name under which a shared value or a loaded array is found, and whether to fail if another has it."""
 
     alias: RegionNameText
+    keeps_existing: bool = False
 
 
 ARRAYS: Final[tuple[Route, ...]] = (

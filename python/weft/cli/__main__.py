@@ -29,6 +29,7 @@ _MODULES: Final = {
     "job": "weft.cli.job.command:job",
     "join": "weft.cli.join:join",
     "ledger": "weft.cli.ledger:ledger",
+    "load": "weft.cli.load:load",
     "mount": "weft.cli.mount:mount",
     "node": "weft.cli.servers:node",
     "object": "weft.cli.object:objects",
@@ -37,6 +38,7 @@ _MODULES: Final = {
     "receipt": "weft.cli.receipt:receipt",
     "region": "weft.cli.region_data:region",
     "run": "weft.cli.run.command:run",
+    "save": "weft.cli.load:save",
     "schedule": "weft.cli.placement:schedule",
     "service": "weft.cli.service:service",
     "status": "weft.cli.status:status",
@@ -48,7 +50,7 @@ _MODULES: Final = {
 }
 _SECTIONS: Final = {
     "Common commands": ("up", "down", "status", "run", "top", "ui", "job", "doctor", "demo"),
-    "Data": ("region", "cache", "put", "get", "object", "mount", "guest"),
+    "Data": ("load", "save", "region", "cache", "put", "get", "object", "mount", "guest"),
     "Administration": ("join", "node", "service", "encryption", "tls", "coordinator", "bench"),
     "Event log and placement": ("events", "ledger", "witness", "receipt", "placement", "schedule"),
 }

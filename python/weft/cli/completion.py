@@ -21,7 +21,7 @@ _OFFERED_MAX: Final = 200
 
 
 def _regions(cluster: Cluster, beginning: str) -> Iterable[str]:  # noqa: ARG001
-    return (region.name for region in cluster.regions())
+    return (region.info.alias or region.name for region in cluster.regions())
 
 
 def _nodes(cluster: Cluster, beginning: str) -> Iterable[str]:  # noqa: ARG001
@@ -38,6 +38,7 @@ def _objects(cluster: Cluster, beginning: str) -> Iterable[str]:
 _OF_REGIONS: Final = ("show", "seal", "unseal", "delete", "detach", "save")
 _COMPLETED: Final[Mapping[tuple[str, ...], tuple[str, Source]]] = {
     **{("region", command): ("name", _regions) for command in _OF_REGIONS},
+    ("save",): ("name", _regions),
     ("region", "copy"): ("source", _regions),
     ("node", "drain"): ("node_id", _nodes),
     ("node", "resume"): ("node_id", _nodes),

@@ -1,6 +1,7 @@
 """`weft region load|save|copy`: moves content between files and regions."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -26,7 +27,7 @@ _PART_BYTES = 8 << 20
 @replicas_option
 @with_cluster
 def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
-    """Create a sealed region from a file."""
+    """Create a sealed region from a file's bytes. A file that `weft region save` wrote of an array is one again."""
     size_bytes = file.stat().st_size
     if not size_bytes:
         raise CommandFailed(f"{file} is empty, and a region needs at least one byte")
@@ -38,7 +39,7 @@ def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
                 raise CommandFailed(f"{file} was truncated while being read")
             memory.write(offset, data)
 
-        _make(cluster, name, size_bytes, replicas, fill)
+        _make(cluster, name, size_bytes, replicas, fill, _saved_array(file, size_bytes))
     click.echo(f"region {name} holds the {format_size(size_bytes)} of {file}, and is sealed")
 
 
@@ -77,6 +78,20 @@ def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None
 
         _make(cluster, name, original.size_bytes, replicas, fill, original.info.array)
     click.echo(f"region {name} holds the {format_size(original.size_bytes)} of {source}, and is sealed")
+
+
+def _saved_array(file: Path, size_bytes: int) -> ArrayDescription | None:
+    """The description of the array whose region has exactly these bytes, if there is one."""
+    from weft.client.arrays.opening import describe_array
+    from weft.client.formats.npy import read_header
+
+    with file.open("rb") as source, suppress(ValueError, TypeError):
+        shape, _, dtype = read_header(source)
+        description, array_bytes = describe_array(dtype, shape)
+        source.seek(0)
+        if array_bytes == size_bytes and source.read(len(description.header())) == description.header():
+            return description
+    return None
 
 
 def _make(

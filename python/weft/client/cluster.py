@@ -7,8 +7,9 @@ with region.attach("exclusive") as memory: ...
 
 import os
 import socket
+from contextlib import suppress
 from functools import cached_property, lru_cache, partial
-from typing import IO, TYPE_CHECKING, Any, TypeVar, overload
+from typing import IO, TYPE_CHECKING, Any, Final, TypeVar, overload
 
 from weft import config
 from weft.api.caches import CacheSummary
@@ -31,21 +32,28 @@ from weft.coordinator_client.http import SyncHttpxHttp
 from weft.coordinator_client.remembered_url import RememberedUrlHttp
 from weft.coordinator_client.token_source import TokenSource
 from weft.model.durations import milliseconds_of, seconds_of
+from weft.model.errors import BadArgument, InvalidField, RegionNotFound, WeftError
 from weft.model.grant import http_token
+from weft.model.ids import parse_region_name
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
 
 if TYPE_CHECKING:
     import io
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Mapping
 
     from numpy.typing import DTypeLike
     from typing_extensions import Buffer
 
     from weft.client.arrays.array import Array
     from weft.client.arrays.opening import ShapeLike
+    from weft.client.arrays.staging import Replaces
+    from weft.client.sharing.shared_value import SharedValue
 
 T = TypeVar("T")
+
+_DISPLAY_PATIENCE_S: Final = 2.0
+"""How long a notebook waits for the table of a cluster, before it shows only the address."""
 
 
 def connect(
@@ -106,10 +114,15 @@ class Cluster(Session):
         shape: "ShapeLike | None" = None,
         dtype: "DTypeLike | None" = None,
         *,
+        data: Any = None,
         replicas: int = 1,
         temporary: bool = False,
+        replace: bool = False,
     ) -> "Array":
-        """Open a shared array, or create it filled with zeros if `shape` is given.
+        """Open a shared array, or create it: filled with zeros if `shape` is given, or as a copy of `data`.
+
+        `data` is anything with a shape, a dtype and slicing, such as an array of zarr, h5py or Dask. It is copied in
+        blocks, and the name appears when that is done. An existing name raises RegionExists without `replace`.
 
         The default `dtype` is float64. With `replicas=2` its data survives the loss of any one machine; unless it is
         sealed, failing over needs the coordinator. A `temporary` one is deleted with the last handle that this method
@@ -118,15 +131,89 @@ class Cluster(Session):
         Raises RegionNotFound without a shape, BadArgument (a ValueError) if the array exists with another shape or
         dtype, TypeError for an object dtype, and ArrayTooLarge (a MemoryError) if the pool is full.
         """
-        from weft.client.arrays.array import open_array
+        from weft.client.arrays.handles import create_from_data, open_array
 
+        if data is not None:
+            replaces: Replaces = "array or value" if replace else "nothing"
+            return create_from_data(
+                self, self._array_link, name, shape, dtype, data, replicas, replaces, temporary=temporary
+            )
+        if replace:
+            raise BadArgument(f"replace=True needs data; to start with zeros again, call delete({name!r}) first")
         return open_array(self, self._array_link, name, shape, dtype, replicas, temporary=temporary)
+
+    def load(
+        self,
+        source: "str | os.PathLike[str]",
+        name: str | None = None,
+        *,
+        replicas: int = 1,
+        replace: bool = False,
+        tensors: str | None = None,
+        storage_options: "Mapping[str, Any] | None" = None,
+    ) -> "Array | SharedValue":
+        """Load a file or a folder, given as a path or an fsspec URL, in bounded memory.
+
+        A `.npy` file becomes an `Array`. Parquet and Arrow IPC become a shared Arrow table, and safetensors and `.npz`
+        a shared dict. `name` defaults to the file's without its suffix, and appears only when everything is loaded. The
+        `tensors` of a safetensors file are "torch" if PyTorch is installed, and "numpy" otherwise.
+
+        Raises RegionExists for an existing name unless `replace` is set, BadArgument with the cause for a damaged or
+        unsupported file, and ArrayTooLarge if the pool is full.
+        """
+        from weft.client.formats.location import Location
+        from weft.client.loading import default_name, load
+        from weft.client.named_data import is_array
+        from weft.client.sharing.shared_value import SharedValue
+
+        location = Location.of(source, storage_options)
+        name = default_name(location) if name is None else name
+        load(self, location, name, replicas, "array or value" if replace else "nothing", tensors)
+        info = self.ask(self.coordinator.region(name))
+        return self.array(name) if is_array(info) else SharedValue(self, info)
+
+    def arrays(self) -> "dict[str, Array]":
+        """The arrays, sorted by name."""
+        from weft.client.arrays.handles import array_of
+        from weft.client.named_data import by_name, is_array
+
+        listed = by_name(self.capacity().regions)
+        return {name: array_of(self._array_link, info) for name, info in listed.items() if is_array(info)}
+
+    def shared_values(self) -> "dict[str, SharedValue]":
+        """The shared values, sorted by name. None of them is read."""
+        from weft.client.named_data import by_name, is_array
+        from weft.client.sharing.shared_value import SharedValue
+
+        listed = by_name(self.capacity().regions)
+        return {name: SharedValue(self, info) for name, info in listed.items() if info.alias and not is_array(info)}
+
+    def delete(self, name: str, *, force: bool = False, missing_ok: bool = False) -> None:
+        """Delete an array or a shared value. Raises RegionInUse while a program has it mapped, unless forced."""
+        if (info := self._named(name)) is not None:
+            with suppress(RegionNotFound):
+                Region(self, info).delete(force=force)
+        elif not missing_ok:
+            raise RegionNotFound(f"there is no array or shared value {name!r}", region=name)
+
+    def __contains__(self, name: object) -> bool:
+        """Whether an array or a shared value has this name."""
+        return isinstance(name, str) and self._named(name) is not None
+
+    def _named(self, name: str) -> RegionInfo | None:
+        from weft.client.named_data import is_named
+
+        try:
+            info = self.ask(self.coordinator.region(parse_region_name(name)))
+        except (RegionNotFound, InvalidField):
+            return None
+        return info if is_named(info) else None
 
     def share(self, name: str, value: object, *, replicas: int = 1, allow_pickle: bool = False) -> None:
         """Copy a value into cluster memory, and publish it under a name. It replaces an earlier one atomically.
 
         The value is a NumPy, pandas, Arrow, Polars or PyTorch value, a Python scalar, or a dict, list or tuple of
-        those. Anything else raises TypeError, unless `allow_pickle` is set. `region(name).delete()` removes it.
+        those. Anything else raises TypeError, unless `allow_pickle` is set. `delete(name)` removes it.
         """
         from weft.client.sharing.publishing import publish
 
@@ -275,6 +362,20 @@ class Cluster(Session):
 
     def __repr__(self) -> str:
         return f"<Cluster at {self._url}>"
+
+    def _repr_html_(self) -> str | None:
+        from weft.client.named_data import as_html
+
+        try:
+            return as_html(self._url, self.ask(self.coordinator.regions(_DISPLAY_PATIENCE_S)))
+        except WeftError:
+            return None
+
+    def __dir__(self) -> list[str]:
+        # Of the session, only these are meant for programs.
+        return sorted(
+            [*(name for name in dir(type(self)) if name[0] != "_" and not hasattr(Session, name)), "close", "url"]
+        )
 
 
 def _reconnect(

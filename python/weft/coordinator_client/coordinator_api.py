@@ -203,9 +203,10 @@ class CoordinatorApi:
         """A grant for the elements of an array. Giving up a failed lender waits for the heartbeats of the others."""
         return self._ask("grant_array", ArrayGrant, None, name, body=body, wait_ms=_WAIT_MS if body.failed else 0)
 
-    def publish(self, name: str, alias: str) -> Flow[RegionInfo]:
+    def publish(self, name: str, alias: str, *, keeps_existing: bool = False) -> Flow[RegionInfo]:
         """Give a sealed region an alias, which it takes from an earlier shared value. Raises RegionExists."""
-        return self._ask("publish_region", RegionInfo, None, name, body=PublishBody(alias=alias))
+        body = PublishBody(alias=alias, keeps_existing=keeps_existing)
+        return self._ask("publish_region", RegionInfo, None, name, body=body)
 
     def find_or_plan_region(
         self,

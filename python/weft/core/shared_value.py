@@ -27,6 +27,9 @@ def decide_publish_region(view: View, command: PublishRegion, context: DecisionC
     if region.alias is not None:
         message = f"region {region.name!r} is already published as {region.alias!r}; share a copy"
         raise RegionExists(message, region=region.alias, state=str(region.state))
+    if replaced is not None and command.keeps_existing:
+        message = f"{command.alias!r} was created meanwhile; open it, or choose another name"
+        raise RegionExists(message, region=command.alias, state=str(replaced.state))
     if replaced is not None and replaced.alias != command.alias:
         message = f"{command.alias!r} is a region or an array, not a shared value; delete it, or choose another name"
         raise RegionExists(message, region=command.alias, state=str(replaced.state))

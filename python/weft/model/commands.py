@@ -209,10 +209,11 @@ class UnsealRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class PublishRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Give a sealed region an alias, which it takes from an earlier one."""
+    """Give a sealed region an alias, which it takes from an earlier one unless it `keeps_existing`."""
 
     name: RegionName
     alias: RegionName
+    keeps_existing: bool = False
 
 
 class DeleteRegion(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -2,41 +2,45 @@
 
 import html
 import math
+import os
 import secrets
 import sys
-from collections.abc import Callable, Hashable, Sequence
-from contextlib import suppress
-from functools import lru_cache
-from typing import Any, Self
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import lru_cache, partial
+from pathlib import Path
+from typing import IO, Any, Self
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from weft.client.arrays.assigned_value import broadcast_value
-from weft.client.arrays.copying import read_masked, read_selection, write_selection
+from weft.client.arrays.copying import progress, read_masked, read_selection, write_selection
 from weft.client.arrays.indexing import Selection, leading_mask, select
 from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.local_memory import local_array
 from weft.client.arrays.local_view import local_view
 from weft.client.arrays.lost_writes import warn_if_written
-from weft.client.arrays.opening import ShapeLike, find_array, find_or_create_array
-from weft.client.arrays.protocols import ArrayProtocols
+from weft.client.arrays.reductions import ArrayReductions
 from weft.client.arrays.spans import is_dense_mask
-from weft.client.formats.blocks import bytes_of
-from weft.client.formats.element_types import dtype_of
+from weft.client.formats.blocks import BlockSource, Index, bytes_of, read_blocks
+from weft.client.formats.element_types import as_tensor, dtype_of
+from weft.client.formats.location import Location, PathOrUrl
+from weft.client.formats.saving import counted, producer, suffix_of
+from weft.client.objects.file_target import write_all
 from weft.client.regions.array_link import LINKS_MAX, ArrayLink, RegionKey
 from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.model.array import ArrayDescription
-from weft.model.errors import AttachmentConflict, BadArgument, RegionNotFound, RegionSealed
+from weft.model.errors import BadArgument, RegionNotFound
 from weft.model.sizes import format_size
 
 
-class Array(ArrayProtocols):
+class Array(ArrayReductions):
     """An array in the cluster's memory, indexed like a NumPy array. Returned by `Cluster.array`.
 
     `x[index]` returns a copy, and `x[index] = value` returns when every replica has the bytes. Any number of threads
     and processes may do both at once. The handle is small, and can be pickled or inherited by a forked worker.
-    Operators such as `x != 0` read the whole array. For methods such as `sum`, read it first: `x[:].sum()`.
+    Reductions such as `x.sum()` and comparisons such as `x != 0` work in blocks. Arithmetic reads the whole array.
     """
 
     def __init__(self, link: ArrayLink, description: ArrayDescription, keep_alive: KeepAlive | None = None) -> None:
@@ -49,7 +53,7 @@ class Array(ArrayProtocols):
 
     @property
     def name(self) -> str:
-        """The name of the array, and of its region."""
+        """The name by which the array, and its region, are opened."""
         return self._link.key.name
 
     @property
@@ -89,21 +93,39 @@ class Array(ArrayProtocols):
     def read(self, index: Any = ..., *, out: NDArray[Any] | None = None) -> Any:
         """Return `self[index]`. With `out`, a C-contiguous array of the result's shape and dtype, nothing is allocated.
 
-        Raises IndexError as NumPy does, and PageUnavailable if a lender's part is lost or cannot be reached. The
-        content of `out` is undefined then.
+        Raises IndexError as NumPy does, ArrayTooLarge if the result does not fit into local memory, and PageUnavailable
+        if a lender's part is lost or cannot be reached. The content of `out` is undefined then.
         """
         if (mask := leading_mask(index, self.shape)) is not None:
             count, row_shape = int(np.count_nonzero(mask)), self.shape[mask.ndim :]
             row_bytes = math.prod(row_shape) * self._dtype.itemsize
             if is_dense_mask(self._link, count, mask.size, row_bytes):
-                result = _result(out, (count, *row_shape), self._dtype)
+                result = self._result(out, (count, *row_shape))
                 read_masked(self._link, self._header_bytes, mask, row_bytes, bytes_of(result))
                 return result
         selection = self._select(index)
-        result = _result(out, selection.shape, self._dtype)
+        result = self._result(out, selection.shape)
         if result.size:
             read_selection(self._link, selection, bytes_of(result))
         return result[()] if selection.is_scalar and out is None else result
+
+    def tensor(self, index: Any = ...) -> Any:
+        """Return `self[index]` as a PyTorch tensor. Unlike `torch.from_numpy`, this takes bfloat16 and float8."""
+        return as_tensor(np.asarray(self.read(index)))
+
+    def save(self, file: PathOrUrl | IO[bytes], *, storage_options: Mapping[str, Any] | None = None) -> None:
+        """Write the array to a path, an fsspec URL or an open file, in bounded memory.
+
+        The format is `.npy`, or `.npz` or `.safetensors` with that suffix. An existing file is replaced only on
+        success. Concurrent assignments may be saved in part.
+        """
+        source = BlockSource(self.shape, self._dtype, partial(read_blocks, self.shape, self._dtype, self._read_into))
+        with progress(f"saving {self.name}", self.nbytes) as advance:
+            if isinstance(file, str | os.PathLike) or not hasattr(file, "write"):
+                target = Location.of(file, storage_options)  # type: ignore[arg-type]
+                target.write(counted(producer(self.name, source, suffix_of(target)), advance))
+            else:
+                counted(producer(self.name, source, ".npy"), advance)(partial(write_all, file))
 
     def seal(self) -> Self:
         """Make the array read-only: later assignments raise RegionSealed. Reconciles the replicas."""
@@ -170,41 +192,22 @@ class Array(ArrayProtocols):
         rows = "".join(f"<tr><th>{name}</th><td>{html.escape(str(fact))}</td></tr>" for name, fact in facts.items())
         return f"<table><caption>weft.Array {html.escape(self.name)}</caption>{rows}</table>"
 
+    def _read_into(self, index: Index, into: NDArray[Any]) -> None:
+        self.read((*index, ...), out=into)
+
+    def _numpy_save(self, file: Any) -> None:
+        if not hasattr(file, "write"):
+            file = Path(f"{os.fsdecode(file).removesuffix('.npy')}.npy").absolute()
+        self.save(file)
+
+    def _result(self, out: NDArray[Any] | None, shape: tuple[int, ...]) -> NDArray[Any]:
+        return local_array(shape, self._dtype, self.name) if out is None else _checked(out, shape, self._dtype)
+
     def _select(self, index: Any) -> Selection:
         return select(index, self.shape, self._dtype.itemsize, self._header_bytes)
 
 
-def open_array(
-    session: Session,
-    link_of: Callable[[RegionKey], ArrayLink],
-    name: str,
-    shape: ShapeLike | None,
-    dtype: DTypeLike | None,
-    replicas: int,
-    *,
-    temporary: bool,
-) -> Array:
-    """See `Cluster.array`."""
-    if shape is None:
-        info = find_array(session, name, dtype)
-    else:
-        info = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
-    keep_alive = KeepAlive(session, info.name) if info.temporary else None
-    description, link = info.array, link_of(RegionKey.of(info))
-    assert description is not None, "it was checked"
-    if info.state != "ready":
-        info = session.ask(session.coordinator.ready_region(name))
-    header = description.header()
-    if shape is not None and info.state == "ready" and not info.sealed:
-        # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
-        with suppress(RegionSealed, AttachmentConflict):
-            link.write((0, [], len(header)), 0, memoryview(header))
-    return Array(link, description, keep_alive)
-
-
-def _result(out: NDArray[Any] | None, shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
-    if out is None:
-        return np.empty(shape, dtype)
+def _checked(out: NDArray[Any], shape: tuple[int, ...], dtype: np.dtype[Any]) -> NDArray[Any]:
     if not isinstance(out, np.ndarray):
         raise TypeError(f"out must be a numpy.ndarray, not {type(out).__name__}")
     if (out.shape, out.dtype) != (shape, dtype):

@@ -9,10 +9,12 @@ from numpy.typing import NDArray
 
 from weft.client.arrays.indexing import Selection
 from weft.client.formats.blocks import bytes_of
+from weft.client.formats.element_types import numpy_value
 
 
 def broadcast_value(value: Any, dtype: np.dtype[Any], selection: Selection) -> NDArray[Any]:
     """A view of `value` in the selection's shape, whose cast to `dtype` cannot fail. Raises what NumPy would."""
+    value = numpy_value(value)
     if selection.is_scalar:
         element = np.zeros(1, dtype)
         element[0] = value

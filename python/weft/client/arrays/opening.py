@@ -30,6 +30,13 @@ _AXES_MAX: Final = 64
 """NumPy's limit, and that of `ArrayDescription`."""
 
 
+def describe_array(dtype: np.dtype[Any], shape: tuple[int, ...]) -> tuple[ArrayDescription, int]:
+    """The description of a new array, and the size of its region."""
+    label = "structured" if dtype.names is not None else str(dtype)[:LABEL_LENGTH_MAX]
+    description = ArrayDescription(label=label, shape=shape, descr=descr_of(dtype))
+    return description, len(description.header()) + dtype.itemsize * math.prod(shape)
+
+
 def find_array(session: Session, name: str, dtype: DTypeLike | None) -> RegionInfo:
     """The region of an existing array. Raises RegionNotFound, and BadArgument if it has another dtype."""
     try:
@@ -45,9 +52,7 @@ def find_or_create_array(
 ) -> RegionInfo:
     """The region of an array, which is created unless it exists. A new one is of float64 unless told otherwise."""
     element, lengths = _normalized(shape, dtype)
-    label = "structured" if element.names is not None else str(element)[:LABEL_LENGTH_MAX]
-    description = ArrayDescription(label=label, shape=lengths, descr=descr_of(element))
-    size_bytes = len(description.header()) + element.itemsize * math.prod(lengths)
+    description, size_bytes = describe_array(element, lengths)
     for attempts_left in reversed(range(_PLANS_MAX)):
         try:
             info = session.ask(session.coordinator.region_after_deletion(name))

@@ -3,14 +3,18 @@
 Python's defaults are wrong for an array, without an error: with them, `x != 0` is True, and `x[True]` is all of `x`.
 """
 
+import inspect
 import operator
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import numpy as np
 from numpy.typing import NDArray
+
+from weft.client.arrays.comparisons import PREDICATES, compare_in_blocks
+from weft.client.formats.blocks import Index
 
 _ITERATED_BYTES: Final = 4 << 20
 """How much iteration reads at a time."""
@@ -31,6 +35,14 @@ def _locals(operands: tuple[Any, ...]) -> list[Any]:
 
 def _forward(function: Callable[..., Any]) -> Callable[..., Any]:
     return lambda *operands: function(*_locals(operands))
+
+
+def _comparison(function: Callable[..., Any]) -> Callable[..., Any]:
+    def compare(*operands: Any) -> Any:
+        result = compare_in_blocks(function, operands, ArrayProtocols)
+        return function(*_locals(operands)) if result is None else result
+
+    return compare
 
 
 def _reflected(function: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
@@ -63,8 +75,37 @@ def _conversion(convert: Callable[[Any], Any], error: type[Exception] = TypeErro
     return converted
 
 
+class _OnlyOnClass:
+    """A method that NumPy finds, and `hasattr` on an instance does not. xarray and Dask would take a handle with
+    `__array_function__` for a complete array type, and no longer convert it.
+    """
+
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, instance: object, owner: type) -> Callable[..., Any]:
+        if instance is not None:
+            raise AttributeError(self._method.__name__)
+        return self._method
+
+
 class ArrayProtocols(ABC):
-    """The operators and conversions of `Array`. An operator reads all elements, and an in-place one writes them."""
+    """The operators and conversions of `Array`. Arithmetic reads all elements, and in place it writes them."""
+
+    @property
+    @abstractmethod
+    def name(self) -> str:
+        """The name of the array."""
+
+    @property
+    @abstractmethod
+    def dtype(self) -> np.dtype[Any]:
+        """The type of the elements."""
+
+    @property
+    @abstractmethod
+    def size(self) -> int:
+        """The number of elements."""
 
     @property
     @abstractmethod
@@ -78,6 +119,12 @@ class ArrayProtocols(ABC):
 
     @abstractmethod
     def __getitem__(self, index: Any) -> Any: ...
+
+    @abstractmethod
+    def _read_into(self, index: Index, into: NDArray[Any]) -> None: ...
+
+    @abstractmethod
+    def _numpy_save(self, file: Any) -> None: ...
 
     __add__, __radd__, __iadd__ = _binary(operator.add, operator.iadd)
     __sub__, __rsub__, __isub__ = _binary(operator.sub, operator.isub)
@@ -93,8 +140,8 @@ class ArrayProtocols(ABC):
     __or__, __ror__, __ior__ = _binary(operator.or_, operator.ior)
     __xor__, __rxor__, __ixor__ = _binary(operator.xor, operator.ixor)
     __divmod__, __rdivmod__ = _forward(divmod), _reflected(divmod)
-    __eq__, __ne__ = _forward(operator.eq), _forward(operator.ne)
-    __lt__, __le__, __gt__, __ge__ = map(_forward, (operator.lt, operator.le, operator.gt, operator.ge))
+    __eq__, __ne__ = _comparison(operator.eq), _comparison(operator.ne)
+    __lt__, __le__, __gt__, __ge__ = map(_comparison, (operator.lt, operator.le, operator.gt, operator.ge))
     __neg__, __pos__ = _forward(operator.neg), _forward(operator.pos)
     __abs__, __invert__ = _forward(abs), _forward(operator.invert)
     __int__, __float__, __complex__ = _conversion(int), _conversion(float), _conversion(complex)
@@ -133,7 +180,26 @@ class ArrayProtocols(ABC):
                 f"numpy.{ufunc.__name__} cannot write to a weft.Array; compute on a copy, x[:], and assign the result "
                 "with x[:] = result"
             )
+        if ufunc in PREDICATES and method == "__call__" and not options:
+            return _comparison(ufunc)(*inputs)
         return getattr(ufunc, method)(*_locals(inputs), **{name: _local(one) for name, one in options.items()})
+
+    @_OnlyOnClass
+    def __array_function__(self, function: Any, types: Collection[type], arguments: Any, options: Any) -> Any:
+        """`numpy.save` streams. Other functions run as if handles did not take part in this protocol."""
+        if function is np.save:
+            return self._numpy_save(inspect.signature(np.save).bind(*arguments, **options).arguments["file"])
+        others = tuple(kind for kind in types if not issubclass(kind, ArrayProtocols))
+        given = (*arguments, *options.values())
+        operands = (item for one in given for item in (one if isinstance(one, list | tuple) else (one,)))
+        foreign = {type(one): one for one in operands if type(one) in others and type(one) is not np.ndarray}
+        for operand in foreign.values():
+            if (result := operand.__array_function__(function, others, arguments, options)) is not NotImplemented:
+                return result
+        return np.empty(0).__array_function__(function, (np.ndarray,), arguments, options)
+
+    def __dir__(self) -> list[str]:
+        return [name for name in super().__dir__() if not name.startswith("_")]
 
     def __copy__(self) -> Self:
         # Objects that hold a handle, such as datasets, are copied too, and must keep writing to the cluster.

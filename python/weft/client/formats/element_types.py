@@ -1,13 +1,22 @@
-"""How dtypes are named in `.npy` headers and in the descriptions of arrays."""
+"""How dtypes are named in `.npy` headers and in the descriptions of arrays, and how PyTorch's map to NumPy's.
+
+NumPy describes the types of `ml_dtypes`, such as bfloat16, as raw bytes. Here they are described by their names, which
+NumPy understands once that package is imported.
+"""
 
 import ast
-from typing import Any
+import re
+import sys
+from importlib import import_module
+from typing import Any, Final
 
 import numpy as np
 from numpy.lib.format import descr_to_dtype, dtype_to_descr
 
 from weft.model.array import DESCR_LENGTH_MAX
 from weft.model.errors import BadArgument
+
+_ML_NAME: Final = r"bfloat16|float[468]_e\w+|u?int[124]"
 
 
 def descr_of(dtype: np.dtype[Any]) -> str:
@@ -20,7 +29,7 @@ def descr_of(dtype: np.dtype[Any]) -> str:
     if not dtype.itemsize:
         raise TypeError(f"dtype {dtype} has no size; give it one, as in 'U32' or 'S16'")
     try:
-        descr = ascii(dtype_to_descr(_without_metadata(dtype)))
+        descr = ascii(dtype.name if is_ml_type(dtype) else dtype_to_descr(_without_metadata(dtype)))
         if len(descr) > DESCR_LENGTH_MAX:
             raise TypeError(
                 f"a dtype's description can have at most {DESCR_LENGTH_MAX} characters, and this one has {len(descr)}; "
@@ -58,6 +67,7 @@ def _without_metadata(dtype: np.dtype[Any]) -> np.dtype[Any]:
 
 def dtype_of(descr: str) -> np.dtype[Any]:
     """The dtype of a stored literal. Raises BadArgument if there is none, or if its elements would be addresses."""
+    import_types_in(f"'descr': {descr}")
     try:
         dtype: np.dtype[Any] = descr_to_dtype(ast.literal_eval(descr))
     except (ValueError, TypeError, SyntaxError, IndexError) as error:
@@ -65,3 +75,52 @@ def dtype_of(descr: str) -> np.dtype[Any]:
     if dtype.hasobject:
         raise BadArgument(f"dtype {descr} holds references to Python objects, and is not read from the pool")
     return dtype
+
+
+def is_ml_type(dtype: np.dtype[Any]) -> bool:
+    """Whether it is one of `ml_dtypes`."""
+    return dtype.type.__module__ == "ml_dtypes"
+
+
+def is_ml_float(dtype: np.dtype[Any]) -> bool:
+    """Whether it is bfloat16, or a floating-point type of 8 bits or fewer."""
+    return is_ml_type(dtype) and "float" in dtype.name
+
+
+def import_types_in(header: str) -> None:
+    """Make NumPy know the type that a `.npy` header names. Raises BadArgument if `ml_dtypes` is needed and missing."""
+    if (found := re.search(rf"'descr': '({_ML_NAME})'", header)) is not None:
+        numpy_dtype(found[1])
+
+
+def numpy_dtype(dtype: Any) -> np.dtype[Any]:
+    """As `numpy.dtype`, also for a dtype of PyTorch, and for a name such as "bfloat16"."""
+    if type(dtype).__module__ == "torch":
+        dtype = str(dtype).removeprefix("torch.")
+    if isinstance(dtype, str) and re.fullmatch(_ML_NAME, dtype):
+        try:
+            import_module("ml_dtypes")
+        except ModuleNotFoundError:
+            raise BadArgument(f"NumPy needs the package ml_dtypes for {dtype}; install it") from None
+    found: np.dtype[Any] = np.dtype(dtype)
+    return found
+
+
+def numpy_value(value: Any) -> Any:
+    """A tensor as an `ndarray` of the same type and bits. Any other value is returned as it is."""
+    if (torch := sys.modules.get("torch")) is None or not isinstance(value, torch.Tensor):
+        return value
+    if not re.fullmatch(_ML_NAME, str(value.dtype).removeprefix("torch.")):
+        return value.numpy(force=True)
+    bits = value.detach().resolve_neg().view(torch.int16 if value.element_size() == 2 else torch.uint8)
+    return bits.numpy(force=True).view(numpy_dtype(value.dtype))
+
+
+def as_tensor(array: Any) -> Any:
+    """A tensor of the same type and bits as an `ndarray`, in the same memory."""
+    torch = import_module("torch")
+    if not is_ml_type(array.dtype):
+        return torch.from_numpy(array.astype(array.dtype.newbyteorder("="), copy=False))
+    if not isinstance(dtype := vars(torch).get(array.dtype.name), torch.dtype):
+        raise TypeError(f"this version of PyTorch has no dtype {array.dtype}; convert the elements with astype()")
+    return torch.from_numpy(array.view(f"i{array.itemsize}")).view(dtype)

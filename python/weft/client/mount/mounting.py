@@ -19,6 +19,7 @@ from weft.client.mount.errors_and_attributes import Entry, OpenFile, OpenRegion,
 from weft.client.mount.names import Names
 from weft.client.mount.objects import ObjectsFolder
 from weft.client.mount.regions import RegionsFolder
+from weft.client.regions.array_link import RegionKey
 from weft.dataplane import Mount
 from weft.model.errors import BadArgument
 
@@ -186,7 +187,7 @@ def mount(
 def _shown(cluster: Cluster, name: str | None, *, is_shared: bool) -> Mapping[str, Folder]:
     if name is None:
         return {"objects": ObjectsFolder(cluster, is_shared=is_shared), "regions": RegionsFolder(cluster)}
-    if any(region.name == name for region in cluster.regions()):
+    if any(RegionKey.of(region.info).name == name for region in cluster.regions()):
         return {"": RegionsFolder(cluster, name)}
     if (found := Names(cluster).find(name)) is None or not found.is_folder:
         raise BadArgument(f"there is neither a region {name!r} nor an object whose name begins with {name + '/'!r}")

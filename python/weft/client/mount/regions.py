@@ -32,6 +32,7 @@ from weft.client.mount.errors_and_attributes import (
     no_such_file,
 )
 from weft.client.mount.open_files import OpenFiles, SharedFile
+from weft.client.regions.array_link import RegionKey
 from weft.client.regions.attachment import Attachment
 from weft.client.regions.region import Region
 from weft.dataplane import RegionFile
@@ -189,7 +190,9 @@ class RegionsFolder:
         with errors_as_numbers():
             listed = self._cluster.capacity().regions
         known = {
-            info.name: _entry(info) for info in listed if not info.temporary and self._only in (None, info.name)
+            name: _entry(info)
+            for info in listed
+            if not info.temporary and self._only in (None, name := RegionKey.of(info).name)
         } | dict(self._files.entries())
         self._listed = time.monotonic(), known
         return known

@@ -75,8 +75,9 @@ class RegionKey(NamedTuple):
 
     @classmethod
     def of(cls, info: RegionInfo) -> "RegionKey":
-        """The key of a region."""
-        return cls(info.name, info.region_id, info.created_at)
+        """The key of a region. A loaded array goes by its alias; a shared value may lose that while it is read."""
+        is_array = info.array is not None and info.array.descr is not None
+        return cls(info.alias if is_array and info.alias else info.name, info.region_id, info.created_at)
 
 
 class _Access(NamedTuple):

@@ -42,7 +42,7 @@ def unpack(node: Node, unpacker: Unpacker) -> Any:
 
     def table(part: list[int]) -> Any:
         stream = pa.py_buffer(unpacker.part(part))
-        if (name := _unsafe_extension(pa.ipc.read_message(stream).serialize())) is not None:
+        if (name := unsafe_extension(pa.ipc.read_message(stream).serialize())) is not None:
             raise BadArgument(f"this value has the Arrow extension type {name!r}, which may run code; share it again")
         return pa.ipc.open_stream(stream).read_all()
 
@@ -128,14 +128,14 @@ def _pack_polars(value: Any, packer: Packer) -> Node:
 
 
 def _stream(table: Any, packer: Packer, *, prunes: bool = True) -> list[int]:
-    if (name := _unsafe_extension(table.schema.serialize())) is not None:
+    if (name := unsafe_extension(table.schema.serialize())) is not None:
         raise UnsupportedValueError(f"a column of the Arrow extension type {name!r}")
     counter = pa.MockOutputStream()
     _write_stream(table, counter, prunes)
     return packer.part(counter.size(), partial(_produce, table, prunes))
 
 
-def _unsafe_extension(schema_message: Any) -> str | None:
+def unsafe_extension(schema_message: Any) -> str | None:
     """The name of an extension type of a schema that may unpickle what it reads, as some of Ray Data's do.
 
     Decoding a schema calls the types that it names. So this decodes a copy in which their key has another name.
@@ -152,8 +152,8 @@ def _unsafe_extension(schema_message: Any) -> str | None:
     return None
 
 
-def _write_stream(table: Any, sink: Any, prunes: bool) -> None:
-    # A reader touches the start of every chunk. They are combined twice, rather than held until the part is written.
+def compacted(table: Any, *, prunes: bool) -> Any:
+    """The table without unused data, and in one chunk if possible: a reader touches the start of every chunk."""
     with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError):  # Such as lists that overflow 32-bit offsets.
         table = table.combine_chunks()
     if table.num_columns:
@@ -162,8 +162,13 @@ def _write_stream(table: Any, sink: Any, prunes: bool) -> None:
             for column in table.columns
         ]
         table = pa.Table.from_arrays(columns, schema=table.schema)
+    return table
+
+
+def _write_stream(table: Any, sink: Any, prunes: bool) -> None:
+    # It is compacted twice, rather than held until the part is written.
     with pa.ipc.new_stream(sink, table.schema) as writer:
-        writer.write_table(table)
+        writer.write_table(compacted(table, prunes=prunes))
 
 
 def _produce(table: Any, prunes: bool, write: Write) -> None:

@@ -1,26 +1,21 @@
-"""Writes a value to a region of its own and publishes it, or opens a published one. See `core/shared_value.py`."""
+"""Writes a value to a region of its own and publishes it, or opens a published one."""
 
-import secrets
 from collections.abc import Callable
-from contextlib import closing
 from functools import cache
 from typing import Any, Final
 
 import numpy as np
 
 from weft.client.arrays.copying import progress
-from weft.client.arrays.keep_alive import KeepAlive
 from weft.client.arrays.local_view import local_copy, paged_view, preferred_copy
-from weft.client.arrays.opening import create_region
-from weft.client.regions.array_link import ArrayLink, RegionKey
-from weft.client.regions.holder_lock import HolderLock, region_key
+from weft.client.arrays.staging import check_name, staged
+from weft.client.regions.array_link import ArrayLink
 from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.client.sharing.stored_form import Bytes, Packer, Unpacker, Write
 from weft.client.sharing.values import node_of, root_of, value_of
 from weft.model.array import LABEL_LENGTH_MAX, ArrayDescription
-from weft.model.errors import BadArgument, RegionExists, RegionNotFound, RegionNotReady
-from weft.model.ids import parse_region_name
+from weft.model.errors import BadArgument, RegionNotFound, RegionNotReady
 
 _COPIED_BYTES_MAX: Final = 1 << 20
 """A smaller value is copied: its mapping would cost threads, and more time."""
@@ -33,30 +28,18 @@ _BYTE: Final = np.dtype(np.uint8)
 
 
 def publish(session: Session, name: str, value: Any, replicas: int, *, allow_pickle: bool) -> None:
-    """See `Cluster.share`. Until the last step the region is temporary, so it is deleted if this process dies."""
-    _check_name(session, parse_region_name(name))
+    """See `Cluster.share`."""
+    check_name(session, name, "value")
     packer = Packer(node_of, allow_pickle=allow_pickle)
     size_bytes, produce = packer.finish(root_of(value, packer))
-    unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
-    lock = HolderLock(region_key(unique))
-    try:
-        info = create_region(session, unique, size_bytes, _described(value), replicas, temporary=True)
-        keep_alive = KeepAlive(session, unique)
-    except BaseException:
-        lock.abandon()
-        raise
-    lock.release()
-    with closing(keep_alive):
-        _write(ArrayLink(session, RegionKey.of(info)), name, size_bytes, produce)
-        # One writer has had every byte acknowledged by every replica, so they are equal.
-        session.ask(session.coordinator.seal(unique))
-        session.ask(session.coordinator.publish(unique, name))
+    with staged(session, name, size_bytes, _described(value), replicas, "value") as link:
+        _write(link, name, size_bytes, produce)
 
 
 def open_shared(session: Session, name: str, local: int | str | None, *, copy: bool, allow_pickle: bool) -> Any:
     """See `Cluster.shared`."""
     for attempt in range(_OPENINGS_MAX):
-        region = _find(session, name)
+        region = find_shared(session, name)
         try:
             own: Bytes | None
             if copy or region.size_bytes <= _COPIED_BYTES_MAX:
@@ -70,7 +53,7 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
                 content = paged_view(session, region, "read", _BYTE, (region.size_bytes,), local)
             break
         except (RegionNotFound, RegionNotReady):
-            if attempt + 1 == _OPENINGS_MAX or _find(session, name).name == region.name:
+            if attempt + 1 == _OPENINGS_MAX or find_shared(session, name).name == region.name:
                 raise
 
     @cache
@@ -83,7 +66,8 @@ def open_shared(session: Session, name: str, local: int | str | None, *, copy: b
     return unpacker.value(unpacker.root)
 
 
-def _find(session: Session, name: str) -> Region:
+def find_shared(session: Session, name: str) -> Region:
+    """The region of a shared value. Raises RegionNotFound, and BadArgument for another kind of region."""
     try:
         info = session.ask(session.coordinator.region(name))
     except RegionNotFound:
@@ -94,17 +78,6 @@ def _find(session: Session, name: str) -> Region:
         opener = "region" if info.array is None else "array"
         raise BadArgument(f"{name!r} is not a shared value; open it with {opener}({name!r})")
     return Region(session, info)
-
-
-def _check_name(session: Session, name: str) -> None:
-    """Refuse a name that cannot be published, before anything is copied."""
-    try:
-        found = session.ask(session.coordinator.region(name))
-    except RegionNotFound:
-        return
-    if found.alias != name and found.state != "deleting":
-        message = f"{name!r} is a region or an array, not a shared value; delete it, or choose another name"
-        raise RegionExists(message, region=name, state=found.state)
 
 
 def _described(value: Any) -> ArrayDescription:

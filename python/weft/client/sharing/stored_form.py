@@ -24,6 +24,7 @@ Write = Callable[[Bytes], object]
 
 _MAGIC: Final = b"WEFTVAL1"
 _HEAD: Final = struct.Struct("<8sQ")
+HEAD_BYTES: Final = _HEAD.size
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 _ALIGNMENT: Final = 64
 """What Arrow recommends, and enough for every dtype."""
@@ -100,6 +101,15 @@ class Packer:
             self._known[key] = [offset, size_bytes]
         return [offset, size_bytes]
 
+    def reserve(self, size_bytes: int, key: Hashable = None) -> list[int]:
+        """Add a part that the caller writes itself. It lies at its offset after the `head`."""
+        return self.part(size_bytes, lambda _: None, key)
+
+    @property
+    def parts_bytes(self) -> int:
+        """The size of the parts so far, with their padding."""
+        return self._parts_bytes
+
     @property
     def part_count(self) -> int:
         """The number of parts so far."""
@@ -112,13 +122,17 @@ class Packer:
         while self._known and next(reversed(self._known.values()))[0] >= self._parts_bytes:
             self._known.popitem()
 
-    def finish(self, root: Node) -> tuple[int, Callable[[Write], None]]:
-        """The size of the stored form, and a function that writes it."""
+    def head(self, root: Node) -> bytes:
+        """The bytes before the first part."""
         try:
             manifest = msgspec.msgpack.encode(root)
         except msgspec.EncodeError as error:
             raise BadArgument(f"a shared string must be under 4 GiB; encode it as bytes ({error})") from None
-        head = np.frombuffer(_HEAD.pack(_MAGIC, len(manifest)) + manifest, np.uint8)
+        return (_HEAD.pack(_MAGIC, len(manifest)) + manifest).ljust(_aligned(_HEAD.size + len(manifest)), b"\0")
+
+    def finish(self, root: Node) -> tuple[int, Callable[[Write], None]]:
+        """The size of the stored form, and a function that writes it."""
+        head = np.frombuffer(self.head(root), np.uint8)
         parts = [_Part(len(head), lambda write: write(head)), *self._parts]
 
         def produce(write: Write) -> None:
@@ -126,7 +140,7 @@ class Packer:
                 part.produce(write)
                 write(np.zeros(-part.size_bytes % _ALIGNMENT, np.uint8))
 
-        return _aligned(len(head)) + self._parts_bytes, produce
+        return len(head) + self._parts_bytes, produce
 
 
 class Unpacker:
@@ -140,15 +154,12 @@ class Unpacker:
         *,
         allow_pickle: bool,
     ) -> None:
-        magic, length = _HEAD.unpack(content[: _HEAD.size].tobytes())
-        if magic != _MAGIC:
-            raise BadArgument(
-                "this value was shared by a later version, or was overwritten; upgrade Weft, or share it again"
-            )
+        end = manifest_end(content)
         self.allow_pickle = allow_pickle
-        self.root: Node = msgspec.msgpack.decode(content[_HEAD.size : _HEAD.size + length].tobytes())
+        self.root: Node = msgspec.msgpack.decode(content[_HEAD.size : end].tobytes())
         self._content, self._writable, self._value_of = content, writable, value_of
-        self._first = _aligned(_HEAD.size + length)
+        self._first = _aligned(end)
+        self._used: set[int] = set()
 
     def value(self, node: Node) -> Any:
         """The value of a node."""
@@ -158,6 +169,26 @@ class Unpacker:
         """The bytes of a part, without a copy."""
         offset, size_bytes = named
         return (self._writable() if writable else self._content)[self._first + offset :][:size_bytes]
+
+    def own_part(self, named: list[int]) -> Bytes:
+        """As `part`. If it is writable, each further use gets a copy, so that they can be changed separately."""
+        content, is_repeated = self.part(named), named[0] in self._used
+        self._used.update(named[:1] if len(content) else ())
+        return content.copy() if is_repeated and content.flags.writeable else content
+
+    def offset(self, named: list[int]) -> int:
+        """Where a part begins in the stored form."""
+        return self._first + named[0]
+
+
+def manifest_end(content: Bytes) -> int:
+    """Where the manifest ends, given at least `HEAD_BYTES`. Raises BadArgument if this is no stored value."""
+    magic, length = _HEAD.unpack(content[: _HEAD.size].tobytes())
+    if magic != _MAGIC:
+        raise BadArgument(
+            "this value was shared by a later version, or was overwritten; upgrade Weft, or share it again"
+        )
+    return _HEAD.size + int(length)
 
 
 def is_utf8(text: str) -> bool:

@@ -41,6 +41,7 @@ _TEXTS: Final[dict[str, Callable[[str], object]]] = {
     "date": date.fromisoformat,
     "Decimal": Decimal,
 }
+_SCALAR_MODULES: Final = ("numpy", "ml_dtypes")
 _PART_BYTES: Final = 64 << 20
 _INLINE_BYTES_MAX: Final = 4_096
 _DECIMAL_BITS_MAX: Final = 14_000
@@ -82,7 +83,7 @@ def value_of(node: Node, unpacker: Unpacker) -> Any:
         case "bytes", [part]:
             return unpacker.part(part).tobytes()
         case "ndarray", [descr, shape, part]:
-            return unpacker.part(part).view(dtype_of(descr)).reshape(shape)
+            return unpacker.own_part(part).view(dtype_of(descr)).reshape(shape)
         case "scalar", [array]:
             return np.array(unpacker.value(array))[()]
         case "state", [library, inner, state]:
@@ -128,8 +129,8 @@ def _pack(value: Any, packer: Packer) -> Node:
         # An array would drop the trailing NULs.
         text = value.tobytes() if kind is np.bytes_ else "".join(value)
         return packer.with_state("python", packer.node(text), is_numpy=True)
-    if isinstance(value, np.generic) and (kind.__module__ == "numpy" or not packer.allow_pickle):
-        if kind.__module__ != "numpy":
+    if isinstance(value, np.generic) and (kind.__module__ in _SCALAR_MODULES or not packer.allow_pickle):
+        if kind.__module__ not in _SCALAR_MODULES:
             message = f"a value of type {kind.__qualname__} is shared as a plain NumPy scalar; convert it"
             warnings.warn(message, RuntimeWarning, stacklevel=1)
         return ["scalar", _pack_array(np.asarray(value), packer)]
@@ -152,7 +153,9 @@ def _pack_array(array: np.ndarray[Any, Any], packer: Packer) -> Node:
         for piece in contiguous_parts(array, array.dtype, _PART_BYTES):
             write(without_gaps(piece, array.dtype))
 
-    node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce)]
+    # Tied weights are several arrays of the same elements.
+    view = (array.ctypes.data, descr, array.shape, array.strides) if array.size else None
+    node = ["ndarray", descr, list(array.shape), packer.part(array.nbytes, produce, view)]
     return packer.with_state("python", node, dtype=extras_of(array.dtype, packer))
 
 

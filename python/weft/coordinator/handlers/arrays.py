@@ -73,7 +73,8 @@ class ArrayHandlers:
         """POST /regions/{name}/publish."""
         name, alias = parse_region_name(call.path["name"]), parse_region_name(call.body.alias, "alias")
         refuse_dot_segment(alias)
-        await self._writer.submit(PublishRegion(name=name, alias=alias), call.cause)
+        command = PublishRegion(name=name, alias=alias, keeps_existing=call.body.keeps_existing)
+        await self._writer.submit(command, call.cause)
         return region_info(existing_region(self._writer.state, name), [])
 
     def _array(self, name: RegionName) -> Region:

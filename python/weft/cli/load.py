@@ -1,0 +1,70 @@
+"""`weft load` and `weft save`: move arrays, tables and models between files and the pool."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import click
+
+from weft.cli.connection import with_cluster
+from weft.cli.failure import CommandFailed
+from weft.cli.region import replicas_option
+from weft.client import Cluster
+from weft.client.objects.file_target import own_descriptor
+from weft.model.errors import RegionExists, WeftError
+from weft.model.sizes import format_size
+
+
+@click.command()
+@click.argument("source")
+@click.argument("name", required=False)
+@replicas_option
+@click.option("--replace", is_flag=True, help="Replace an array or a shared value of that name.")
+@click.option(
+    "--tensors",
+    type=click.Choice(["torch", "numpy"]),
+    help="The type of the values in a safetensors file; by default torch, if it is installed.",
+)
+@with_cluster
+def load(source: str, name: str | None, replicas: int, replace: bool, tensors: str | None, cluster: Cluster) -> None:
+    """Load an array, a table or a model into the pool.
+
+    SOURCE is a path or an fsspec URL of a .npy, .npz, safetensors, Parquet or Arrow IPC file, or of a folder of Parquet
+    or safetensors files. NAME defaults to its name without the suffix.
+    """
+    try:
+        with _file_errors(source):
+            loaded = cluster.load(source, name, replicas=replicas, replace=replace, tensors=tensors)
+    except RegionExists as error:
+        raise CommandFailed(error.message.replace("replace=True", "--replace")) from error
+    opener = "array" if hasattr(loaded, "dtype") else "shared"
+    click.echo(f"loaded {format_size(loaded.nbytes)}; open it with weft.connect().{opener}({loaded.name!r})")
+
+
+@click.command()
+@click.argument("name")
+@click.argument("file")
+@with_cluster
+def save(name: str, file: str, cluster: Cluster) -> None:
+    """Save an array, a table or a model to a file.
+
+    FILE is a path or an fsspec URL. Its suffix selects the format: .npy, .npz, .safetensors, .parquet, .arrow, .feather
+    or .arrows. An existing file is replaced only on success.
+    """
+    description = cluster.region(name).info.array
+    if description is None:
+        raise CommandFailed(f"{name!r} is a region without a dtype and a shape; save it with `weft region save`")
+    found = cluster.shared_values()[name] if description.descr is None else cluster.array(name)
+    with _file_errors(file):
+        found.save(file)
+    click.echo(f"saved {name} to {file}", err=own_descriptor(file) is not None)
+
+
+@contextmanager
+def _file_errors(path: str) -> Iterator[None]:
+    try:
+        yield
+    except WeftError:
+        raise
+    except OSError as error:
+        cause = error.strerror or ("No such file" if isinstance(error, FileNotFoundError) else error)
+        raise CommandFailed(f"{error.filename or path}: {cause}") from error

@@ -1,0 +1,90 @@
+"""Makes the handles that `Cluster.array` and `Cluster.arrays` return."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+from numpy.typing import DTypeLike
+
+from weft.api.regions import RegionInfo
+from weft.client.arrays.array import Array
+from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.opening import ShapeLike, create_region, describe_array, find_array, find_or_create_array
+from weft.client.arrays.staging import Replaces, check_name, fill, store_array
+from weft.client.formats.element_types import numpy_dtype
+from weft.client.formats.sliceable import sliceable_source
+from weft.client.regions.array_link import ArrayLink, RegionKey
+from weft.client.regions.region import Region
+from weft.client.session import Session
+from weft.model.errors import AttachmentConflict, BadArgument, RegionSealed
+
+
+def open_array(
+    session: Session,
+    link_of: Callable[[RegionKey], ArrayLink],
+    name: str,
+    shape: ShapeLike | None,
+    dtype: DTypeLike | None,
+    replicas: int,
+    *,
+    temporary: bool,
+) -> Array:
+    """See `Cluster.array`."""
+    dtype = None if dtype is None else numpy_dtype(dtype)
+    if shape is None:
+        info = find_array(session, name, dtype)
+    else:
+        info = find_or_create_array(session, name, shape, dtype, replicas, temporary=temporary)
+    keep_alive = KeepAlive(session, info.name) if info.temporary else None
+    description, link = info.array, link_of(RegionKey.of(info))
+    assert description is not None, "it was checked"
+    if info.state != "ready":
+        info = session.ask(session.coordinator.ready_region(name))
+    header = description.header()
+    if shape is not None and info.state == "ready" and not info.sealed:
+        # Its creator may have died before this. If it cannot be written now, `seal` writes the header.
+        with suppress(RegionSealed, AttachmentConflict):
+            link.write((0, [], len(header)), 0, memoryview(header))
+    return Array(link, description, keep_alive)
+
+
+def array_of(link_of: Callable[[RegionKey], ArrayLink], info: RegionInfo) -> Array:
+    """A handle of a listed array. It does not keep a temporary one alive."""
+    assert info.array is not None, "it is an array"
+    return Array(link_of(RegionKey.of(info)), info.array)
+
+
+def create_from_data(
+    session: Session,
+    link_of: Callable[[RegionKey], ArrayLink],
+    name: str,
+    shape: ShapeLike | None,
+    dtype: DTypeLike | None,
+    data: Any,
+    replicas: int,
+    replaces: Replaces,
+    *,
+    temporary: bool,
+) -> Array:
+    """See `Cluster.array`."""
+    source = sliceable_source(data)
+    element = source.dtype if dtype is None else numpy_dtype(dtype)
+    if element.shape or (shape is not None and tuple(np.atleast_1d(np.asarray(shape))) != source.shape):
+        raise BadArgument(f"the data has the shape {source.shape}; leave out `shape`, or reshape the data")
+    old = check_name(session, name, replaces)
+    if not temporary:
+        store_array(session, name, source, element, replicas, replaces)
+        return open_array(session, link_of, name, None, None, replicas, temporary=False)
+    # Publishing would make it permanent. Under its own name, it is deleted with this process too.
+    if old is not None:
+        raise BadArgument(f"a temporary array cannot replace {name!r}; delete that first")
+    description, size_bytes = describe_array(element, source.shape)
+    info = create_region(session, name, size_bytes, description, replicas, temporary=True)
+    try:
+        array = open_array(session, link_of, name, source.shape, element, replicas, temporary=True)
+        fill(link_of(RegionKey.of(info)), name, [(source, element, len(description.header()))])
+    except BaseException:
+        Region(session, info).delete(force=True)
+        raise
+    return array

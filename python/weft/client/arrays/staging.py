@@ -1,0 +1,105 @@
+"""Fills a region under a temporary name, and gives it its real name when it is complete. See `core/shared_value.py`."""
+
+import re
+import secrets
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from typing import Any, Final, Literal
+
+import numpy as np
+
+from weft.api.regions import RegionInfo
+from weft.client.arrays.assigned_value import broadcast_value
+from weft.client.arrays.copying import progress, write_selection
+from weft.client.arrays.indexing import select
+from weft.client.arrays.keep_alive import KeepAlive
+from weft.client.arrays.opening import create_region, describe_array
+from weft.client.formats.blocks import BlockSource, prefetched
+from weft.client.regions.array_link import ArrayLink, RegionKey
+from weft.client.regions.holder_lock import HolderLock, region_key
+from weft.client.regions.region import Region
+from weft.client.session import Session
+from weft.model.array import ArrayDescription
+from weft.model.errors import RegionExists, RegionNotFound
+from weft.model.ids import parse_region_name
+
+Replaces = Literal["nothing", "value", "array or value"]
+
+_STAGED_NAME: Final = re.compile(r"shared/[^/]*-[0-9a-f]{16}")
+
+
+def is_unpublished(info: RegionInfo) -> bool:
+    """Whether a region is still being filled, or was replaced and waits for its last reader."""
+    return info.alias is None and info.temporary and _STAGED_NAME.fullmatch(info.name) is not None
+
+
+def check_name(session: Session, name: str, replaces: Replaces) -> RegionInfo | None:
+    """Refuse a name that cannot be published, before anything is copied. Returns the region that has it."""
+    try:
+        found = session.ask(session.coordinator.region(parse_region_name(name)))
+    except RegionNotFound:
+        return None
+    is_value = found.alias == name and found.array is not None and found.array.descr is None
+    if found.state == "deleting":
+        return None
+    if replaces == "value" and not is_value:
+        message = f"{name!r} is a region or an array, not a shared value; delete it, or choose another name"
+    elif found.array is None:
+        message = f"{name!r} is a region without a dtype and a shape; delete it, or choose another name"
+    elif replaces == "nothing":
+        message = f"{name!r} already exists; pass replace=True, or choose another name"
+    else:
+        return found
+    raise RegionExists(message, region=name, state=found.state)
+
+
+@contextmanager
+def staged(
+    session: Session, name: str, size_bytes: int, description: ArrayDescription, replicas: int, replaces: Replaces
+) -> Iterator[ArrayLink]:
+    """A region that is sealed and published as `name` if the block succeeds.
+
+    Until then it is temporary, so it is deleted if the block fails or this process dies.
+    """
+    unique = f"shared/{name.rpartition('/')[2][:96]}-{secrets.token_hex(8)}"
+    lock = HolderLock(region_key(unique))
+    try:
+        info = create_region(session, unique, size_bytes, description, replicas, temporary=True)
+        keep_alive = KeepAlive(session, unique)
+    except BaseException:
+        lock.abandon()
+        raise
+    lock.release()
+    with closing(keep_alive):
+        yield ArrayLink(session, RegionKey.of(info))
+        # One writer has had every byte acknowledged by every replica, so they are equal.
+        session.ask(session.coordinator.seal(unique))
+        # Only an alias can be moved atomically.
+        if replaces == "array or value" and (old := check_name(session, name, replaces)) and old.alias is None:
+            Region(session, old).delete()
+        session.ask(session.coordinator.publish(unique, name, keeps_existing=replaces == "nothing"))
+
+
+def store_array(
+    session: Session, name: str, source: BlockSource, dtype: np.dtype[Any], replicas: int, replaces: Replaces
+) -> None:
+    """Create a writable array with the elements of `source`, cast to `dtype`."""
+    description, size_bytes = describe_array(dtype, source.shape)
+    with staged(session, name, size_bytes, description, replicas, replaces) as link:
+        header = description.header()
+        link.write((0, [], len(header)), 0, memoryview(header))
+        fill(link, name, [(source, dtype, len(header))])
+    session.ask(session.coordinator.unseal(link.key.name))
+
+
+def fill(link: ArrayLink, name: str, targets: Sequence[tuple[BlockSource, np.dtype[Any], int]]) -> None:
+    """Write each source as a C-ordered array of a dtype that begins at an offset. Reading overlaps with writing."""
+    read, done_bytes = ((target, block) for target in targets for block in target[0].blocks()), 0
+    with (
+        progress(f"loading {name}", sum(source.nbytes for source, _, _ in targets)) as advance,
+        closing(prefetched(read)) as blocks,
+    ):
+        for (source, dtype, first_byte), (index, block) in blocks:
+            selection = select((*index, ...), source.shape, dtype.itemsize, first_byte)
+            write_selection(link, selection, broadcast_value(block, dtype, selection), dtype)
+            advance(done_bytes := done_bytes + block.nbytes)

@@ -1,0 +1,133 @@
+"""NumPy's `.npy` and `.npz` files. NumPy parses the headers; its own readers would load or map all elements."""
+
+import io
+import math
+import os
+import zipfile
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, closing, nullcontext
+from functools import partial
+from typing import Any, BinaryIO, Final
+
+import numpy as np
+from numpy.lib.format import read_array_header_2_0, read_magic
+from numpy.typing import NDArray
+
+from weft.client.formats.blocks import (
+    Block,
+    BlockSource,
+    Index,
+    Shape,
+    block_count,
+    block_shape,
+    bytes_of,
+    prefetched,
+    read_blocks,
+)
+from weft.client.formats.element_types import descr_of, import_types_in
+from weft.client.formats.location import WriteOnlyFile, check_size, read_bytes, read_exactly
+from weft.client.objects.file_target import Write
+from weft.model.array import ArrayDescription
+
+_LENGTH_BYTES: Final = {(1, 0): 2, (2, 0): 4, (3, 0): 4}
+_HEADER_BYTES_MAX: Final = 1 << 16
+
+Opener = Callable[[], AbstractContextManager[Any]]
+
+
+def read_npy(file: BinaryIO) -> BlockSource:
+    """The array of a seekable file, which must stay open. Raises ValueError."""
+    return _source(lambda: nullcontext(file), file.seek(0, os.SEEK_END), seeks=True)
+
+
+def read_npz(file: BinaryIO) -> dict[str, BlockSource]:
+    """The arrays of an archive, which must stay open. Raises ValueError."""
+    try:
+        archive = zipfile.ZipFile(file)
+    except zipfile.BadZipFile:
+        raise ValueError("the ZIP archive is truncated or damaged; copy it again") from None
+    for name in archive.namelist():
+        if name.endswith("data.pkl"):
+            raise ValueError("it is a PyTorch checkpoint, which is a pickle; pass the result of torch.load to share()")
+        if not name.endswith(".npy"):
+            raise ValueError(f"the ZIP archive holds {name!r}, which is not a .npy file")
+    return {
+        member.filename.removesuffix(".npy"): _source(partial(archive.open, member), member.file_size, seeks=False)
+        for member in archive.infolist()
+    }
+
+
+def read_header(file: BinaryIO) -> tuple[Shape, bool, np.dtype[Any]]:
+    """The shape, whether the order is Fortran's, and the dtype. The elements follow. Raises ValueError."""
+    if (version := read_magic(file)) not in _LENGTH_BYTES:
+        raise ValueError(f"its .npy version, {version[0]}.{version[1]}, is unknown; upgrade Weft")
+    if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES[version]), "little")) > _HEADER_BYTES_MAX:
+        raise ValueError(f"its header has {length:,} bytes, and at most {_HEADER_BYTES_MAX:,} are supported")
+    text = read_bytes(file, length).decode("utf-8" if version == (3, 0) else "latin-1")
+    import_types_in(text)
+    # NumPy has no public reader for version 3, which differs from 2 only in its encoding.
+    escaped = text.encode("ascii", "backslashreplace")
+    header = io.BytesIO(len(escaped).to_bytes(4, "little") + escaped)
+    shape, is_fortran, dtype = read_array_header_2_0(header, max_header_size=len(escaped))
+    if dtype.hasobject:
+        raise ValueError("it holds Python objects, which are pickled; convert them to a fixed-size dtype such as 'U32'")
+    if any(length < 0 for length in shape):
+        raise ValueError(f"its shape, {shape}, is invalid")
+    return shape, is_fortran, dtype
+
+
+def write_npy(source: BlockSource, write: Write) -> None:
+    """Write an array whose blocks are in C order."""
+    write(ArrayDescription(label="", shape=source.shape, descr=descr_of(source.dtype)).header())
+    write_elements(source, write)
+
+
+def write_npz(sources: Mapping[str, BlockSource], write: Write) -> None:
+    """Write an uncompressed archive, as `numpy.savez` does."""
+    with zipfile.ZipFile(WriteOnlyFile(write), "w") as archive:
+        for name, source in sources.items():
+            with archive.open(f"{name}.npy", "w", force_zip64=True) as member:
+                write_npy(source, member.write)  # type: ignore[arg-type]
+
+
+def write_elements(source: BlockSource, write: Write) -> None:
+    """Write the bytes of each block while the next is read."""
+    with closing(prefetched(source.blocks())) as blocks:
+        for _, block in blocks:
+            write(bytes_of(block).data)
+
+
+def read_block(file: BinaryIO, first_byte: int, shape: Shape, index: Index, into: NDArray[Any]) -> None:
+    """Read a block of the C-ordered array that begins at `first_byte`."""
+    strides = [into.itemsize * math.prod(shape[axis + 1 :]) for axis in range(len(shape))]
+    first_byte += sum(part.start * stride for part, stride in zip(index, strides, strict=True))
+    outer_axes = max((axis for axis, length in enumerate(shape) if into.shape[axis] != length), default=0)
+    for position in np.ndindex(into.shape[:outer_axes]):
+        file.seek(first_byte + sum(step * stride for step, stride in zip(position, strides, strict=False)))
+        read_exactly(file, into[(*position, ...)])
+
+
+def _source(opener: Opener, size_bytes: int, *, seeks: bool) -> BlockSource:
+    with opener() as file:
+        file.seek(0)
+        shape, is_fortran, dtype = read_header(file)
+        first_byte = file.tell()
+    check_size(size_bytes, first_byte + math.prod(shape) * dtype.itemsize)
+
+    def blocks() -> Iterator[Block]:
+        with opener() as file:
+            if not is_fortran:
+                yield from read_blocks(shape, dtype, partial(read_block, file, first_byte, shape))
+                return
+            stored = shape[::-1]
+            tile = _transposed_tile(shape, block_count(dtype)) if seeks else None
+            for index, block in read_blocks(stored, dtype, partial(read_block, file, first_byte, stored), tile):
+                yield index[::-1], block.T
+
+    return BlockSource(shape, dtype, blocks)
+
+
+def _transposed_tile(shape: Shape, count: int) -> Shape:
+    """The shape of blocks in a file of Fortran order. Their contiguous runs are long both there and in C order."""
+    run_in_file = block_shape(shape[::-1], math.isqrt(count))[::-1]
+    return block_shape(shape, count, run_in_file)[::-1]

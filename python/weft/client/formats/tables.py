@@ -1,0 +1,167 @@
+"""Parquet and Arrow IPC files, which pyarrow reads and writes in batches of rows."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import pyarrow as pa
+import pyarrow.dataset as ds
+import pyarrow.parquet as pq
+
+from weft.client.formats import blocks
+from weft.client.formats.location import Location, WriteOnlyFile
+from weft.client.objects.file_target import Write
+from weft.model.errors import BadArgument
+
+_BATCHES_PER_CHUNK: Final = 4
+_SAMPLED_ROWS: Final = 256
+_BUFFER_BYTES: Final = 64 << 10
+"""Each column of a Parquet file is read through a buffer of this size. Without one, whole row groups would be."""
+_FILE_MAGIC: Final = b"ARROW1"
+
+
+class TableSource(NamedTuple):
+    """A table that can be read repeatedly, in chunks of about the size of a block."""
+
+    schema: Any
+    chunks: Callable[[], Iterator[Any]]
+
+
+def read_parquet(parts: Sequence[Location], folder: Location | None = None) -> TableSource:
+    """The rows of all parts. Folders named `key=value` below `folder` add columns, and missing columns are null."""
+    schemas = []
+    for part in parts:
+        with part.open() as file:
+            try:
+                schemas.append(pq.ParquetFile(file).schema_arrow)
+            except pa.ArrowInvalid as error:
+                raise ValueError(f"{part.name} is truncated, or not a Parquet file: {error}") from None
+    is_uniform = all(one.equals(schemas[0]) for one in schemas)
+    schema = schemas[0] if is_uniform else pa.unify_schemas(schemas, promote_options="permissive")
+    keys = [{}] if folder is None else _partition_keys(parts, folder)
+    for name in (name for name in dict.fromkeys(name for one in keys for name in one) if name not in schema.names):
+        schema = schema.append(pa.field(name, next(one[name].type for one in keys if name in one)))
+
+    def batches() -> Iterator[Any]:
+        for part, constants in zip(parts, keys, strict=True):
+            yield from (_conformed(batch, schema, constants) for batch in _parquet_batches(part))
+
+    return TableSource(schema, lambda: _chunks(batches(), schema))
+
+
+def read_ipc(location: Location) -> TableSource:
+    """A table in Arrow's file or stream format. Each record batch is read whole."""
+
+    def batches() -> Iterator[Any]:
+        with location.open() as file:
+            reader = _ipc_reader(file)
+            is_file = isinstance(reader, pa.ipc.RecordBatchFileReader)
+            for batch in map(reader.get_batch, range(reader.num_record_batches)) if is_file else reader:
+                # Invalid offsets would crash the readers of the shared value.
+                batch.validate(full=True)
+                yield from _slices(batch, blocks.BLOCK_BYTES // _BATCHES_PER_CHUNK)
+
+    with location.open() as file:
+        schema = _ipc_reader(file).schema
+    return TableSource(schema, lambda: _chunks(batches(), schema))
+
+
+def save_table(value: Any, target: Location, suffix: str, advance: Callable[[float], object]) -> None:
+    """Write a table or a DataFrame in the format of a suffix, and report the part that is done."""
+    try:
+        table = value.to_arrow() if hasattr(type(value), "to_arrow") else pa.table(value)
+        target.write(partial(_write_table, table, suffix, advance))
+    except (pa.ArrowInvalid, pa.ArrowTypeError, pa.ArrowNotImplementedError) as error:
+        raise BadArgument(f"this table cannot be saved as {suffix}: {error}") from error
+
+
+def _write_table(table: Any, suffix: str, advance: Callable[[float], object], write: Write) -> None:
+    if suffix not in (".parquet", ".arrows"):
+        table = table.unify_dictionaries()  # The file format allows only one for each column.
+    open_writer = {".parquet": pq.ParquetWriter, ".arrows": pa.ipc.new_stream}.get(suffix, pa.ipc.new_file)
+    done = 0
+    with open_writer(pa.PythonFile(WriteOnlyFile(partial(_write_copy, write)), mode="w"), table.schema) as writer:
+        for rows in _slices(table, blocks.BLOCK_BYTES):
+            writer.write_table(rows)
+            advance((done := done + len(rows)) / len(table))
+
+
+def _write_copy(write: Write, data: Any) -> None:
+    """The table may be paged, and without privileges a system call cannot wait for its pages."""
+    view = memoryview(data).cast("B") if len(data) else memoryview(b"")
+    for start in range(0, len(view), blocks.BLOCK_BYTES):
+        write(bytes(view[start : start + blocks.BLOCK_BYTES]))
+
+
+def _ipc_reader(file: Any) -> Any:
+    is_file = file.read(len(_FILE_MAGIC)) == _FILE_MAGIC
+    file.seek(0)
+    try:
+        return pa.ipc.open_file(file) if is_file else pa.ipc.open_stream(file)
+    except pa.ArrowInvalid as error:
+        raise ValueError(f"the Arrow file is truncated or damaged: {error}") from None
+
+
+def _parquet_batches(part: Location) -> Iterator[Any]:
+    with part.open() as file:
+        reader = pq.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False, page_checksum_verification=True)
+        # Encoded sizes miss the expansion of dictionaries, and a sample misses later rows.
+        groups = map(reader.metadata.row_group, range(reader.num_row_groups))
+        row_bytes = max((group.total_byte_size // group.num_rows for group in groups if group.num_rows), default=0)
+        if (sample := next(reader.iter_batches(_SAMPLED_ROWS), None)) is not None:
+            row_bytes = max(row_bytes, _size_bytes(sample) // max(1, len(sample)))
+        yield from reader.iter_batches(max(1, blocks.BLOCK_BYTES // _BATCHES_PER_CHUNK // max(8, row_bytes)))
+
+
+def _partition_keys(parts: Sequence[Location], folder: Location) -> list[dict[str, Any]]:
+    """For each part, the values that its folders name, as scalars of the dictionary types that pyarrow gives them."""
+    found = ds.dataset(
+        [part.path for part in parts],
+        filesystem=folder.filesystem,
+        format="parquet",
+        partitioning=ds.HivePartitioning.discover(infer_dictionary=True),
+        partition_base_dir=folder.path,
+    )
+    keys = [ds.get_partition_keys(fragment.partition_expression) for fragment in found.get_fragments()]
+    columns = {
+        name: pa.array([one.get(name) for one in keys], found.schema.field(name).type.value_type).dictionary_encode()
+        for name in dict.fromkeys(name for one in keys for name in one)
+    }
+    return [{name: column[number] for name, column in columns.items()} for number in range(len(keys))]
+
+
+def _conformed(batch: Any, schema: Any, constants: dict[str, Any]) -> Any:
+    if batch.schema.equals(schema):
+        return batch
+
+    def column(field: Any) -> Any:
+        if field.name in batch.schema.names:
+            return batch.column(field.name).cast(field.type)
+        if (constant := constants.get(field.name)) is not None:
+            return pa.DictionaryArray.from_arrays(pa.repeat(constant.index, len(batch)), constant.dictionary)
+        return pa.nulls(len(batch), field.type)
+
+    return pa.RecordBatch.from_arrays(list(map(column, schema)), schema=schema)
+
+
+def _chunks(batches: Iterable[Any], schema: Any) -> Iterator[Any]:
+    gathered, size_bytes = [], 0
+    for batch in batches:
+        gathered.append(batch)
+        if (size_bytes := size_bytes + _size_bytes(batch)) >= blocks.BLOCK_BYTES:
+            yield pa.Table.from_batches(gathered, schema)
+            gathered, size_bytes = [], 0
+    if gathered:
+        yield pa.Table.from_batches(gathered, schema)
+
+
+def _slices(rows: Any, size_bytes: int) -> Iterator[Any]:
+    count = max(1, len(rows) * size_bytes // max(1, rows.get_total_buffer_size()))
+    return (rows.slice(first, count) for first in range(0, len(rows), count))
+
+
+def _size_bytes(batch: Any) -> int:
+    try:
+        return int(batch.nbytes)
+    except (pa.ArrowTypeError, pa.ArrowNotImplementedError):  # For views, in earlier versions.
+        return int(batch.get_total_buffer_size())

@@ -1,0 +1,83 @@
+"""Publishes a table that does not fit into local memory, in the stored form of `arrow_values`.
+
+A region's size is fixed when it is created, and only decoding tells a column's. So the source is read twice.
+"""
+
+import warnings
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import pyarrow as pa
+
+from weft.client.arrays.copying import progress
+from weft.client.arrays.staging import Replaces, staged
+from weft.client.formats.blocks import prefetched
+from weft.client.formats.location import WriteOnlyFile
+from weft.client.formats.tables import TableSource
+from weft.client.session import Session
+from weft.client.sharing.arrow_values import compacted, unsafe_extension
+from weft.client.sharing.stored_form import Packer
+from weft.client.sharing.values import node_of
+from weft.model.array import ArrayDescription
+
+
+def store_table(session: Session, name: str, source: TableSource, replicas: int, replaces: Replaces) -> None:
+    """Raises ValueError if the source cannot be shared, or changes meanwhile."""
+    fields = list(map(_without_unknown_extension, source.schema))
+    source = source._replace(schema=pa.schema(fields, source.schema.metadata))
+    if (extension := unsafe_extension(source.schema.serialize())) is not None:
+        raise ValueError(f"it has the Arrow extension type {extension!r}, which may run code; store plain columns")
+    rows, sizes = 0, [0] * (len(source.schema) + 1)
+    for count, streams in _streams(source):
+        rows += count
+        sizes = [size + sum(map(len, pieces)) for size, pieces in zip(sizes, streams, strict=True)]
+    packer = Packer(node_of, allow_pickle=False)
+    parts = list(map(packer.reserve, sizes))
+    head = packer.head(["pyarrow.Table", parts[0], parts[1:]])
+    description = ArrayDescription(label="pyarrow.Table", shape=(rows, len(source.schema)))
+    written = [0] * len(sizes)
+    joined = (list(map(b"".join, streams)) for _, streams in _streams(source))
+    with (
+        staged(session, name, len(head) + packer.parts_bytes, description, replicas, replaces) as link,
+        progress(f"loading {name}", sum(sizes)) as advance,
+        closing(prefetched(joined)) as chunks,
+    ):
+        link.write((0, [], len(head)), 0, memoryview(head))
+        for chunk in chunks:
+            for number, (data, (offset, size_bytes)) in enumerate(zip(chunk, parts, strict=True)):
+                if 0 < len(data) <= size_bytes - written[number]:
+                    link.write((len(head) + offset, [], size_bytes), written[number], memoryview(data))
+                written[number] += len(data)
+            advance(sum(written))
+        if written != sizes:
+            raise ValueError("it has changed while it was read; load it again")
+
+
+def _without_unknown_extension(field: Any) -> Any:
+    """A type that is not registered here has been read as its storage type, and only metadata names it."""
+    name = (field.metadata or {}).get(b"ARROW:extension:name")
+    if name is None or unsafe_extension(pa.schema([field]).serialize()) is None:
+        return field
+    message = f"the column {field.name!r} is loaded as {field.type}, without its extension type {name.decode(errors='replace')!r}"
+    warnings.warn(message, RuntimeWarning, stacklevel=1)
+    return field.with_metadata(
+        {key: text for key, text in field.metadata.items() if not key.startswith(b"ARROW:extension:")}
+    )
+
+
+def _streams(source: TableSource) -> Iterator[tuple[int, list[list[Any]]]]:
+    """For each chunk, its rows and the next pieces of each IPC stream: that of the schema, then one for each column."""
+    schemas = [source.schema, *(pa.schema([("", field.type)]) for field in source.schema)]
+    streams: list[list[Any]] = [[] for _ in schemas]
+    sinks = [pa.PythonFile(WriteOnlyFile(pieces.append), mode="w") for pieces in streams]
+    writers = list(map(pa.ipc.new_stream, sinks, schemas))
+    for chunk in source.chunks():
+        for writer, column in zip(writers[1:], chunk.columns, strict=True):
+            writer.write_table(compacted(pa.table({"": column}), prunes=False))
+        yield len(chunk), streams
+        for pieces in streams:
+            pieces.clear()
+    for writer in writers:
+        writer.close()
+    yield 0, streams
