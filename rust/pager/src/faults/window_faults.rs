@@ -346,6 +346,9 @@ impl Memory for WindowFaults {
             Event::ReadAhead(pages) => counters.pages_ahead.add(pages.into()),
             Event::Queued(time) => counters.room_wait_us.add(time.as_micros() as u64),
             Event::Arrived(pages, took) => {
+                if let Some(across_lenders) = self.across_lenders.as_mut().filter(|_| pages > 1) {
+                    across_lenders.note_reply(pages, clock::now());
+                }
                 self.target.tier().into_iter().for_each(|mut tier| tier.note_read(pages, took))
             }
             Event::Depth(batches) => {

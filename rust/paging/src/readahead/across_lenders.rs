@@ -4,12 +4,14 @@
 //! lender, while the links of the others are idle. A *band* is one stripe of each lender, and this fetches it in rounds:
 //!
 //! ```text
-//! stripe      0         1         2         3        each has eight batches
+//! stripe      0         1         2         3        each has eight batches or more
 //! order     2 6 ..    3 7 ..    0 4 ..    1 5 ..     the first stripe differs from host to host
 //! ```
 //!
 //! A short scan would pay for a band that it never reads. So only a scan from the start of the region is taken for one of
 //! the whole, and any other once it has covered several bands. Each fault of the scan allows a few more batches.
+
+use std::time::{Duration, Instant};
 
 use super::{Advice, Run, WINDOW_PAGES_MAX};
 
@@ -25,8 +27,13 @@ const START_PAGES: u64 = 256;
 const BANDS_MIN: u64 = 4;
 /// A batch of readahead of this size shows that a fault belongs to a sequential scan.
 const SCAN_BATCH_PAGES_MIN: u32 = 16;
-/// The batches that may be requested between two faults of the scan: about twice as many as can be in flight.
-const CREDIT: u64 = 32;
+/// The pages that may be requested between two faults of the scan: about twice as many as can be in flight.
+const CREDIT_PAGES: u64 = 32 * BATCH_PAGES;
+/// Each lender has at least one batch in flight. So that they do not overflow a switch's queue, batches shrink until a round
+/// takes this long at the scan's rate, but not below these sizes.
+const ROUND: Duration = Duration::from_millis(30);
+const ROUND_PAGES_MIN: u64 = 256;
+const BATCH_PAGES_MIN: u64 = 16;
 /// How far a fault may lie behind what was fetched for a scan, and still continue it.
 const GAP_PAGES_MAX: u64 = 17 * BATCH_PAGES;
 
@@ -39,6 +46,9 @@ pub struct AcrossLenders {
     /// The first and the last fault of the scan.
     scan: Option<(u64, u64)>,
     band: Option<Band>,
+    /// When the scan's first reply arrived, the pages since then, and how many that is in the time of a round.
+    arrived: Option<(Instant, u64)>,
+    round_pages: u64,
 }
 
 /// The band that is being requested.
@@ -46,8 +56,11 @@ pub struct AcrossLenders {
 struct Band {
     first: u64,
     width: u64,
-    /// How many of its batches were requested, and how many more batches may be.
+    /// The current round: where its batches begin in their stripes, their size, and how many were requested.
+    offset: u64,
+    batch_pages: u64,
     requested: u64,
+    /// How many more pages may be requested.
     credit: u64,
 }
 
@@ -60,7 +73,15 @@ impl Band {
 impl AcrossLenders {
     /// For a window of so many pages, striped over so many lenders. `rotation` is any number that differs between hosts.
     pub fn new(lenders: usize, pages: u64, rotation: u32) -> Self {
-        Self { lenders: lenders as u64, pages, rotation: rotation.into(), scan: None, band: None }
+        Self {
+            lenders: lenders as u64,
+            pages,
+            rotation: rotation.into(),
+            scan: None,
+            band: None,
+            arrived: None,
+            round_pages: 0,
+        }
     }
 
     /// Notes a fault, and what ordinary readahead does for it. The window may have `room_pages` in local memory.
@@ -73,7 +94,7 @@ impl AcrossLenders {
         let start = match continued {
             Some((start, _)) => start,
             None if is_scan => {
-                self.band = None;
+                (self.band, self.arrived, self.round_pages) = (None, None, 0);
                 page
             }
             None => return,
@@ -85,26 +106,42 @@ impl AcrossLenders {
         }
         self.band.take_if(|band| band.end() <= page);
         let first = page - page % STRIPE_PAGES;
-        self.band.get_or_insert(Band { first, width, requested: 0, credit: 0 }).credit = CREDIT;
+        let band = Band { first, width, offset: 0, batch_pages: 0, requested: 0, credit: 0 };
+        self.band.get_or_insert(band).credit = CREDIT_PAGES;
+    }
+
+    /// Notes a reply, to measure the scan's rate.
+    pub fn note_reply(&mut self, pages: u32, now: Instant) {
+        let (since, arrived) = self.arrived.get_or_insert((now, 0));
+        *arrived += u64::from(pages);
+        self.round_pages =
+            (*arrived as f64 * ROUND.div_duration_f64(ROUND + now.saturating_duration_since(*since))) as u64;
     }
 
     /// The next batch to request, if any is due. Some or all of its pages may be resident or under way.
     pub fn next_run(&mut self) -> Option<Run> {
         let (band, (_, position)) = (self.band.as_mut()?, self.scan?);
         while band.credit > 0 {
-            if band.requested == band.width * STRIPE_PAGES / BATCH_PAGES {
+            if band.requested == band.width {
+                (band.offset, band.requested) = (band.offset + band.batch_pages, 0);
+            }
+            if band.offset == STRIPE_PAGES {
                 // At most one band ahead of the scan's own.
                 if position < band.first || band.end() >= self.pages {
                     return None;
                 }
-                (band.first, band.requested) = (band.end(), 0);
+                (band.first, band.offset) = (band.end(), 0);
             }
-            let (round, stripe) = (band.requested / band.width, (band.requested + self.rotation) % band.width);
-            let first = band.first + stripe * STRIPE_PAGES + round * BATCH_PAGES;
+            if band.requested == 0 {
+                let wanted = (self.round_pages.max(ROUND_PAGES_MIN) / band.width).clamp(BATCH_PAGES_MIN, BATCH_PAGES);
+                // Aligned batches end with their stripe.
+                band.batch_pages = 1 << wanted.ilog2().min(band.offset.trailing_zeros());
+            }
+            let first = band.first + (band.requested + self.rotation) % band.width * STRIPE_PAGES + band.offset;
             band.requested += 1;
             if (position..self.pages).contains(&first) {
-                band.credit -= 1;
-                return Some(Run { first, count: BATCH_PAGES.min(self.pages - first) as u32 });
+                band.credit = band.credit.saturating_sub(band.batch_pages);
+                return Some(Run { first, count: band.batch_pages.min(self.pages - first) as u32 });
             }
         }
         None
@@ -153,6 +190,24 @@ mod tests {
     }
 
     #[test]
+    fn batches_are_small_until_the_scan_is_fast() {
+        let sizes = |pages_per_ms: u32| {
+            let (mut across, began) = (AcrossLenders::new(16, PAGES, 0), Instant::now());
+            let mut ordinary = SequentialReadahead::default();
+            let mut page = 0;
+            while across.band.is_none() {
+                let advice = ordinary.advise(page, false, &|_| BATCH_PAGES as u32);
+                across.note(page, &advice, u64::MAX);
+                page = advice.ahead.runs().map(|run| run.pages().end).fold(page + u64::from(advice.now), u64::max);
+            }
+            let first = across.next_run().expect("it is a scan").count;
+            (0..100).for_each(|ms| across.note_reply(pages_per_ms, began + Duration::from_millis(ms)));
+            (first, std::iter::from_fn(|| across.next_run()).last().expect("it has credit").count)
+        };
+        assert_eq!([sizes(3), sizes(300)], [(16, 16), (16, 64)]);
+    }
+
+    #[test]
     fn scan_that_ends_leaves_little_unread() {
         let beyond = |scan: Range<u64>| {
             let mut runs = fetched(scan.clone(), u64::MAX);
@@ -160,7 +215,7 @@ mod tests {
             pages_of(&runs)
         };
         assert_eq!([beyond(0..4), beyond(1_000..9_000)], [0, 0]);
-        assert!((1..=2 * CREDIT * BATCH_PAGES).contains(&beyond(0..40)));
+        assert!((1..=2 * CREDIT_PAGES).contains(&beyond(0..40)));
         assert!((1..=2 * 8 * STRIPE_PAGES).contains(&beyond(1_000..30_000)));
     }
 

@@ -6,7 +6,7 @@
 //!
 //! A link repeats nothing after an error. Its requests fail then, and its owner decides where they go next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,7 @@ use weft_wire::Header;
 use crate::region::homes::{GREET_DEADLINE, Homes};
 use crate::region::lender_connection::{Continuity, LenderConnection};
 use crate::region::lender_error::LenderError;
+use crate::region::pacing::ScanWindow;
 use crate::transport_error::GRANT_EXPIRED;
 use crate::{Finished, Forgotten, Outcome, Submission, TransportError};
 
@@ -38,6 +39,11 @@ pub(super) trait LinkRequest: Clone {
 
     /// The number of the extent that must be open for it.
     fn extent(&self) -> usize;
+
+    /// Its size if it is readahead, which waits for room in the link's window; otherwise 0.
+    fn paced_bytes(&self) -> u64 {
+        0
+    }
 
     /// Over TCP, requests with the same key may share a frame.
     fn merge_key(&self) -> Option<usize> {
@@ -77,10 +83,13 @@ pub(super) struct Link<R: LinkRequest> {
     pub timeouts: Timeouts,
     /// How long its handshakes have blocked the thread that drives it.
     pub blocked: Duration,
+    pub window: ScanWindow,
     state: State,
     continuity: Continuity,
     /// Requests that wait for the connection or for the next `advance`.
     queue: Vec<R>,
+    /// Readahead that waits for room in the window.
+    held: VecDeque<R>,
     /// The requests of each frame on the connection.
     requests: BTreeMap<u64, SmallVec<[R; 1]>>,
     next_request: u64,
@@ -102,16 +111,18 @@ impl<R: LinkRequest> Link<R> {
             || (State::Closed, Continuity::new()),
             |(connection, known)| (State::Connected(connection, None), known),
         );
-        let (queue, requests, finished) = Default::default();
+        let (window, queue, held, requests, finished) = Default::default();
         Self {
             homes,
             lender,
             is_bulk,
             timeouts: Timeouts { connect: GREET_DEADLINE, silence: SILENCE_MAX },
             blocked: Duration::ZERO,
+            window,
             state,
             continuity,
             queue,
+            held,
             requests,
             next_request: 0,
             silent_since: None,
@@ -144,6 +155,7 @@ impl<R: LinkRequest> Link<R> {
     /// Whether it has requests, cancelled ones included.
     pub fn is_busy(&self) -> bool {
         !self.queue.is_empty()
+            || !self.held.is_empty()
             || matches!(&self.state, State::Connected(connection, _) if connection.lane.outstanding() > 0)
     }
 
@@ -163,7 +175,32 @@ impl<R: LinkRequest> Link<R> {
 
     pub fn push(&mut self, part: R, now: Instant) {
         self.silent_since.get_or_insert(now);
-        self.queue.push(part);
+        if part.paced_bytes() > 0 { self.held.push_back(part) } else { self.queue.push(part) }
+    }
+
+    /// Whether it has readahead.
+    pub fn is_scanning(&self) -> bool {
+        !self.held.is_empty() || self.paced_bytes() > 0
+    }
+
+    /// The readahead that has left `held`.
+    fn paced_bytes(&self) -> u64 {
+        self.queue.iter().chain(self.requests.values().flatten()).map(R::paced_bytes).sum()
+    }
+
+    /// Queues the readahead that fits into the window, and at least one read of it.
+    fn release(&mut self, now: Instant) {
+        if self.held.is_empty() {
+            return;
+        }
+        let (window, mut used) = (self.window.bytes(self.round_trip()), self.paced_bytes());
+        while let Some(bytes) =
+            self.held.front().map(R::paced_bytes).filter(|bytes| used == 0 || used + bytes <= window)
+        {
+            used += bytes;
+            self.queue.extend(self.held.pop_front());
+            self.window.note_sent(now);
+        }
     }
 
     /// Cancels a request, whose memory is not touched afterwards. Those that shared its frame are sent again.
@@ -180,12 +217,14 @@ impl<R: LinkRequest> Link<R> {
             }
         }
         self.queue.retain(|part| part.id() != id);
+        self.held.retain(|part| part.id() != id);
     }
 
     /// Closes the connection and drops all requests. Their memory is not touched afterwards.
     pub fn abandon(&mut self) {
         self.close();
         self.queue.clear();
+        self.held.clear();
         self.silent_since = None;
     }
 
@@ -231,7 +270,7 @@ impl<R: LinkRequest> Link<R> {
     pub fn advance(&mut self, reactor: &mut Reactor, ended: &mut Vec<Ended<R>>) {
         if let Err(error) = self.turn(reactor, ended) {
             self.close();
-            ended.extend(self.queue.drain(..).map(|part| (part.id(), Err(error.clone()))));
+            ended.extend(self.queue.drain(..).chain(self.held.drain(..)).map(|part| (part.id(), Err(error.clone()))));
         }
         if !self.is_busy() && !self.is_dialing() {
             self.silent_since = None;
@@ -239,6 +278,7 @@ impl<R: LinkRequest> Link<R> {
     }
 
     fn turn(&mut self, reactor: &mut Reactor, ended: &mut Vec<Ended<R>>) -> Result<(), LenderError> {
+        self.release(reactor.now());
         if !self.queue.is_empty() {
             if let State::Connected(connection, _) = &mut self.state
                 && !connection.is_current(&self.homes, self.lender)
@@ -311,6 +351,7 @@ impl<R: LinkRequest> Link<R> {
         let has_received = ended_count > 0 || !has_sent && stepped.as_ref().is_ok_and(|moved| *moved);
         let name = &self.homes.lenders[self.lender];
         let mut broken = stepped.as_ref().err().map(|error| LenderError::new(error, name));
+        let mut paced_bytes = 0;
         for Finished { id, outcome } in self.finished.drain(..) {
             let parts = self.requests.remove(&id).expect("a request ends once");
             let reply = match outcome {
@@ -326,8 +367,15 @@ impl<R: LinkRequest> Link<R> {
                 failed
             });
             ended.extend(parts.iter().map(|part| (part.id(), result.clone())));
+            paced_bytes += parts.iter().map(R::paced_bytes).sum::<u64>();
         }
         broken.map_or(Ok(()), Err)?;
+        if paced_bytes > 0 {
+            self.window.note_reply(paced_bytes, self.requests.is_empty(), reactor.now());
+            if !self.held.is_empty() {
+                reactor.wake_at(reactor.now());
+            }
+        }
         if has_received {
             self.silent_since = Some(reactor.now());
         }

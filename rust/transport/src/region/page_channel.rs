@@ -144,7 +144,8 @@ impl Channel {
         {
             return done.push((read.id, Err(timed_out(link.name()))));
         }
-        link.push(Part { id: read.id, extent: place.extent, offset: place.offset, into: read.into }, now);
+        let PageRead { into, is_optional, .. } = read;
+        link.push(Part { id: read.id, extent: place.extent, offset: place.offset, into, is_optional }, now);
         let (route, stage) = (Arc::clone(route), Stage::Sent { link: id, extent: place.extent });
         self.last_link = id;
         self.pending
@@ -237,6 +238,12 @@ impl Channel {
         self.links.retain(|_, link| link.is_busy() || Arc::ptr_eq(&link.homes, &route.homes));
     }
 
+    /// How many lenders have readahead, on either of their links; at most 64.
+    fn scanned_lenders(&self) -> usize {
+        let scanning = self.links.values().filter(|link| link.is_scanning());
+        scanning.fold(0_u64, |lenders, link| lenders | 1 << (link.lender % 64)).count_ones() as usize
+    }
+
     /// Whether a read has waited long enough for an unresponsive lender, and can go elsewhere or fail.
     fn is_stalled(&self, pending: &Pending, link: &Link, is_outdated: bool, now: Instant) -> bool {
         let waited = link.silence(now).min(now.saturating_duration_since(pending.routed_at));
@@ -275,7 +282,12 @@ impl PageChannel for Channel {
             self.submitted = submitted;
         }
         let mut ended = std::mem::take(&mut self.ended);
-        self.links.values_mut().for_each(|link| link.advance(reactor, &mut ended));
+        // A single fault counts nothing.
+        let busy = if self.pending.len() > 1 { self.scanned_lenders() } else { 0 };
+        for link in self.links.values_mut() {
+            link.window.busy = busy;
+            link.advance(reactor, &mut ended);
+        }
         for (id, result) in ended.drain(..) {
             let pending = self.pending.remove(&id).expect("a read is on one link");
             match result {

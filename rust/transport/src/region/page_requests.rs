@@ -17,6 +17,7 @@ pub(super) struct Part {
     pub extent: usize,
     pub offset: u64,
     pub into: Span,
+    pub is_optional: bool,
 }
 
 impl LinkRequest for Part {
@@ -32,6 +33,10 @@ impl LinkRequest for Part {
 
     fn extent(&self) -> usize {
         self.extent
+    }
+
+    fn paced_bytes(&self) -> u64 {
+        if self.is_optional && self.into.len() > PAGE { self.into.len() as u64 } else { 0 }
     }
 
     /// Single pages of one extent share a request, and so one reply and one system call of the lender.
