@@ -300,7 +300,7 @@ $(ARRAYS)/made: tests/process/array_engines.txt constraints.txt pyproject.toml $
 	@touch $@
 
 test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine; as root
-	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_array_engines.py tests/process/test_shared_values.py tests/process/test_loading.py tests/client/test_stored_values.py
+	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_array_engines.py tests/process/test_shared_values.py tests/process/test_loading.py tests/process/test_large_files.py tests/client/test_stored_values.py
 
 $(BUILD)/slurm:
 	@$(call NEED,command -v slurmctld && command -v slurmd && command -v sbatch,slurmctld slurmd slurm-client,batch jobs)

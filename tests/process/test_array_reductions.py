@@ -24,7 +24,7 @@ from weft.dataplane.machine import MachineMemory
 pytestmark = pytest.mark.process
 
 NAMES = ("sum", "mean", "var", "std", "min", "max", "any", "all", "argmin", "argmax")
-DTYPES = "? i1 u1 >i2 i4 i8 u8 f2 f4 >f4 f8 c8 c16 M8[s] m8[s] U2".split()
+DTYPES = ["?", "i1", "u1", ">i2", "i4", "i8", "u8", "f2", "f4", ">f4", "f8", "c8", "c16", "M8[s]", "m8[s]", "U2"]
 PROPERTY = settings(max_examples=600, deadline=None, derandomize=True, suppress_health_check=list(HealthCheck))
 
 

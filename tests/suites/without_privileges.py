@@ -16,7 +16,8 @@ from pathlib import Path
 from tests.process.ordinary_user import USER, as_ordinary_user
 from tests.suites.system_calls import CPYTHON_FILES
 
-# Some tests must fill a socket within a second, and the stress mode slows each call. This applies to their namespace only.
+# Some tests must fill a socket within a second, and the stress mode slows each call.
+# This applies to their network namespace only.
 _SMALL_SOCKET_BUFFERS = [f"echo 4096 65536 65536 >/proc/sys/net/ipv4/tcp_{side}mem" for side in "rw"]
 
 

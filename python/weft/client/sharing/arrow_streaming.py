@@ -59,7 +59,8 @@ def _without_unknown_extension(field: Any) -> Any:
     name = (field.metadata or {}).get(b"ARROW:extension:name")
     if name is None or unsafe_extension(pa.schema([field]).serialize()) is None:
         return field
-    message = f"the column {field.name!r} is loaded as {field.type}, without its extension type {name.decode(errors='replace')!r}"
+    dropped = name.decode(errors="replace")
+    message = f"the column {field.name!r} is loaded as {field.type}, without its extension type {dropped!r}"
     warnings.warn(message, RuntimeWarning, stacklevel=1)
     return field.with_metadata(
         {key: text for key, text in field.metadata.items() if not key.startswith(b"ARROW:extension:")}
