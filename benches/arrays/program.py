@@ -12,6 +12,7 @@ import time
 import timeit
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 import numpy as np
@@ -67,6 +68,41 @@ def rows(x: weft.Array, data: np.ndarray) -> Sample:
     return sample
 
 
+def files(x: weft.Array, data: np.ndarray) -> Sample:
+    """Each floor is the slower of the disk and the transfer. The file is in the current folder."""
+    path, name, buffer = Path("array.npy"), f"{x.name}-loaded", bytearray(32 << 20)
+
+    def write() -> None:
+        with path.open("wb") as file:
+            np.save(file, data)
+            os.fsync(file.fileno())
+
+    def read() -> None:
+        with path.open("rb", 0) as file:
+            while file.readinto(buffer):
+                pass
+
+    def uncached(work: Callable[[], object]) -> float:
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        return _seconds(work)
+
+    with weft.connect() as cluster:
+        # A load creates its array too.
+        seconds = {"write": _seconds(lambda: cluster.array(name, data.shape, data.dtype).__setitem__(..., data))}
+        cluster.delete(name)
+        seconds["read"] = _write_and_read(x, data, _seconds)["read"]
+        seconds["save floor"] = max(_seconds(write), seconds["read"])
+        path.unlink()
+        seconds["save"] = _seconds(lambda: x.save(path))
+        seconds["load floor"] = max(uncached(read), seconds["write"])
+        seconds["load"] = uncached(lambda: cluster.load(path, name))
+        assert np.array_equal(cluster.array(name), data), "wrong bytes"
+        cluster.delete(name)
+    path.unlink()
+    return {key: data.nbytes / one / 1e9 for key, one in seconds.items()}
+
+
 def stopped(x: weft.Array, data: np.ndarray, *, sealed: bool) -> Sample:
     """Stops the lender of the first replica, while this process has connections to it."""
     if sealed:
@@ -97,7 +133,7 @@ def _seconds(work: Callable[[], object]) -> float:
 
 
 _STOPPED = {"sealed": partial(stopped, sealed=True), "unsealed": partial(stopped, sealed=False)}
-_JOBS = {job.__name__: job for job in (transfer, threads, mask, fill, rows)} | _STOPPED
+_JOBS = {job.__name__: job for job in (transfer, threads, mask, fill, rows, files)} | _STOPPED
 
 
 def main(job: str, mib: int) -> None:

@@ -68,6 +68,13 @@ def random_rows() -> list[Row]:
         return in_turn(rows, floor, partial(job, "rows", _MASKED_MIB))
 
 
+def files() -> list[Row]:
+    heading(f"a .npy file of {MIB} MiB (encrypted, 2 lenders; floor: the slower of the disk and the transfer)")
+    rows = {(f"{kind} floor", kind): Row(kind, "GB/s", "≥ 0.80") for kind in ("load", "save")}
+    with _cluster(2) as job:
+        return _within_samples(rows, partial(job, "files", MIB))
+
+
 def stopped() -> list[Row]:
     def seconds(kind: str) -> float:
         # A new cluster each time, because the coordinator may have given up on the stopped lender.
@@ -90,6 +97,7 @@ _PARTS = {
     "mask": mask,
     "fill": fill,
     "rows": random_rows,
+    "files": files,
     "stopped": stopped,
 }
 

@@ -14,7 +14,11 @@ from weft.client.objects.file_target import Write
 from weft.model.errors import BadArgument
 
 _BATCHES_PER_CHUNK: Final = 4
+_BLOCKS_PER_ROW_GROUP: Final = 8
+"""The writer holds only pages of one column. In smaller row groups it would try a dictionary for every value."""
 _SAMPLED_ROWS: Final = 256
+_TEXT_ROWS_MAX: Final = 4_096
+"""No estimate is safe for strings: a few bits may stand for a long one."""
 _BUFFER_BYTES: Final = 64 << 10
 """Each column of a Parquet file is read through a buffer of this size. Without one, whole row groups would be."""
 _FILE_MAGIC: Final = b"ARROW1"
@@ -81,7 +85,7 @@ def _write_table(table: Any, suffix: str, advance: Callable[[float], object], wr
     open_writer = {".parquet": pq.ParquetWriter, ".arrows": pa.ipc.new_stream}.get(suffix, pa.ipc.new_file)
     done = 0
     with open_writer(pa.PythonFile(WriteOnlyFile(partial(_write_copy, write)), mode="w"), table.schema) as writer:
-        for rows in _slices(table, blocks.BLOCK_BYTES):
+        for rows in _slices(table, blocks.BLOCK_BYTES * (_BLOCKS_PER_ROW_GROUP if suffix == ".parquet" else 1)):
             writer.write_table(rows)
             advance((done := done + len(rows)) / len(table))
 
@@ -110,7 +114,9 @@ def _parquet_batches(part: Location) -> Iterator[Any]:
         row_bytes = max((group.total_byte_size // group.num_rows for group in groups if group.num_rows), default=0)
         if (sample := next(reader.iter_batches(_SAMPLED_ROWS), None)) is not None:
             row_bytes = max(row_bytes, _size_bytes(sample) // max(1, len(sample)))
-        yield from reader.iter_batches(max(1, blocks.BLOCK_BYTES // _BATCHES_PER_CHUNK // max(8, row_bytes)))
+        rows = max(1, blocks.BLOCK_BYTES // _BATCHES_PER_CHUNK // max(8, row_bytes))
+        has_texts = any(reader.schema.column(at).physical_type == "BYTE_ARRAY" for at in range(len(reader.schema)))
+        yield from reader.iter_batches(min(rows, _TEXT_ROWS_MAX) if has_texts else rows)
 
 
 def _partition_keys(parts: Sequence[Location], folder: Location) -> list[dict[str, Any]]:
