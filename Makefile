@@ -14,7 +14,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
 # `dev` compiles sooner, and `release` is what wheels have.
 PROFILE := dev
-wheel test-gate bench bench-peers bench-caches bench-jobs: PROFILE := release
+wheel test-gate bench bench-peers bench-caches bench-jobs bench-datasets test-datasets: PROFILE := release
 # Tests start hundreds of processes; each would compile Weft anew where the environment forbids to keep what it compiled.
 unexport PYTHONDONTWRITEBYTECODE
 # Tests and tools of this project find the floors here.
@@ -27,7 +27,7 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-datasets bench-datasets test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
 help:  ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
@@ -296,11 +296,24 @@ $(ARRAYS)/made: tests/process/array_engines.txt constraints.txt pyproject.toml $
 	@$(UV) venv --allow-existing --python $(PYTHON) $(ARRAYS)
 	@$(UV) pip install --python $(ARRAYS) -c constraints.txt -r tests/process/array_engines.txt -r pyproject.toml --extra tables
 	@echo "$(CURDIR)/python" >"$$($(ARRAYS)/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/weft.pth"
+	@cp -r $(VENV)/lib/*/site-packages/weft_memory-*.dist-info $(ARRAYS)/lib/*/site-packages/  # For fsspec's entry points.
 	@ln -sf "$(CURDIR)/$(VENV)/bin/weft" $(ARRAYS)/bin/weft
 	@touch $@
 
 test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine; as root
 	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_array_engines.py tests/process/test_shared_values.py tests/process/test_loading.py tests/process/test_large_files.py tests/client/test_stored_values.py
+
+$(BUILD)/sources:
+	@$(call NEED,command -v sshfs && command -v socat && command -v rclone && test -x /usr/lib/openssh/sftp-server,sshfs socat rclone openssh-sftp-server,the dataset cache)
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/seaweedfs --channel conda-forge seaweedfs || { rm $@; exit 1; }
+
+WITH_SOURCES := PATH="$$PATH:$(CURDIR)/$(BUILD)/seaweedfs/bin"
+
+test-datasets: build $(ARRAYS)/made $(BUILD)/sources  ## the dataset cache on eight hosts, in front of S3 and sshfs, and under PyTorch, zarr and h5py; as root, needs micromamba
+	@$(WITH_SOURCES) $(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/test_dataset_*.py
+
+bench-datasets: build $(ARRAYS)/made $(BUILD)/sources  ## the dataset cache against its source, fsspec's simplecache and rclone's cache; as root, needs micromamba
+	@$(WITH_SOURCES) $(ARRAYS)/bin/python -m benches.datasets
 
 $(BUILD)/slurm:
 	@$(call NEED,command -v slurmctld && command -v slurmd && command -v sbatch,slurmctld slurmd slurm-client,batch jobs)

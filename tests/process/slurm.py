@@ -100,6 +100,8 @@ class Slurm:
             *(f"mount --bind {own}/{name}/{node.name} /mnt/{name}" for name in ("state", "local")),
             *reveal([Path(sys.base_prefix), Path(sys.prefix), Path(weft.__file__).parents[2]]),
             *own_device(PRIVILEGED),
+            # As distributions have it.
+            "! test -e /dev/fuse || { mknod -m 666 /mnt/fuse c 10 229 && mount --bind /mnt/fuse /dev/fuse; }",
             *(f"mount --bind /mnt/local/{index} {place}" for index, place in enumerate(_LOCAL)),
             *first,
             f'cd {HOME}; SLURM_CONF=/mnt/etc/slurm.conf exec "$@"',

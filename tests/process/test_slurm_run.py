@@ -134,3 +134,12 @@ def test_allocation_holds_where_no_cgroup_enforces_it(cluster: Slurm) -> None:
     [(local, remote)] = sizes_mib(run(cluster, PRIVILEGED, "weft job -- weft run -v -- true"))
     assert MEM_MIB // 4 < local < MEM_MIB // 2
     assert 2 * MEM_MIB < remote < 3 * MEM_MIB
+
+
+def test_job_mounts_a_cached_folder_on_every_node(cluster: Slurm) -> None:
+    (source := cluster.home / "source").mkdir()
+    (source / "file").write_bytes(content := random.Random(1).randbytes(3 << 20))
+    read = "srun sha256sum /tmp/data/file; sleep 3; weft cache list --json"
+    output = run(cluster, NOBODY, f"weft job --mount source:/tmp/data --immutable -- sh -c '{read}'")
+    assert output.count(hashlib.sha256(content).hexdigest()) == len(NODES), output
+    assert re.search(rf'"source_bytes": ?{len(content)}\b', output), output

@@ -1,4 +1,4 @@
-"""`weft cache`: list, create, clear and delete caches."""
+"""`weft cache`: list, create, clear and delete caches. `cli.datasets` warms one."""
 
 from collections.abc import Sequence
 
@@ -14,6 +14,7 @@ from weft.model.sizes import format_size, parse_size
 
 @click.group(
     cls=LazyGroup,
+    modules={"warm": "weft.cli.datasets:warm_cache"},
     meant={
         "ls": "`weft cache list`",
         "flush": "`weft cache clear NAME`",
@@ -83,9 +84,9 @@ def delete_cache(name: str, client: Client) -> None:
 
 def cache_table(caches: Sequence[CacheSummary]) -> Table:
     """Each cache in a line."""
-    table = new_table(
-        "cache", ">size", ">used", ">blocks", ">hits", ">misses", ">hit rate", ">evicted", ">oldest", no_wrap=True
-    )
+    has_source = any(one.counts.source_bytes for one in caches)
+    headings = ("cache", ">size", ">used", ">blocks", ">hits", ">misses", ">hit rate", ">evicted", ">oldest")
+    table = new_table(*headings, *[">from source"] * has_source, no_wrap=True)
     for one in caches:
         counts = one.counts
         asked = counts.hits + counts.misses
@@ -97,6 +98,7 @@ def cache_table(caches: Sequence[CacheSummary]) -> Table:
             f"{counts.hits / asked:.0%}" if asked else "-",
             f"{counts.evictions:,}",
             _duration(counts.oldest_ms // 1_000) if counts.blocks else "-",
+            *[format_size(counts.source_bytes) if counts.source_bytes else "-"] * has_source,
         )
     return table
 

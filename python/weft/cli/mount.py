@@ -5,6 +5,7 @@ import shutil
 import signal
 import sys
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 from types import FrameType
 from typing import Final
@@ -12,9 +13,12 @@ from typing import Final
 import click
 
 from weft.cli.connection import connect, coordinator_option
+from weft.cli.datasets import cache_option, immutable_option, open_dataset, source_errors, ttl_option
 from weft.cli.detach import detach
-from weft.cli.failure import CommandFailed
+from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.mount import mount as show_files
+from weft.client.mount import mount_source
 from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.runtime.privileges import may_administer
 
@@ -28,9 +32,24 @@ _FUSE: Final = "/dev/fuse"
     "--allow-other", is_flag=True, help="Allow access by other users and containers, subject to file permissions."
 )
 @click.option("-d", "--background", is_flag=True, help="Return once mounted; `umount FOLDER` unmounts.")
+@click.option(
+    "--source", metavar="FOLDER|URL", help="Show this folder or fsspec URL, read-only, and cache it in the pool."
+)
+@cache_option
+@ttl_option
+@immutable_option
 @coordinator_option
-def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinator: str | None) -> None:
-    """Mount regions and objects as files (FUSE), until Ctrl-C or `umount`.
+def mount(
+    what: tuple[str, ...],
+    allow_other: bool,
+    background: bool,
+    source: str | None,
+    cache: str,
+    ttl: float,
+    immutable: bool,
+    coordinator: str | None,
+) -> None:
+    """Mount regions and objects, or a cached dataset, as files (FUSE), until Ctrl-C or `umount`.
 
     FOLDER contains `regions/` and `objects/`; with NAME, only that region, or the objects with that name prefix. `cp`,
     `cat` and `mmap` work on them. On close, a file copied into `objects/` becomes an object, and one in `regions/` a
@@ -38,6 +57,10 @@ def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinato
     """
     if len(what) > 2:
         raise click.UsageError(f"mount takes a name and a folder, not {len(what)} arguments")
+    if source is not None and len(what) == 2:
+        raise click.UsageError("with --source, give only the folder to mount on")
+    if source is None and (cache, ttl, immutable) != (DEFAULT_CACHE, DEFAULT_TTL_S, False):
+        raise click.UsageError("--cache, --ttl and --immutable need --source")
     name, folder = what[0] if len(what) == 2 else None, Path(what[-1]).expanduser()
     if (obstacle := find_mount_obstacle()) is not None:
         raise CommandFailed(f"`weft mount` does not work here: {obstacle}")
@@ -47,20 +70,26 @@ def mount(what: tuple[str, ...], allow_other: bool, background: bool, coordinato
     def end(_signal: int, _frame: FrameType | None) -> None:
         ended.set()
 
-    # Programs that use the files wait as long as those that use the library.
-    with connect(coordinator, PATIENCE_S) as cluster:
+    with failures_as_sentences(), ExitStack() as stack:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, end)
-        with show_files(cluster, folder, name, allow_other=allow_other) as mounted:
-            keys = "" if background else "Ctrl-C or "
-            click.echo(f"{folder} shows {name or 'regions/ and objects/'}; {keys}`umount {folder}` unmounts it")
-            sys.stdout.flush()
-            if ready is not None:
-                ready()
-            while not ended.wait(_LOOKED_S) and not mounted.is_over:
-                pass
-            if not mounted.unmount():
-                raise CommandFailed(f"{folder} is unmounted, but a program still has one of its files open")
+        if source is None:
+            # Programs that use the files wait as long as those that use the library.
+            cluster = stack.enter_context(connect(coordinator, PATIENCE_S))
+            mounted = stack.enter_context(show_files(cluster, folder, name, allow_other=allow_other))
+        else:
+            with source_errors(source):
+                dataset, root = open_dataset(source, coordinator, cache, ttl, immutable)
+                mounted = stack.enter_context(mount_source(dataset, root, folder, allow_other=allow_other))
+        keys = "" if background else "Ctrl-C or "
+        click.echo(f"{folder} shows {source or name or 'regions/ and objects/'}; {keys}`umount {folder}` unmounts it")
+        sys.stdout.flush()
+        if ready is not None:
+            ready()
+        while not ended.wait(_LOOKED_S) and not mounted.is_over:
+            pass
+        if not mounted.unmount():
+            raise CommandFailed(f"{folder} is unmounted, but a program still has one of its files open")
 
 
 def find_mount_obstacle() -> str | None:

@@ -18,6 +18,7 @@ from weft.cli.output import console, format_count, print_json
 from weft.cli.run.stalls import STALLED_PART_MIN
 from weft.cli.state_words import failed_job_words, headline, lending_words
 from weft.client import (
+    CacheSummary,
     Client,
     ClusterOverview,
     JobOverview,
@@ -96,6 +97,8 @@ def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "
     room -= len(lending)
     job_lines = min(len(jobs), max(1, room // 3))
     room -= job_lines + bool(jobs)
+    caches = (shown.caches or [])[: room // _LENDING_PART]
+    room -= len(caches) + bool(caches)
     region_lines = min(len(regions), room // 3)
     log_lines = min(len(shown.log or []), room // 3)
     node_lines = max(1, room - region_lines - log_lines)
@@ -114,6 +117,8 @@ def draw(shown: OverviewPart, *, lines: int, columns: int = 80, trouble: str = "
         parts.append(_jobs(jobs[:job_lines], columns))
     if regions:
         parts.append(_regions(regions[:region_lines], columns))
+    if caches:
+        parts.append(_caches(caches, columns))
     if compressed is not None:
         parts.append(compressed)
     if log_lines:
@@ -231,6 +236,19 @@ def _regions(regions: list[RegionOverview], columns: int) -> Table:
         for region in regions
     ]
     return _table(("~region", "state", ">size", "~attached", ">faults/s", ">traffic"), rows, columns)
+
+
+def _caches(caches: list[CacheSummary], columns: int) -> Table:
+    rows = [
+        [
+            Text(one.name),
+            Text(format_size(one.counts.used_bytes)),
+            Text(f"{one.counts.hits / asked:.0%}" if (asked := one.counts.hits + one.counts.misses) else "-"),
+            Text(format_size(one.counts.source_bytes) if one.counts.source_bytes else "-"),
+        ]
+        for one in caches
+    ]
+    return _table(("~cache", ">used", ">hit rate", ">from source"), rows, columns)
 
 
 def _compressed(regions: list[RegionOverview]) -> Text | None:

@@ -44,7 +44,8 @@ class CacheCounts(msgspec.Struct, frozen=True):
     """What lenders hold of a cache, and what has happened to it since each of them started.
 
     `hits` and `misses` count the keys that were looked up or read. `oldest_ms` is how long the next block to be evicted
-    has been idle; if blocks are wanted again later than that, the cache is too small.
+    has been idle; if blocks are wanted again later than that, the cache is too small. `source_bytes` is what a
+    dataset cache has read from its sources.
     """
 
     blocks: int = 0
@@ -54,10 +55,11 @@ class CacheCounts(msgspec.Struct, frozen=True):
     stores: int = 0
     evictions: int = 0
     oldest_ms: int = 0
+    source_bytes: int = 0
 
     @classmethod
     def total(cls, parts: Iterable["CacheCounts"]) -> Self:
         """The counts of several lenders together."""
         rows: list[CacheCounts] = [CacheCounts(), *parts]
-        *summed, ages_ms = zip(*map(msgspec.structs.astuple, rows), strict=True)
-        return cls(*map(sum, summed), max(ages_ms))  # type: ignore[call-arg]
+        *summed, ages_ms, source_bytes = zip(*map(msgspec.structs.astuple, rows), strict=True)
+        return cls(*map(sum, summed), max(ages_ms), sum(source_bytes))  # type: ignore[call-arg]

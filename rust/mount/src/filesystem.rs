@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use fuser::{
     BsdFileFlags, Errno, FallocateFlags, FileAttr, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags,
@@ -15,9 +15,6 @@ use weft_sys::lock::MutexExt;
 
 use crate::shown::{BLOCK_BYTES, NAME_BYTES_MAX, Shown};
 use crate::tree::{Changes, Created, Written};
-
-/// How long the kernel may answer from what it knows. Other machines change names too, and no notice comes of it.
-const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// Most bytes of one request: the largest that the kernel makes of whole pages.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
@@ -73,7 +70,7 @@ impl Filesystem for Shown {
 
     fn lookup(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let found = self.child(parent, name).and_then(|path| self.found(&path));
-        answer!(reply, found, attributes => reply.entry(&KNOWN_FOR, &attributes, Generation(0)));
+        answer!(reply, found, attributes => reply.entry(&self.known_for, &attributes, Generation(0)));
     }
 
     fn forget(&self, _request: &Request, inode: INodeNo, lookups: u64) {
@@ -81,7 +78,7 @@ impl Filesystem for Shown {
     }
 
     fn getattr(&self, _request: &Request, inode: INodeNo, _handle: Option<FileHandle>, reply: ReplyAttr) {
-        answer!(reply, self.known(inode), attributes => reply.attr(&KNOWN_FOR, &attributes));
+        answer!(reply, self.known(inode), attributes => reply.attr(&self.known_for, &attributes));
     }
 
     fn setattr(
@@ -112,7 +109,7 @@ impl Filesystem for Shown {
         };
         let resized = size.map_or(Ok(()), |size| self.set_size(inode, handle, size));
         let changed = resized.and_then(|()| self.change(inode, changes)).and_then(|()| self.known(inode));
-        answer!(reply, changed, attributes => reply.attr(&KNOWN_FOR, &attributes));
+        answer!(reply, changed, attributes => reply.attr(&self.known_for, &attributes));
     }
 
     fn mkdir(
@@ -126,7 +123,7 @@ impl Filesystem for Shown {
         reply: ReplyEntry,
     ) {
         let made = self.make(parent, name, |path| self.tree.make_node(path, created(libc::S_IFDIR, mode, owner)));
-        answer!(reply, made, attributes => reply.entry(&KNOWN_FOR, &attributes, Generation(0)));
+        answer!(reply, made, attributes => reply.entry(&self.known_for, &attributes, Generation(0)));
     }
 
     fn mknod(
@@ -147,7 +144,7 @@ impl Filesystem for Shown {
             // A device belongs to one machine.
             _ => Err(io::Error::from_raw_os_error(libc::EPERM)),
         });
-        answer!(reply, made, attributes => reply.entry(&KNOWN_FOR, &attributes, Generation(0)));
+        answer!(reply, made, attributes => reply.entry(&self.known_for, &attributes, Generation(0)));
     }
 
     fn symlink(
@@ -162,12 +159,12 @@ impl Filesystem for Shown {
         let made = target.to_str().ok_or_else(|| io::Error::from_raw_os_error(libc::EILSEQ)).and_then(|target| {
             self.make(parent, name, |path| self.tree.make_link(path, target, created(libc::S_IFLNK, 0o777, owner)))
         });
-        answer!(reply, made, attributes => reply.entry(&KNOWN_FOR, &attributes, Generation(0)));
+        answer!(reply, made, attributes => reply.entry(&self.known_for, &attributes, Generation(0)));
     }
 
     fn readlink(&self, _request: &Request, inode: INodeNo, reply: ReplyData) {
         let target = self.path(inode).and_then(|path| self.tree.read_link(&path));
-        answer!(reply, target, target => reply.data(target.as_bytes()));
+        answer!(reply, target, target => reply.data(self.name_of(target).as_encoded_bytes()));
     }
 
     fn unlink(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -204,6 +201,7 @@ impl Filesystem for Shown {
     fn open(&self, _request: &Request, inode: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let writes = flags.acc_mode() != OpenAccMode::O_RDONLY;
         let opened = self.open(inode, writes, flags.0 & libc::O_TRUNC != 0);
+        self.size_doubter(inode)();
         // A reader has nothing to store when it closes the file.
         let flags = if writes { FopenFlags::empty() } else { FopenFlags::FOPEN_NOFLUSH };
         answer!(reply, opened, handle => reply.opened(handle, flags));
@@ -231,14 +229,14 @@ impl Filesystem for Shown {
             Ok((self.attributes(inode, &entry), self.keep_open(inode, entry.identity, true, file)))
         });
         answer!(reply, opened, made => {
-            reply.created(&KNOWN_FOR, &made.0, Generation(0), made.1, FopenFlags::empty());
+            reply.created(&self.known_for, &made.0, Generation(0), made.1, FopenFlags::empty());
         });
     }
 
     fn read(
         &self,
         _request: &Request,
-        _inode: INodeNo,
+        inode: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
@@ -246,7 +244,11 @@ impl Filesystem for Shown {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let done = move |read: io::Result<&[u8]>| answer!(reply, read, data => reply.data(data));
+        let doubt_size = self.size_doubter(inode);
+        let done = move |read: io::Result<&[u8]>| {
+            doubt_size();
+            answer!(reply, read, data => reply.data(data));
+        };
         match self.file(handle) {
             Ok(file) => file.read(offset, size as usize, Box::new(done)),
             Err(error) => done(Err(error)),

@@ -10,6 +10,7 @@
 
 mod filesystem;
 mod inodes;
+mod mirror;
 mod mounted;
 mod read_pipeline;
 mod region_file;
@@ -18,6 +19,7 @@ mod shown;
 mod tree;
 mod write_queue;
 
+pub use mirror::Mirror;
 pub use mounted::{MountOptions, Mounted, mount};
 pub use region_file::RegionFile;
 pub use region_pages::RegionFileCounts;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 use weft_sys::lock::MutexExt;
 
+use crate::mirror::Mirror;
 use crate::shown::{OpenFiles, Shown};
 use crate::tree::Tree;
 
@@ -21,6 +22,8 @@ pub struct MountOptions {
     pub allow_other: bool,
     /// Threads that answer requests.
     pub threads: usize,
+    /// Set for a tree that cannot be written.
+    pub mirror: Option<Mirror>,
 }
 
 /// A mounted folder. Dropping it unmounts the folder.
@@ -64,12 +67,15 @@ pub fn mount(tree: Arc<dyn Tree>, folder: &Path, options: MountOptions) -> io::R
         MountOption::NoDev,
         MountOption::DefaultPermissions,
     ];
+    config.mount_options.extend(options.mirror.map(|_| MountOption::RO));
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(options.threads);
     config.clone_fd = true;
     let is_over = Arc::new(AtomicBool::new(false));
     let files = Arc::<OpenFiles>::default();
-    let shown = Shown::new(tree, Arc::clone(&files), Arc::clone(&is_over));
-    let session = Session::new(shown, folder, &config)?.spawn()?;
-    Ok(Mounted { session, files, is_over })
+    let shown = Shown::new(tree, Arc::clone(&files), Arc::clone(&is_over), options.mirror);
+    let notifier = Arc::clone(&shown.notifier);
+    let session = Session::new(shown, folder, &config)?;
+    notifier.get_or_init(|| session.notifier());
+    Ok(Mounted { session: session.spawn()?, files, is_over })
 }

@@ -1,16 +1,18 @@
 //! What the kernel knows of a mounted folder: numbers, open files and open folders.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
-use fuser::{FileAttr, FileHandle, FileType, INodeNo};
+use fuser::{FileAttr, FileHandle, FileType, INodeNo, Notifier};
 use rustix::process::{getegid, geteuid};
 use weft_sys::lock::MutexExt;
 
 use crate::inodes::Inodes;
+use crate::mirror::{self, Mirror};
 use crate::tree::{Changes, Entry, OpenFile, Tree};
 
 /// What `df` calls a block.
@@ -21,6 +23,8 @@ pub const NAME_BYTES_MAX: u32 = 255;
 const STAT_BLOCK_BYTES: u64 = 512;
 /// The identity of every folder.
 const FOLDER: u64 = 0;
+/// How long the kernel may answer from what it knows. Other machines change names too, and no notice comes of it.
+const KNOWN_FOR: Duration = Duration::from_secs(1);
 
 /// A mounted folder, as the kernel sees it.
 pub struct Shown {
@@ -30,6 +34,9 @@ pub struct Shown {
     /// What open folders held when they were opened: a listing takes several requests.
     pub folders: Mutex<HashMap<u64, Listing>>,
     pub is_over: Arc<AtomicBool>,
+    pub notifier: Arc<OnceLock<Notifier>>,
+    pub known_for: Duration,
+    mirror: Option<Mirror>,
     next_handle: AtomicU64,
     owner: (u32, u32),
 }
@@ -45,16 +52,19 @@ pub struct Open {
 pub type OpenFiles = Mutex<HashMap<u64, Open>>;
 
 /// The names in a folder, with their numbers.
-pub type Listing = Arc<Vec<(String, INodeNo, FileType)>>;
+pub type Listing = Arc<Vec<(OsString, INodeNo, FileType)>>;
 
 impl Shown {
-    pub fn new(tree: Arc<dyn Tree>, files: Arc<OpenFiles>, is_over: Arc<AtomicBool>) -> Self {
+    pub fn new(tree: Arc<dyn Tree>, files: Arc<OpenFiles>, is_over: Arc<AtomicBool>, mirror: Option<Mirror>) -> Self {
         Self {
             tree,
             inodes: Mutex::new(Inodes::new(FOLDER)),
             files,
             folders: Mutex::default(),
             is_over,
+            notifier: Arc::default(),
+            known_for: mirror.map_or(KNOWN_FOR, |mirror| mirror.known_for),
+            mirror,
             next_handle: AtomicU64::new(1),
             owner: (geteuid().as_raw(), getegid().as_raw()),
         }
@@ -66,11 +76,24 @@ impl Shown {
     }
 
     pub fn child(&self, folder: INodeNo, name: &OsStr) -> io::Result<String> {
-        let name = name.to_str().ok_or_else(|| io::Error::from_raw_os_error(libc::EILSEQ))?;
+        let text = if self.mirror.is_some() { Some(mirror::to_text(name)) } else { name.to_str().map(str::to_owned) };
+        let text = text.ok_or_else(|| io::Error::from_raw_os_error(libc::EILSEQ))?;
         if name.len() > NAME_BYTES_MAX as usize {
             return Err(io::Error::from_raw_os_error(libc::ENAMETOOLONG));
         }
-        self.inodes.lock_unpoisoned().child(folder, name).ok_or_else(not_found)
+        self.inodes.lock_unpoisoned().child(folder, &text).ok_or_else(not_found)
+    }
+
+    /// A name or a link's target of the tree, for the kernel.
+    pub fn name_of(&self, text: String) -> OsString {
+        if self.mirror.is_some() { mirror::to_name(&text) } else { text.into() }
+    }
+
+    /// A function that makes the kernel ask for a file's size before it reports the file's end, where that may be needed.
+    pub fn size_doubter(&self, inode: INodeNo) -> impl FnOnce() + Send + 'static {
+        let notifier = self.mirror.filter(|mirror| mirror.may_change).map(|_| Arc::clone(&self.notifier));
+        // Without an offset, it keeps the content, and so waits for no page that is being read.
+        move || drop(notifier.and_then(|notifier| Some(notifier.get()?.inval_inode(inode, -1, 0))))
     }
 
     /// The attributes of a number. A file without a path has no link any more.
@@ -115,13 +138,13 @@ impl Shown {
             Some(known) => return known,
             None => {}
         }
-        let entry = self.tree.entry(&self.path(inode)?).map_err(stale_if_gone)?;
+        let entry = self.tree.entry(&self.path(inode)?).map_err(|error| self.stale_if_gone(error))?;
         if self.inodes.lock_unpoisoned().is(inode, entry.identity) { Ok(entry) } else { Err(stale()) }
     }
 
     /// Opens what a number stands for, and nothing that has taken its place.
     pub fn open(&self, inode: INodeNo, writes: bool, truncates: bool) -> io::Result<FileHandle> {
-        let file = self.tree.open(&self.path(inode)?, writes, truncates).map_err(stale_if_gone)?;
+        let file = self.tree.open(&self.path(inode)?, writes, truncates).map_err(|error| self.stale_if_gone(error))?;
         let opened = file.entry().and_then(|entry| {
             let is_same = self.inodes.lock_unpoisoned().is(inode, entry.identity);
             if !is_same {
@@ -170,6 +193,12 @@ impl Shown {
         }
     }
 
+    /// The error for a number whose path leads nowhere now. The kernel then looks the name up again, which a mirror would
+    /// answer from its cache.
+    fn stale_if_gone(&self, error: io::Error) -> io::Error {
+        if error.raw_os_error() == Some(libc::ENOENT) && self.mirror.is_none() { stale() } else { error }
+    }
+
     fn note_stored(&self, inode: INodeNo, file: &dyn OpenFile) {
         if let Ok(identity) = file.stored_identity() {
             self.inodes.lock_unpoisoned().store(inode, identity);
@@ -187,10 +216,10 @@ impl Shown {
         let path = self.path(folder)?;
         let entries = self.tree.list(&path)?;
         let inodes = self.inodes.lock_unpoisoned();
-        let dots = [".", ".."].map(|name| (name.to_owned(), folder, FileType::Directory));
+        let dots = [".", ".."].map(|name| (name.into(), folder, FileType::Directory));
         let listed = entries.into_iter().map(|(name, entry)| {
             let inode = inodes.listed(&if path.is_empty() { name.clone() } else { format!("{path}/{name}") });
-            (name, inode, kind_of(entry.mode))
+            (self.name_of(name), inode, kind_of(entry.mode))
         });
         Ok(Arc::new(dots.into_iter().chain(listed).collect()))
     }
@@ -222,7 +251,7 @@ impl Shown {
         match self.any_open(inode, false).map(|open| open.change(changes)) {
             Some(Err(error)) if was_closed(&error) => self.tree.change(&self.path(inode)?, changes),
             Some(changed) => changed,
-            None => self.tree.change(&self.path(inode)?, changes).map_err(stale_if_gone),
+            None => self.tree.change(&self.path(inode)?, changes).map_err(|error| self.stale_if_gone(error)),
         }
     }
 }
@@ -248,9 +277,4 @@ fn stale() -> io::Error {
 /// Whether the last program has just closed the file. Its path says what is stored.
 fn was_closed(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::ESTALE)
-}
-
-/// The error for a number whose path leads nowhere now. The kernel then looks the name up again.
-fn stale_if_gone(error: io::Error) -> io::Error {
-    if error.raw_os_error() == Some(libc::ENOENT) { stale() } else { error }
 }

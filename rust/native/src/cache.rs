@@ -5,7 +5,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
 use weft_sys::memory::Span;
-use weft_transport::{CacheLender, EarlierWeights, KeyedSpan};
+use weft_transport::{CacheLender, Claim, EarlierWeights, KeyedSpan};
 use weft_wire::KEY_BYTES_MAX;
 
 use crate::buffer::Held;
@@ -112,11 +112,72 @@ impl CacheClient {
         Ok(py.detach(|| self.0.replace(&blocks, lasts_ms)))
     }
 
+    fn get_fetched(
+        &self,
+        py: Python<'_>,
+        keys: Objects<'_>,
+        buffers: Objects<'_>,
+        is_data: bool,
+    ) -> PyResult<Vec<bool>> {
+        let held = buffers.iter().map(Held::writable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        Ok(py.detach(|| self.0.get_fetched(&blocks, is_data)))
+    }
+
+    /// For each key: None if the caller is to fetch its block, -1 if another client does, or else the block's size. The
+    /// buffers give the sizes to come.
+    fn claim(
+        &self,
+        py: Python<'_>,
+        keys: Objects<'_>,
+        buffers: Objects<'_>,
+        lease_ms: u64,
+        is_data: bool,
+    ) -> PyResult<Vec<Option<i64>>> {
+        let held = buffers.iter().map(Held::readable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        let number = |claim| match claim {
+            Claim::Granted => None,
+            Claim::Taken => Some(-1),
+            Claim::Stored(size) => size.try_into().ok(),
+        };
+        Ok(py.detach(|| self.0.claim(&blocks, lease_ms, is_data, false)).into_iter().map(number).collect())
+    }
+
+    fn renew_claims(&self, py: Python<'_>, keys: Objects<'_>, lease_ms: u64) -> PyResult<()> {
+        let blocks = keyed(&keys, None)?;
+        py.detach(|| self.0.claim(&blocks, lease_ms, false, true));
+        Ok(())
+    }
+
+    fn put_fetched(
+        &self,
+        py: Python<'_>,
+        keys: Objects<'_>,
+        buffers: Objects<'_>,
+        lasts_ms: u64,
+        is_data: bool,
+    ) -> PyResult<()> {
+        let held = buffers.iter().map(Held::readable).collect::<PyResult<Vec<_>>>()?;
+        let blocks = keyed(&keys, Some(&held))?;
+        py.detach(|| self.0.put_fetched(&blocks, lasts_ms, is_data));
+        Ok(())
+    }
+
     /// Each lender with its counts, or with the reason why it did not answer.
     fn counts(&self, py: Python<'_>) -> Vec<(String, Vec<u64>, Option<String>)> {
         let counts = py.detach(|| self.0.counts()).into_iter();
         counts.map(|(node, counts)| (node, counts.clone().unwrap_or_default(), counts.err())).collect()
     }
+}
+
+/// The XXH3 checksum of a buffer.
+#[pyfunction]
+pub fn block_checksum(py: Python<'_>, buffer: &Bound<'_, PyAny>) -> PyResult<u64> {
+    let held = Held::readable(buffer)?;
+    let span = held.span();
+    // SAFETY: the buffer is held. If another thread changes it, only the checksum is arbitrary.
+    Ok(py.detach(|| twox_hash::XxHash3_64::oneshot(unsafe { span.bytes() })))
 }
 
 fn keyed<'a>(keys: &'a [Bound<'_, PyAny>], buffers: Option<&[Held]>) -> PyResult<Vec<KeyedSpan<'a>>> {

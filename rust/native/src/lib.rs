@@ -52,7 +52,7 @@ mod _native {
         allocation::Allocation,
         array::{ArrayAccess, ArrayChannel},
         buffer::find_memory_by,
-        cache::CacheClient,
+        cache::{CacheClient, block_checksum},
         endpoint::Endpoint,
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},

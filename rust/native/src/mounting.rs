@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use weft_mount::{Changes, Created, Delivered, Entry, MountOptions, Mounted, OpenFile, Space, Tree, Written};
+use weft_mount::{Changes, Created, Delivered, Entry, Mirror, MountOptions, Mounted, OpenFile, Space, Tree, Written};
 use weft_sys::lock::MutexExt;
 
 use crate::errors;
@@ -46,10 +46,22 @@ pub struct Mount(Mutex<Option<Mounted>>);
 
 #[pymethods]
 impl Mount {
+    /// `mirror` is for a read-only tree: the seconds for which the kernel keeps attributes, and whether files may change.
     #[new]
-    #[pyo3(signature = (folder, tree, *, allow_other=false, threads=4))]
-    fn new(py: Python<'_>, folder: PathBuf, tree: Py<PyAny>, allow_other: bool, threads: usize) -> PyResult<Self> {
-        let options = MountOptions { allow_other, threads };
+    #[pyo3(signature = (folder, tree, *, allow_other=false, threads=4, mirror=None))]
+    fn new(
+        py: Python<'_>,
+        folder: PathBuf,
+        tree: Py<PyAny>,
+        allow_other: bool,
+        threads: usize,
+        mirror: Option<(f64, bool)>,
+    ) -> PyResult<Self> {
+        let mirror = mirror.map(|(seconds, may_change)| Mirror {
+            known_for: Duration::try_from_secs_f64(seconds).unwrap_or_default(),
+            may_change,
+        });
+        let options = MountOptions { allow_other, threads, mirror };
         let mounted = py.detach(|| weft_mount::mount(Arc::new(PythonTree(tree)), &folder, options));
         let mounted = mounted
             .map_err(|error| errors::system(&format!("{} could not be mounted on", folder.display()), &error))?;

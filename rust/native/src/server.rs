@@ -91,7 +91,7 @@ impl Server {
     }
 
     /// The counts of each cache, by its id.
-    fn cache_counts(&self, py: Python<'_>) -> Vec<(u64, [u64; 7])> {
+    fn cache_counts(&self, py: Python<'_>) -> Vec<(u64, [u64; 8])> {
         let counts = py.detach(|| self.store().caches().counts());
         counts.into_iter().map(|(id, counts)| (id, counts.to_array())).collect()
     }

@@ -23,6 +23,7 @@ pub use array::selection::{Axis, Ranges, Selection};
 pub use cache::client::{CacheClient, CacheLender, KeyedSpan};
 pub use cache::index::{CacheCounts, Caches};
 pub use cache::placement::EarlierWeights;
+pub use cache::read_through::Claim;
 pub use connections::compression::Compression;
 pub use connections::lane::{Lane, Reply, Request, ask, question};
 pub use connections::nonblocking_lane::{Driven, Finished, Forgotten, Outcome, Payload, Submission};

@@ -25,6 +25,9 @@ pub const BLOCKS_MOVED_MAX: usize = 64;
 /// The handle of writes that bring the bytes of reserved blocks, in order.
 pub const RESERVED_BLOCKS: u64 = u64::MAX;
 
+/// In place of a size: another client is fetching the block.
+pub const CLAIMED: u64 = u64::MAX - 1;
+
 /// The tag of a reply to `Count` from a lender that takes requests with an epoch.
 pub const KNOWS_EPOCHS: u64 = 1;
 /// Set in the same tag by a lender that wants a grant before any request but a `Count` of cache 0.
@@ -52,7 +55,7 @@ pub enum CacheOperation {
     Reserve,
     /// Removes blocks. The answer is as for `Find`.
     Drop,
-    /// The answer has the cache's counts, each a u64.
+    /// The answer has the cache's counts, each a u64. Its offset is the bytes read from sources.
     Count,
     /// As `Reserve`, but replaces the blocks that are there or coming.
     Replace,
@@ -111,6 +114,15 @@ impl CacheHead {
     pub const UNCOUNTED_HITS: u64 = 2;
     /// The cache's statistics do not count the request's misses.
     pub const UNCOUNTED_MISSES: u64 = 4;
+
+    /// A `Find` claims the fetch of each missing block for `lasts_ms`, or answers [`CLAIMED`].
+    pub const CLAIMS: u64 = 8;
+    /// Such a claim replaces an earlier one.
+    pub const RENEWS: u64 = 16;
+    /// A full cache keeps its blocks in favor of these, unless they are no longer read.
+    pub const KEEPS: u64 = 32;
+    /// A granted claim counts as a miss, and reserved bytes count as read from a source.
+    pub const FROM_SOURCE: u64 = 64;
 
     /// Whether a flag is set.
     pub const fn has(self, flag: u64) -> bool {

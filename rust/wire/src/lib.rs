@@ -25,7 +25,7 @@ mod wire_error;
 
 pub use advert::{Advert, ExtentName};
 pub use cache_request::{
-    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CacheHead, CacheOperation,
+    BLOCKS_MOVED_MAX, BlockName, CACHE_GRANT_TOPIC, CACHES_GRANTED, CHECKS_GRANTS, CLAIMED, CacheHead, CacheOperation,
     KEY_BYTES_MAX, KNOWS_EPOCHS, RESERVED_BLOCKS,
 };
 pub use checksummed_record::ChecksummedHead;

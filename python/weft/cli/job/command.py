@@ -19,10 +19,12 @@ from typing import Final
 import click
 
 from weft import config
+from weft.cli.datasets import immutable_option, ttl_option
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.allocation import read_components
 from weft.cli.job.description import JobDescription
+from weft.cli.job.mounts import parse_mount
 from weft.cli.job.pool import Pool
 from weft.cli.job.processes import START_S, Service, run_command
 from weft.dataplane.own_address import own_address, own_addresses
@@ -36,7 +38,23 @@ _PYTHON: Final = (sys.executable, "-P", "-u", "-m")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, metavar="-- PROGRAM [ARGUMENT]...")
 @click.option("--lend", metavar="SIZE", help="Maximum memory to lend per node; by default 7/8 of the job's allocation.")
 @click.option("--interface", metavar="NAME", help="The network interface to use on every node, such as ib0.")
-def job(command: tuple[str, ...], lend: str | None, interface: str | None) -> None:
+@click.option(
+    "--mount",
+    "mounts",
+    multiple=True,
+    metavar="SOURCE:FOLDER",
+    help="On every node, show a folder or an fsspec URL at FOLDER, read-only and cached in the pool.",
+)
+@ttl_option
+@immutable_option
+def job(
+    command: tuple[str, ...],
+    lend: str | None,
+    interface: str | None,
+    mounts: tuple[str, ...],
+    ttl: float,
+    immutable: bool,
+) -> None:
     """Run a program in a Slurm job, with a private, encrypted cluster on the job's nodes.
 
     Put it in the job script, without srun. The program and its job steps find the cluster through their environment.
@@ -47,6 +65,7 @@ def job(command: tuple[str, ...], lend: str | None, interface: str | None) -> No
         components = read_components(os.environ)
         options = [] if lend is None else ["--lend", str(parse_size(lend))]
         options += [] if interface is None else ["--interface", interface]
+        options += [f"--mount={parse_mount(one)}" for one in mounts] + [f"--ttl={ttl}"] + ["--immutable"] * immutable
         env = _private_environment(os.environ)
         hosts = _own_hosts(interface)
         port = _start_coordinator(services, env)

@@ -8,13 +8,16 @@ import socket
 import sys
 import tempfile
 from collections.abc import Sequence
+from contextlib import ExitStack
 from typing import Final
 
 import click
 
 from weft import config
+from weft.cli.datasets import immutable_option, ttl_option
 from weft.cli.failure import CommandFailed
 from weft.cli.job.allocation import expand_hosts
+from weft.cli.job.mounts import mount_until
 from weft.cli.job.processes import FOR_PROGRAM, Service
 from weft.client.regions.holder_lock import all_abandoned, forget, remove_empty_folders
 from weft.dataplane import measure_memory
@@ -43,7 +46,17 @@ _PORTS_TRIED: Final = 1_000
 @click.option("--lend", type=int)
 @click.option("--interface")
 @click.option("--allocated", multiple=True, metavar="MIB:HOSTS")
-def lender(lend: int | None, interface: str | None, allocated: tuple[str, ...]) -> None:
+@click.option("--mount", "mounts", multiple=True)
+@ttl_option
+@immutable_option
+def lender(
+    lend: int | None,
+    interface: str | None,
+    allocated: tuple[str, ...],
+    mounts: tuple[str, ...],
+    ttl: float,
+    immutable: bool,
+) -> None:
     """Run a node. It is not drained on exit, because the whole cluster shuts down."""
     # `scancel --signal` reaches every step, and those are meant for the user's program.
     signal.pthread_sigmask(signal.SIG_BLOCK, FOR_PROGRAM)
@@ -58,11 +71,14 @@ def lender(lend: int | None, interface: str | None, allocated: tuple[str, ...]) 
         if (address := _agree_on_address(name)) is None:
             return
         env = {**os.environ, "WEFT_DATA_DIR": tempfile.gettempdir()}
-        flags += ["--coordinator", f"http://{config.join_address(*address)}"]
+        flags += ["--coordinator", url := f"http://{config.join_address(*address)}"]
         node = Service("the node", [sys.executable, "-P", "-u", "-m", "weft.agent", *flags], env, is_shielded=True)
         node.line_with((f"weft node {name} lending ",), _START_S, awaited=f"the node on {name}")
-        click.echo(f"{READY}{name} {lent_bytes}")
-        _await_end(address)
+        with ExitStack() as stack:
+            for mount in mounts:
+                mount_until(stack, mount, url, ttl, immutable)
+            click.echo(f"{READY}{name} {lent_bytes}")
+            _await_end(address)
     except (CommandFailed, WeftError) as error:
         click.echo(f"{FAILED}{name}: {error.message}")
         sys.exit(1)

@@ -15,15 +15,20 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from weft.client.cluster import Cluster
+from weft.client.datasets.dataset import Dataset
+from weft.client.datasets.local_source import LocalSource
+from weft.client.datasets.metadata import KERNEL_PART
 from weft.client.mount.errors_and_attributes import Entry, OpenFile, OpenRegion, no_such_file
 from weft.client.mount.names import Names
 from weft.client.mount.objects import ObjectsFolder
 from weft.client.mount.regions import RegionsFolder
+from weft.client.mount.source_folder import SourceFolder
 from weft.client.regions.array_link import RegionKey
 from weft.dataplane import Mount
 from weft.model.errors import BadArgument
 
 _TOP_MODE: Final = stat.S_IFDIR | 0o555
+_IMMUTABLE_KNOWN_S: Final = 86_400.0
 _THREADS: Final = 32
 """Threads that answer the kernel. Those that wait for a coordinator that is away must leave some for the others."""
 
@@ -178,6 +183,27 @@ def mount(
     target = _free_folder(Path(folder))
     shown = ClusterFolder(_shown(cluster, name, is_shared=allow_other))
     mounted = Mount(target, shown, allow_other=allow_other, threads=_THREADS)
+    try:
+        yield mounted
+    finally:
+        mounted.unmount()
+
+
+@contextmanager
+def mount_source(
+    dataset: Dataset, root: str, folder: str | os.PathLike[str], *, allow_other: bool = False
+) -> Iterator[Mount]:
+    """Show a folder of a dataset, read-only, until the block ends. Raises as `mount` does, and the source's errors."""
+    target = _free_folder(Path(folder))
+    if not stat.S_ISDIR((top := dataset.source.stat(root)).mode):
+        raise BadArgument(f"{root} is not a folder; mount the folder that contains it")
+    # The mount would wait for itself.
+    if isinstance(dataset.source, LocalSource) and (
+        target.resolve().is_relative_to(root) or Path(root).is_relative_to(target.resolve())
+    ):
+        raise BadArgument(f"{folder} and the source contain each other; choose a folder elsewhere")
+    mirror = (_IMMUTABLE_KNOWN_S, False) if dataset.is_immutable else (KERNEL_PART * dataset.ttl_s, True)
+    mounted = Mount(target, SourceFolder(dataset, root, top), allow_other=allow_other, threads=_THREADS, mirror=mirror)
     try:
         yield mounted
     finally:

@@ -56,7 +56,11 @@ impl Call<'_> {
     }
 
     pub fn counts(&mut self) -> Result<Vec<u64>, TransportError> {
-        self.numbers(CacheOperation::Count, &[], 7)
+        let mut answer = [0; 8 * 7];
+        let into = [Span::of(&mut answer)];
+        let reply = self.ask(CacheOperation::Count, &[], &into)?;
+        self.receive(reply, &into)?;
+        Ok(answer.as_chunks().0.iter().map(|number| u64::from_le_bytes(*number)).chain([reply.header.offset]).collect())
     }
 
     /// Has the lender refuse later requests for this cache. Returns `false` if its version cannot.

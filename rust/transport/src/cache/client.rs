@@ -69,7 +69,7 @@ struct Home {
 }
 
 /// One answer of the coordinator.
-struct Lenders {
+pub(super) struct Lenders {
     cache: u64,
     homes: Vec<Home>,
     placement: Placement,
@@ -78,21 +78,21 @@ struct Lenders {
 
 /// How a call's requests are made.
 #[derive(Clone, Copy, Default)]
-struct Mode {
-    lasts_ms: u64,
-    flags: u64,
+pub(super) struct Mode {
+    pub lasts_ms: u64,
+    pub flags: u64,
     /// Whether it runs in the background, and may take as long as connecting does.
-    is_patient: bool,
+    pub is_patient: bool,
 }
 
 impl Mode {
-    fn with(flags: u64) -> Self {
+    pub fn with(flags: u64) -> Self {
         Self { flags, ..Self::default() }
     }
 }
 
 /// Does the last blocks of a list at one lender, and returns a result for each that it did.
-trait Step<T>: Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync {}
+pub(super) trait Step<T>: Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync {}
 impl<T, F: Fn(&mut Call<'_>, &[Wanted<'_>]) -> Result<Vec<T>, TransportError> + Sync> Step<T> for F {}
 
 /// The client of one cache. Threads may share it.
@@ -213,12 +213,12 @@ impl CacheClient {
         })
     }
 
-    fn lenders(&self) -> Arc<Lenders> {
+    pub(super) fn lenders(&self) -> Arc<Lenders> {
         Arc::clone(&self.lenders.read_unpoisoned())
     }
 
     /// Asks each key's lender, and then its earlier ones about the misses. A miss is `T`'s default.
-    fn look_up<T: Clone + Default + PartialEq + Send>(
+    pub(super) fn look_up<T: Clone + Default + PartialEq + Send>(
         &self,
         blocks: &[KeyedSpan<'_>],
         flags: u64,
@@ -263,7 +263,7 @@ impl CacheClient {
     }
 
     /// Runs `step` at each lender until it has done all blocks that name this lender. The others get `T`'s default.
-    fn at_lenders<'a, T: Clone + Default + Send>(
+    pub(super) fn at_lenders<'a, T: Clone + Default + Send>(
         &self,
         lenders: &Lenders,
         blocks: impl IntoIterator<Item = Option<(usize, Wanted<'a>)>>,
@@ -352,7 +352,7 @@ impl CacheClient {
 }
 
 impl Lenders {
-    fn places(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
+    pub(super) fn places(&self, blocks: &[KeyedSpan<'_>]) -> Vec<Option<Place>> {
         blocks.iter().map(|block| self.placement.place(block.key)).collect()
     }
 
@@ -380,7 +380,7 @@ fn is_outdated(error: &TransportError) -> bool {
     matches!(error, TransportError::Refused { code: Code::StaleGeneration, .. })
 }
 
-fn at_homes<'a>(
+pub(super) fn at_homes<'a>(
     blocks: &[KeyedSpan<'a>],
     places: &[Option<Place>],
 ) -> impl Iterator<Item = Option<(usize, Wanted<'a>)>> {

@@ -3,6 +3,7 @@
 //! Each cache has a share that its clients name, and all together have a limit that the node sets. When either is
 //! reached, the block that was unused for longest leaves: of that cache, or of all. Of the blocks of one request,
 //! the last counts as the least recently used, because a prompt's later blocks are useless without the earlier ones.
+//! Blocks of datasets first pass an [`Admission`].
 //!
 //! Each block records the epoch in which it was last known to be current. If its key has belonged to another lender
 //! since, a newer value may have been written there, so a block that can change is then a miss.
@@ -18,9 +19,11 @@ use lru::LruCache;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::trim_heap;
-use weft_wire::{BlockName, CacheHead, Code, Refusal};
+use weft_wire::{BlockName, CLAIMED, CacheHead, Code, Refusal};
 
 use super::LEASE;
+use super::admission::{Admission, PASSING_PART};
+use super::claims::Claims;
 use super::pages::{Block, Pages, footprint};
 
 /// Most caches of one lender. A coordinator has fewer.
@@ -48,12 +51,15 @@ pub struct CacheCounts {
     pub evictions: u64,
     /// How long the next block to leave has been unused.
     pub oldest_ms: u64,
+    /// What clients have read from the sources of datasets.
+    pub source_bytes: u64,
 }
 
 impl CacheCounts {
     /// The counts in the order of the wire.
-    pub fn to_array(self) -> [u64; 7] {
-        [self.blocks, self.used_bytes, self.hits, self.misses, self.stores, self.evictions, self.oldest_ms]
+    pub fn to_array(self) -> [u64; 8] {
+        let Self { blocks, used_bytes, hits, misses, stores, evictions, oldest_ms, source_bytes } = self;
+        [blocks, used_bytes, hits, misses, stores, evictions, oldest_ms, source_bytes]
     }
 }
 
@@ -81,6 +87,8 @@ struct Cache {
     next_expiry: Option<Instant>,
     /// The most entries since the index last shrank.
     peak_len: usize,
+    admission: Admission,
+    claims: Claims,
 }
 
 impl Cache {
@@ -94,6 +102,8 @@ impl Cache {
             newest_epoch: (0, clock::now()),
             next_expiry: None,
             peak_len: 0,
+            admission: Admission::new(),
+            claims: Claims::default(),
         }
     }
 
@@ -150,14 +160,40 @@ impl Cache {
         while self.counts.used_bytes > bytes && self.evict().is_some() {}
     }
 
+    /// Makes room within `capacity` for a block of a dataset. Returns whether it only passes.
+    fn admit(&mut self, key: &[u8], bytes: u64, capacity: u64, now: Instant) -> bool {
+        let taken = |cache: &Self| cache.counts.used_bytes + cache.coming_bytes as u64 + bytes;
+        let can_keep =
+            |cache: &Self| taken(cache) - cache.admission.passing_bytes <= capacity - capacity / PASSING_PART;
+        if !can_keep(self) {
+            let unused_since = self.admission.note_fetch(key, self.entries.len(), now);
+            while !can_keep(self) && self.oldest().is_some_and(|used_at| Some(used_at) < unused_since) {
+                self.evict();
+            }
+        }
+        let is_kept = can_keep(self);
+        if is_kept {
+            self.admission.note_kept(key);
+        }
+        while taken(self) > capacity
+            && let Some(oldest) = self.admission.oldest_passing()
+        {
+            self.remove(&oldest);
+            self.counts.evictions += 1;
+        }
+        !is_kept
+    }
+
     fn remove(&mut self, key: &[u8]) -> Option<u64> {
         let size = self.entries.pop(key)?.block.size;
+        self.admission.note_removed(key);
         self.counts.used_bytes -= footprint(size) as u64;
         Some(size)
     }
 
     fn evict(&mut self) -> Option<()> {
-        let (_, entry) = self.entries.pop_lru()?;
+        let (key, entry) = self.entries.pop_lru()?;
+        self.admission.note_removed(&key);
         self.counts.used_bytes -= footprint(entry.block.size) as u64;
         self.counts.evictions += 1;
         Some(())
@@ -250,6 +286,7 @@ impl Caches {
         let mut has_shrunk = false;
         for cache in self.by_id.lock_unpoisoned().values_mut() {
             cache.remove_expired(now);
+            cache.claims.remove_expired(now);
             has_shrunk |= cache.shrink_index();
         }
         self.pages.lock_unpoisoned().release(0);
@@ -328,6 +365,30 @@ impl Caches {
         found
     }
 
+    /// The size of each block, or [`CLAIMED`]. For any other key, the caller is to fetch the block.
+    pub(super) fn claim(&self, head: CacheHead, names: &[BlockName<'_>]) -> Vec<Option<u64>> {
+        let (mut caches, now) = (self.by_id.lock_unpoisoned(), clock::now());
+        let limit_bytes = head.share_bytes.min(self.pages.lock_unpoisoned().limit_bytes() as u64);
+        let Some(cache) = open(&mut caches, head.cache) else { return vec![None; names.len()] };
+        let mut claim = |name: &BlockName<'_>| {
+            if let Some(entry) = cache.touch_current(*name, head.epoch, false, now) {
+                return Some(entry.block.size);
+            }
+            if cache.coming.contains_key(name.key)
+                || !head.has(CacheHead::RENEWS) && cache.claims.is_taken(name.key, now)
+            {
+                return Some(CLAIMED);
+            }
+            // Others would wait in vain for a block that cannot be stored.
+            if let Some(until) = expiry(head, now).filter(|_| footprint(name.size) as u64 <= limit_bytes) {
+                cache.claims.grant(name.key, until);
+            }
+            cache.counts.misses += u64::from(head.has(CacheHead::FROM_SOURCE));
+            None
+        };
+        names.iter().map(&mut claim).collect()
+    }
+
     /// Marks a block as used.
     pub(super) fn touch(&self, id: u64, key: &[u8]) {
         if let Some(cache) = self.by_id.lock_unpoisoned().get_mut(&id) {
@@ -340,6 +401,7 @@ impl Caches {
         let mut caches = self.by_id.lock_unpoisoned();
         let cache = caches.get_mut(&id)?;
         cache.coming.remove(key);
+        cache.claims.end(key);
         cache.remove(key)
     }
 
@@ -349,7 +411,12 @@ impl Caches {
         let BlockName { key, size, .. } = name;
         let (mut caches, bytes, now) = (self.by_id.lock_unpoisoned(), footprint(size), clock::now());
         let coming_bytes: usize = caches.values().map(|cache| cache.coming_bytes).sum();
+        let capacity = head.has(CacheHead::KEEPS).then(|| self.capacity(&caches, head));
         let Some(cache) = open(&mut caches, head.cache) else { return Reserved::NoRoom };
+        cache.claims.end(key);
+        if head.has(CacheHead::FROM_SOURCE) {
+            cache.counts.source_bytes = cache.counts.source_bytes.saturating_add(size);
+        }
         if !is_mutable {
             if cache.coming.contains_key(key) {
                 return Reserved::There(key.into());
@@ -371,6 +438,7 @@ impl Caches {
         {
             return Reserved::NoRoom;
         }
+        let is_passing = capacity.is_some_and(|capacity| cache.admit(key, bytes as u64, capacity, now));
         cache.evict_down_to(head.share_bytes - needed_bytes);
         self.make_room(&mut caches, bytes as i128);
         let Some(block) = Block::new(&self.pages, size) else { return Reserved::NoRoom };
@@ -379,7 +447,15 @@ impl Caches {
         cache.coming.insert(key.into(), number);
         cache.coming_bytes += bytes;
         let (caches, key, block) = (Arc::clone(self), key.into(), Arc::new(block));
-        Reserved::Room(Reservation { caches, head, key, number, is_mutable, block })
+        Reserved::Room(Reservation { caches, head, key, number, is_mutable, is_passing, block })
+    }
+
+    /// How much a cache may hold: its share, within what is left by those that are in use more recently than it.
+    fn capacity(&self, caches: &HashMap<u64, Cache>, head: CacheHead) -> u64 {
+        let own = caches.get(&head.cache).and_then(Cache::oldest);
+        let others = caches.iter().filter(|(id, other)| **id != head.cache && own.is_some() && other.oldest() >= own);
+        let others_bytes: u64 = others.map(|(_, other)| other.counts.used_bytes).sum();
+        head.share_bytes.min((self.pages.lock_unpoisoned().limit_bytes() as u64).saturating_sub(others_bytes))
     }
 
     /// Evicts the oldest blocks of all caches. One that is being sent frees its pages only afterwards.
@@ -410,6 +486,7 @@ pub(super) struct Reservation {
     key: Box<[u8]>,
     number: u64,
     is_mutable: bool,
+    is_passing: bool,
     pub block: Arc<Block>,
 }
 
@@ -427,6 +504,9 @@ impl Reservation {
             cache.peak_len = cache.peak_len.max(cache.entries.len());
             cache.counts.used_bytes += footprint(self.block.size) as u64;
             cache.counts.stores += 1;
+            if self.is_passing {
+                cache.admission.add_passing(self.key.clone(), footprint(self.block.size) as u64);
+            }
         }
     }
 
@@ -482,6 +562,50 @@ mod tests {
             assert!(caches.give_back(1 << 20));
             caches.set_limit(1 << 20);
         }
+    }
+
+    /// Reads the blocks of a dataset, of one to three pages, in the order of an epoch. Returns the share of hits.
+    fn epoch(caches: &Arc<Caches>, dataset: u8, count: u16, number: u64) -> f64 {
+        let mut keys: Vec<[u8; 3]> = (0..count).map(|block| [dataset, (block >> 8) as u8, block as u8]).collect();
+        keys.sort_by_key(|key| twox_hash::XxHash3_64::oneshot_with_seed(number, key));
+        let is_hit = |key: &&[u8; 3]| {
+            let name = BlockName { key: *key, size: footprint(1) as u64 * (1 + u64::from(key[2] % 3)), since: 0 };
+            let is_hit = caches.find(HEAD, &[name], |_, _| true)[0].is_some();
+            if !is_hit
+                && let Reserved::Room(room) = caches.reserve(CacheHead { flags: CacheHead::KEEPS, ..HEAD }, name, false)
+            {
+                room.complete();
+            }
+            is_hit
+        };
+        keys.iter().filter(is_hit).count() as f64 / f64::from(count)
+    }
+
+    #[test]
+    fn dataset_keeps_its_half_until_another_is_read() {
+        let caches = caches();
+        caches.set_limit(2000 * footprint(1));
+        let half: Vec<f64> = (0..8).map(|number| epoch(&caches, 1, 2000, number)).collect();
+        assert!(half[1..].iter().all(|hits| *hits > 0.47), "{half:?}");
+        let other: Vec<f64> = (0..5).map(|number| epoch(&caches, 2, 900, number)).collect();
+        assert!(other[1] < 0.1 && other[4] > 0.98, "{other:?}");
+    }
+
+    #[test]
+    fn one_client_fetches_until_it_stores_gives_up_or_its_claim_expires() {
+        let (caches, name) = (caches(), BlockName { key: b"k", size: 7, since: 0 });
+        let claim = |lasts_ms, flags| caches.claim(CacheHead { lasts_ms, flags, ..HEAD }, &[name])[0];
+        assert_eq!([claim(60_000, 0), claim(60_000, 0)], [None, Some(CLAIMED)]);
+        caches.remove(HEAD.cache, b"k");
+        assert_eq!([claim(60_000, 0), claim(1, CacheHead::RENEWS)], [None, None]);
+        std::thread::sleep(Duration::from_millis(2));
+        assert_eq!(claim(60_000, 0), None);
+        let coming = replace(&caches, 7);
+        assert_eq!(claim(60_000, 0), Some(CLAIMED));
+        coming.complete();
+        assert_eq!(claim(60_000, 0), Some(7));
+        caches.set_limit(0);
+        assert_eq!([claim(60_000, 0), claim(60_000, 0)], [None, None]);
     }
 
     #[test]

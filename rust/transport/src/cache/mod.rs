@@ -7,11 +7,14 @@
 //! that is writing it. So no reader sees pages that another block took over, and a writer that was stopped and goes on
 //! can only write to its own. Nothing of this depends on time.
 
+mod admission;
 mod call;
+mod claims;
 pub(crate) mod client;
 pub(crate) mod index;
 pub(crate) mod pages;
 pub(crate) mod placement;
+pub(crate) mod read_through;
 pub(crate) mod serving;
 
 /// How long a client trusts its list of lenders for values that can change, if the coordinator does not confirm it.

@@ -78,6 +78,9 @@ impl CacheSession {
         let (mut reply, mut body) = (Header::new(Kind::Reply, request), Vec::new());
         let mut add_size = |size: Option<u64>| body.extend_from_slice(&size.map_or(0, |size| size + 1).to_le_bytes());
         match operation {
+            CacheOperation::Find if head.has(CacheHead::CLAIMS) => {
+                caches.claim(head, &names).into_iter().for_each(add_size)
+            }
             CacheOperation::Find => {
                 caches
                     .find(head, &names, |_, _| true)
@@ -87,8 +90,10 @@ impl CacheSession {
             CacheOperation::Drop => names.iter().for_each(|name| add_size(caches.remove(head.cache, name.key))),
             CacheOperation::Count => {
                 let counts = caches.counts().remove(&head.cache).unwrap_or_default();
-                body.extend(counts.to_array().into_iter().flat_map(u64::to_le_bytes));
-                reply.tag = KNOWS_EPOCHS | CHECKS_GRANTS;
+                // Earlier clients take exactly these.
+                let [first @ .., source_bytes] = counts.to_array();
+                body.extend(first.into_iter().flat_map(u64::to_le_bytes));
+                (reply.tag, reply.offset) = (KNOWS_EPOCHS | CHECKS_GRANTS, source_bytes);
             }
             CacheOperation::Retire => caches.retire(head.cache),
             CacheOperation::Reserve | CacheOperation::Replace => {

@@ -1,0 +1,92 @@
+"""What `weft mount --source`, `weft cache warm` and `weft job --mount` share: the options of a dataset cache."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import click
+
+from weft.cli.connection import coordinator_option
+from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.output import format_count
+from weft.client import connect
+from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset, locate
+from weft.client.datasets.warming import find_files, warm
+from weft.model.errors import WeftError
+from weft.model.sizes import format_size
+from weft.runtime.progress import progress_bar
+
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
+
+cache_option: Decorator = click.option(
+    "--cache",
+    metavar="NAME",
+    default=DEFAULT_CACHE,
+    show_default=True,
+    help="The cache that holds the source's blocks.",
+)
+ttl_option: Decorator = click.option(
+    "--ttl",
+    metavar="SECONDS",
+    type=click.FloatRange(min=1),
+    default=DEFAULT_TTL_S,
+    show_default=True,
+    help="Changes of the source appear within this time.",
+)
+immutable_option: Decorator = click.option(
+    "--immutable", is_flag=True, help="Declare that the source never changes, so cached files need no request to it."
+)
+
+
+def open_dataset(source: str, coordinator: str | None, cache: str, ttl: float, immutable: bool) -> tuple[Dataset, str]:
+    """The dataset of a path or a URL, and that path in it."""
+    located, root = locate(source)
+    return Dataset(located, partial(connect, coordinator), cache=cache, ttl_s=ttl, immutable=immutable), root
+
+
+@contextmanager
+def source_errors(source: str) -> Iterator[None]:
+    """End the command with a message. Each client library of fsspec has errors of its own."""
+    try:
+        yield
+    except (WeftError, click.ClickException):
+        raise
+    except Exception as error:
+        raise CommandFailed(f"cannot read {source}: {_cause(error)}") from error
+
+
+@click.command("warm")
+@click.argument("source")
+@cache_option
+@immutable_option
+@click.option("--threads", type=click.IntRange(1, 1024), default=32, show_default=True, help="Concurrent requests.")
+@coordinator_option
+def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinator: str | None) -> None:
+    """Read a folder, a file or an fsspec URL into the dataset cache.
+
+    Several machines may run this at once, and then share the work.
+    """
+    failures: set[str] = set()
+
+    def failed(path: str, error: OSError) -> None:
+        if path not in failures:
+            click.echo(f"weft: {path}: {_cause(error)}", err=True)
+        failures.add(path)
+
+    with failures_as_sentences(), source_errors(source):
+        dataset, root = open_dataset(source, coordinator, cache, DEFAULT_TTL_S, immutable)
+        if not dataset.store.has_lenders:
+            raise CommandFailed("no lender is available, so nothing can be cached; see `weft status`")
+        sizes, done_bytes = find_files(dataset, root, threads, failed), 0
+        with progress_bar(f"warming {source}", sum(sizes.values())) as advance:
+            for size_bytes in warm(dataset, sizes, threads, failed):
+                advance(done_bytes := done_bytes + size_bytes)
+    count = format_count(len(sizes.keys() - failures), "file")
+    click.echo(f"read {count}, {format_size(done_bytes)}; `weft cache list` shows how much is cached")
+    if failures:
+        raise CommandFailed(f"{format_count(len(failures), 'path')} could not be read")
+
+
+def _cause(error: Exception) -> object:
+    return getattr(error, "strerror", None) or ("No such file" if isinstance(error, FileNotFoundError) else error)

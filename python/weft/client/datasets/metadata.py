@@ -1,0 +1,106 @@
+"""Listings and attributes, cached in this process and in the pool until their TTL ends. Errors are never cached."""
+
+import errno
+import math
+import os
+import posixpath
+import stat
+import threading
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from weft.client.datasets.listing import Listing, encode_listing
+from weft.client.datasets.shared_store import SharedStore
+from weft.client.datasets.source import Info, Source, digest
+from weft.client.regions import forked_children
+
+KERNEL_PART: Final = 0.2
+"""The part of the TTL for which the kernel caches a mount's attributes. The pool and this process share the rest."""
+_OWN_PART: Final = (1 - KERNEL_PART) / 2
+_LOCAL_BYTES_MAX: Final = 512 << 20
+_RECORD_BYTES: Final = 400
+"""What Python needs for a cached record, besides its content."""
+_LINKS_MAX: Final = 40
+_ITSELF: Final = "."
+
+
+class Metadata:
+    """A source is *immutable* if `ttl_s` is infinite."""
+
+    def __init__(self, source: Source, store: SharedStore, ttl_s: float) -> None:
+        self._source, self._store, self._ttl_s = source, store, ttl_s
+        self._records: OrderedDict[tuple[str, str], tuple[float, Listing]] = OrderedDict()
+        self.inherit()
+        forked_children.remember(self)
+
+    def inherit(self) -> None:
+        """Recover from a fork, at which another thread may have held the lock."""
+        self._lock = threading.Lock()
+        self._size_bytes = sum(len(listing.content) + _RECORD_BYTES for _, listing in self._records.values())
+
+    def listing(self, folder: str) -> Listing:
+        """The entries of a folder."""
+        return self._local("list", folder) or self._shared("list", folder, lambda: self._source.list(folder))
+
+    def entry(self, path: str) -> Info:
+        """What is at a path. A link is not followed."""
+        folder, name = posixpath.split(path)
+        if (own := self._local("stat", path)) is not None:
+            return next(iter(own))[1]
+        is_listed = self._source.lists_all and name not in ("", ".", "..") and bool(folder)
+        listing = self._local("list", folder) if is_listed else None
+        if listing is None and is_listed and math.isinf(self._ttl_s):
+            # One listing then serves every file of the folder, on every host.
+            try:
+                listing = self.listing(folder)
+            except PermissionError:
+                listing = None
+        if listing is None and math.isinf(self._ttl_s):
+            return next(iter(self._shared("stat", path, lambda: [(_ITSELF, self._source.stat(path))])))[1]
+        if listing is None:
+            began_s = time.monotonic()
+            self.note(path, info := self._source.stat(path), began_s)
+            return info
+        if (found := listing.find(name)) is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        return found
+
+    def resolve(self, path: str) -> tuple[str, Info]:
+        """The path that links lead to, and what is there."""
+        for _ in range(_LINKS_MAX):
+            if not stat.S_ISLNK((info := self.entry(path)).mode):
+                return path, info
+            path = posixpath.join(posixpath.dirname(path), os.fsdecode(info.target))
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+
+    def note(self, path: str, info: Info, seen_s: float) -> None:
+        """Remember what the source has said of a path."""
+        self._remember("stat", path, Listing(encode_listing([(_ITSELF, info)])), seen_s + 2 * _OWN_PART * self._ttl_s)
+
+    def _shared(self, kind: str, path: str, fetch: Callable[[], Iterable[tuple[str, Info]]]) -> Listing:
+        key, lifetime_s = digest(kind, 1, self._ttl_s, self._source.identify(path)), _OWN_PART * self._ttl_s
+        expires_s = time.monotonic() + lifetime_s
+        listing = Listing(self._store.record(key, lifetime_s, lambda: encode_listing(fetch())))
+        self._remember(kind, path, listing, expires_s)
+        return listing
+
+    def _local(self, kind: str, path: str) -> Listing | None:
+        with self._lock:
+            expires_s, listing = self._records.get((kind, path), (0.0, None))
+            if expires_s <= time.monotonic():
+                return None
+            self._records.move_to_end((kind, path))
+            return listing
+
+    def _remember(self, kind: str, path: str, listing: Listing, expires_s: float) -> None:
+        with self._lock:
+            if (old := self._records.pop((kind, path), None)) is not None:
+                self._size_bytes -= len(old[1].content) + _RECORD_BYTES
+            self._size_bytes += len(listing.content) + _RECORD_BYTES
+            while self._records and (
+                self._size_bytes > _LOCAL_BYTES_MAX or next(iter(self._records.values()))[0] <= time.monotonic()
+            ):
+                self._size_bytes -= len(self._records.popitem(last=False)[1][1].content) + _RECORD_BYTES
+            self._records[kind, path] = expires_s, listing

@@ -1,0 +1,78 @@
+"""Reads a folder's files through the cache, many at a time."""
+
+import stat
+from collections.abc import Callable, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import closing
+from typing import TypeVar
+
+from weft.client.datasets.dataset import Dataset
+from weft.client.datasets.file_version import BLOCK_BYTES, VersionChanged
+
+T = TypeVar("T")
+Failed = Callable[[str, OSError], object]
+
+_PART_BLOCKS = 16
+"""As much as a reader fetches with one request."""
+
+
+def find_files(dataset: Dataset, root: str, threads: int, failed: Failed) -> dict[str, int]:
+    """The size of each file at or below a path. Links to files count, and links to folders are not followed."""
+
+    def visit(folder: str) -> list[tuple[str, int | None]]:
+        found: list[tuple[str, int | None]] = []
+        for name, info in dataset.metadata.listing(folder):
+            path, is_link = f"{folder.rstrip('/')}/{name}", stat.S_ISLNK(info.mode)
+            try:
+                info = dataset.metadata.resolve(path)[1] if is_link else info
+            except OSError:
+                continue
+            if stat.S_ISREG(info.mode) or (stat.S_ISDIR(info.mode) and not is_link):
+                found.append((path, info.size if stat.S_ISREG(info.mode) else None))
+        return found
+
+    if not stat.S_ISDIR((top := dataset.metadata.resolve(root)[1]).mode):
+        return {root: top.size}
+    sizes: dict[str, int] = {}
+    folders = [root]
+    while folders:
+        entries = [
+            entry for found in _in_threads(visit, ((one,) for one in folders), threads, failed) for entry in found
+        ]
+        sizes |= {path: size for path, size in entries if size is not None}
+        folders = [path for path, size in entries if size is None]
+    return sizes
+
+
+def warm(dataset: Dataset, sizes: dict[str, int], threads: int, failed: Failed) -> Iterator[int]:
+    """Load every block, and yield the bytes of each part that is done."""
+
+    def load(path: str, first: int) -> int:
+        with closing(dataset.open(path)) as version:
+            blocks = range(first, min(first + _PART_BLOCKS, -(-version.info.size // BLOCK_BYTES)))
+            try:
+                return len(version.load(blocks)) if blocks else 0
+            except VersionChanged:
+                raise OSError("it is being changed") from None
+
+    parts = ((path, first) for path, size in sizes.items() for first in range(0, -(-size // BLOCK_BYTES), _PART_BLOCKS))
+    return _in_threads(load, parts, threads, failed)
+
+
+def _in_threads(
+    function: Callable[..., T], calls: Iterator[tuple[object, ...]], threads: int, failed: Failed
+) -> Iterator[T]:
+    """The results of the calls that succeed, in any order. The first argument of each is a path."""
+    with ThreadPoolExecutor(threads) as pool:
+        running: dict[Future[T], str] = {}
+        while True:
+            while len(running) < threads and (call := next(calls, None)) is not None:
+                running[pool.submit(function, *call)] = str(call[0])
+            if not running:
+                return
+            for done in wait(running, return_when=FIRST_COMPLETED).done:
+                path = running.pop(done)
+                if isinstance(error := done.exception(), OSError):
+                    failed(path, error)
+                else:
+                    yield done.result()

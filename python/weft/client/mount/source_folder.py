@@ -1,0 +1,171 @@
+"""A read-only mount of a dataset's source. The native core calls these methods; each character of a name is a byte.
+
+The kernel has one page cache for all who have a file open. So they share one `FileVersion`, and a version that appears
+meanwhile gets a new identity, which makes it another file to the kernel.
+"""
+
+import errno
+import itertools
+import os
+import stat
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+from typing import Final
+
+from weft.client.datasets.dataset import Dataset
+from weft.client.datasets.file_version import FileVersion
+from weft.client.datasets.source import Info
+from weft.client.mount.errors_and_attributes import FOLDER_IDENTITY, Entry
+
+_REUSED_S: Final = 0.5
+"""The kernel repeats an `open` only once if the identity has changed. So a version is used for this long unchecked."""
+_TYPES_MAX: Final = 16
+"""Lower identities are the types of files that have not changed while they were open."""
+
+
+@dataclass
+class _Shared:
+    version: FileVersion
+    identity: int
+    checked_s: float
+    users: int = 0
+
+
+class SourceFolder:
+    """The folder `root` of a dataset, whose attributes are `top`. Several threads may call it."""
+
+    def __init__(self, dataset: Dataset, root: str, top: Info) -> None:
+        self._dataset, self._root, self._top = dataset, root.rstrip("/"), top
+        self._lock = threading.Lock()
+        self._open: dict[str, _Shared] = {}
+        self._identities: dict[str, int] = {}
+        self._new_identities = itertools.count(_TYPES_MAX)
+
+    def entry(self, path: str) -> Entry:
+        """The file, folder or link at a path."""
+        if not path:
+            return _entry(self._top, FOLDER_IDENTITY)
+        with _errors_as_numbers(path):
+            info = self._dataset.metadata.entry(self._path(path))
+        with self._lock:
+            if (shared := self._current(path, info)) is not None:
+                return _entry(shared.version.info, shared.identity)
+            return _entry(info, self._identity(path, info))
+
+    def list(self, folder: str) -> list[tuple[str, Entry]]:
+        """The names in a folder. The kernel takes only the types from it."""
+        with _errors_as_numbers(folder):
+            listing = self._dataset.metadata.listing(self._path(folder))
+        return [(os.fsencode(name).decode("latin-1"), _of_type(stat.S_IFMT(info.mode))) for name, info in listing]
+
+    def read_link(self, path: str) -> str:
+        """Where a symbolic link leads."""
+        with _errors_as_numbers(path):
+            return self._dataset.metadata.entry(self._path(path)).target.decode("latin-1")
+
+    def space(self, _path: str) -> tuple[int, int]:
+        """Nothing can be written."""
+        return 0, 0
+
+    def open(self, path: str, _writes: bool, _truncates: bool) -> "_OpenFile":
+        """Open the current version of a file."""
+        began_s = time.monotonic()
+        with _errors_as_numbers(path):
+            version = self._dataset.open(self._path(path))
+        if not self._dataset.is_immutable:
+            self._dataset.metadata.note(self._path(path), version.info, began_s)
+        with self._lock:
+            if (shared := self._current(path, version.info)) is None:
+                shared = self._open[path] = _Shared(version, self._identity(path, version.info), time.monotonic())
+            shared.users += 1
+        if shared.version is not version:
+            version.close()
+        return _OpenFile(self, path, shared)
+
+    def release(self, path: str, shared: _Shared) -> None:
+        """A program has closed a file."""
+        with self._lock:
+            shared.users -= 1
+            if shared.users:
+                return
+            if self._open.get(path) is shared:
+                del self._open[path]
+        shared.version.close()
+
+    def _current(self, path: str, info: Info) -> _Shared | None:
+        """The open version of a path, unless `info` shows that it is outdated."""
+        if (shared := self._open.get(path)) is None:
+            return None
+        is_recent = time.monotonic() < shared.checked_s + _REUSED_S
+        if is_recent or (shared.version.info.version == info.version and not shared.version.has_changed):
+            return shared
+        del self._open[path]
+        self._identities[path] = next(self._new_identities)
+        return None
+
+    def _identity(self, path: str, info: Info) -> int:
+        if stat.S_ISDIR(info.mode):
+            return FOLDER_IDENTITY
+        kind = stat.S_IFMT(info.mode) >> 12
+        return self._identities.get(path, kind) if stat.S_ISREG(info.mode) else kind
+
+    def _path(self, path: str) -> str:
+        return f"{self._root}/{os.fsdecode(path.encode('latin-1'))}" if path else self._root or "/"
+
+
+class _OpenFile:
+    region_file = None
+
+    def __init__(self, folder: SourceFolder, path: str, shared: _Shared) -> None:
+        self._folder, self._path, self._shared = folder, path, shared
+        self._reader = folder._dataset.reader(shared.version)  # noqa: SLF001
+        self.stored_identity = shared.identity
+
+    @property
+    def entry(self) -> Entry:
+        return _entry(self._shared.version.info, self._shared.identity)
+
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        with _errors_as_numbers(self._path):
+            return b"".join(self._reader.read(offset, size_bytes))
+
+    def store(self) -> None:
+        pass
+
+    def close(self) -> None:
+        self._reader.close()
+        self._folder.release(self._path, self._shared)
+
+
+def _entry(info: Info, identity: int) -> Entry:
+    """Everything belongs to this user, whose permission the source checks. Others get what all may do at the source."""
+    own, others = 0o500 if stat.S_ISDIR(info.mode) or info.mode & 0o111 else 0o400, info.mode & 0o005
+    mode = stat.S_IFMT(info.mode) | (0o777 if stat.S_ISLNK(info.mode) else own | others << 3 | others)
+    return Entry(mode, info.size, info.modified_ns, info.modified_ns, info.modified_ns, None, None, identity)
+
+
+_of_type = cache(Entry)
+
+
+@contextmanager
+def _errors_as_numbers(path: str) -> Iterator[None]:
+    """fsspec's errors have no numbers. The program sees only a number, so an unusual cause goes to standard error."""
+    try:
+        yield
+    except Exception as error:
+        known = (
+            errno.ENOENT
+            if isinstance(error, FileNotFoundError)
+            else errno.EACCES
+            if isinstance(error, PermissionError)
+            else None
+        )
+        number = getattr(error, "errno", None) or known or errno.EIO
+        if known is None:
+            print(f"weft: {path}: {error}", file=sys.stderr, flush=True)  # noqa: T201
+        raise OSError(number if isinstance(number, int) and number > 0 else errno.EIO, str(error)) from error

@@ -1,0 +1,155 @@
+"""`weft mount --source`: a cached folder for any program."""
+
+import mmap
+import os
+import random
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from tests.process.conftest import MIB, Pool, content_of
+from tests.waiting import wait_until
+from weft.cli.mount import find_mount_obstacle
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif((obstacle := find_mount_obstacle()) is not None, reason=f"no mounting here: {obstacle}"),
+]
+
+CONTENT = content_of(5 * MIB + 77)
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    (folder := tmp_path / "source").mkdir()
+    return folder
+
+
+@contextmanager
+def mounted(pool: Pool, source: Path, *options: str, name: str = "data") -> Iterator[Path]:
+    (folder := source.with_name(name)).mkdir()
+    child = pool.run_module("weft.cli", "mount", "--source", str(source), *options, str(folder))
+    child.line_with("shows", 60)
+    try:
+        yield folder
+    finally:
+        child.process.terminate()
+    assert child.wait(60) == 0, child.lines
+
+
+def test_mount_shows_every_kind_of_file_and_refuses_writes(pool: Pool, source: Path) -> None:
+    (source / "größe").mkdir()
+    for name, content in {"größe/large": CONTENT, "empty": b"", os.fsdecode(b"\xff\xfe"): b"latin"}.items():
+        (source / name).write_bytes(content)
+    (source / "link").symlink_to(os.fsdecode(b"\xff\xfe"))
+    (source / "broken").symlink_to("none")
+    with mounted(pool, source, "--immutable") as data:
+        assert subprocess.run(["diff", "--recursive", "--no-dereference", source, data], check=False).returncode == 0
+        assert ((data / "link").read_bytes(), (data / "empty").stat().st_mtime_ns) == (
+            b"latin",
+            (source / "empty").stat().st_mtime_ns,
+        )
+        with (data / "größe/large").open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+            assert mapped[:] == CONTENT
+        for change in ((data / "new").touch, (data / "empty").unlink):
+            with pytest.raises(OSError, match="Read-only"):
+                change()
+        source.rename(gone := source.with_name("gone"))
+        assert subprocess.run(["diff", "--recursive", "--no-dereference", gone, data], check=False).returncode == 0
+
+
+def test_bad_arguments_are_named(pool: Pool, source: Path) -> None:
+    (source / "file").touch()
+    for arguments, cause in (
+        (("--source", f"{source}/none", str(source.parent)), "No such file"),
+        (("--source", f"{source}/file", str(source.parent)), "is not a folder"),
+        (("--source", str(source), str(source.parent)), "contain each other"),
+        (("--source", "nothing://bucket", str(source)), "Protocol not known"),
+        (("--immutable", str(source)), "need --source"),
+    ):
+        child = pool.run_module("weft.cli", "mount", *arguments)
+        assert (child.wait(60) != 0, cause in child.last_line) == (True, True), child.lines
+
+
+def test_open_file_keeps_its_version_and_a_new_reader_gets_the_new_one(pool: Pool, source: Path) -> None:
+    (source / "file").write_bytes(CONTENT)
+    with mounted(pool, source, "--ttl", "1") as data, (data / "file").open("rb", 0) as old:
+        first = old.read(10)
+        (source / "new").write_bytes(b"short")
+        (source / "new").replace(source / "file")
+        wait_until(lambda: (data / "file").read_bytes() == b"short")
+        assert first + old.read() == CONTENT
+        (source / "file").unlink()
+        wait_until(lambda: not (data / "file").exists() and not list(data.iterdir()))
+
+
+def version_of(number: int, size: int) -> bytes:
+    """Every 8 bytes name their version and their position."""
+    return (np.arange(size // 8, dtype="u8") + (number << 32)).tobytes()
+
+
+@pytest.mark.parametrize("seconds", [4, pytest.param(60, marks=pytest.mark.long)])
+def test_no_read_is_wrong_or_fails_while_files_change_and_the_cluster_dies(
+    pool: Pool, source: Path, seconds: int
+) -> None:
+    """A version begins with a size that its number gives, and grows by whole MiB."""
+    names = [str(number) for number in range(6)]
+
+    def first_size(number: int) -> int:
+        return 8 * random.Random(number).randrange(1, 300_000)
+
+    def change() -> None:
+        chance = random.Random(0)
+        for number in range(1, 1 << 30):
+            # The later files change seldom, so that they are cached.
+            path, kind = (
+                source / names[number - 1 if number <= 6 else min(chance.choices(range(6), k=3))],
+                chance.random(),
+            )
+            if kind < 0.5 or not path.exists():
+                (source / "new").write_bytes(version_of(number, first_size(number)))
+                (source / "new").replace(path)
+            elif kind < 0.9 and (size := path.stat().st_size) < 5 * MIB:
+                with path.open("r+b") as file:
+                    whole = version_of(int.from_bytes(file.read(8), "little") >> 32, size + MIB)
+                    os.pwrite(file.fileno(), whole[size:], size)
+            else:
+                path.unlink()
+            time.sleep(0.1)
+            if time.monotonic() > ends_s:
+                return
+
+    def read(folder: Path, seed: int) -> int:
+        chance, count = random.Random(seed), 0
+        while time.monotonic() < ends_s:
+            with suppress(FileNotFoundError), (folder / chance.choice(names)).open("rb") as file:
+                content = file.read(chance.choice([8, MIB])) + file.read()
+                number = int.from_bytes(content[:8], "little") >> 32
+                assert len(content) >= first_size(number)
+                assert content == version_of(number, len(content))
+                count += 1
+        return count
+
+    with (
+        mounted(pool, source, "--ttl", "1") as one,
+        mounted(pool, source, "--ttl", "1", name="other") as other,
+        ThreadPoolExecutor(5) as threads,
+    ):
+        ends_s = time.monotonic() + seconds
+        changes, reads = (
+            threads.submit(change),
+            [threads.submit(read, (one, other)[seed % 2], seed) for seed in range(4)],
+        )
+        for victim in (pool.nodes["a"].child, pool.crew._children[0], pool.nodes["b"].child):
+            time.sleep(seconds / 4)
+            victim.kill()
+        changes.result()
+        print(counts := [one.result() for one in reads], "reads")
+        assert min(counts) > 0
+        wait_until(lambda: subprocess.run(["diff", "--recursive", "--brief", source, one], check=False).returncode == 0)
