@@ -20,6 +20,8 @@ from benches.rounds import ROUNDS, Row, end_run, heading, in_turn, selected, sho
 _FILES, _FILE_BYTES, _THREADS, _ROUND_TRIP_MS = 200, 100_000, 4, 20
 _SCANNED_MIB, _MANY_FILES = 512, 1_000_000
 _SETTLED_S = 2.5
+# Debian's rclone refuses to start with this variable.
+_RCLONE = ("env", "--unset=AWS_CA_BUNDLE", "rclone", "mount", "--quiet", "--read-only")
 
 
 @contextmanager
@@ -64,13 +66,17 @@ def epochs() -> list[Row]:
         worker, url = start_worker(host), f"s3://{BUCKET}"
 
         def measure(name: str, url: str, options: dict[str, object], bounds: tuple[str, str] = ("", "")) -> None:
+            # A process in a network namespace sees only the mounts from before its start.
+            reader = worker if "://" in url else start_worker(host)
             for kind, bound in zip(("cold", "warm"), bounds, strict=True):
-                sample = ask(worker, "epoch", url, options, _THREADS)
+                sample = ask(reader, "epoch", url, options, _THREADS)
                 if sample["checksum"] != direct["checksum"]:
                     raise SystemExit(f"{name} has read other bytes than the source has")
                 row = rows.setdefault(f"{name}, {kind}", Row(f"{name}, {kind}", "s", bound))
                 row.floor.append(direct["seconds"])
                 row.weft.append(sample["seconds"])
+            if reader is not worker:
+                reader.end()
 
         for number in range(ROUNDS):
             direct, bounds = ask(worker, "epoch", url, {}, _THREADS), ("≤ 1.10", "≤ 0.10")
@@ -81,7 +87,7 @@ def epochs() -> list[Row]:
                 measure("weft mount, immutable", folder, {}, bounds)
             remote = ("--s3-env-auth", "--s3-provider=Other", f"--s3-endpoint={host.settings['AWS_ENDPOINT_URL']}")
             cache = ("--vfs-cache-mode=full", f"--cache-dir={host.folder / f'rclone{number}'}", "--use-server-modtime")
-            with mounted(host, "rclone", "mount", "--quiet", "--read-only", *remote, *cache, f":s3:{BUCKET}") as (
+            with mounted(host, *_RCLONE, *remote, *cache, f":s3:{BUCKET}") as (
                 folder,
                 _,
             ):

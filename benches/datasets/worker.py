@@ -33,7 +33,7 @@ def upload(folder: str) -> dict[str, float]:
 
 def epoch(url: str, options: dict[str, Any], threads: int, seed: int = 0) -> dict[str, float]:
     """List the files at or below a URL, and read them in a shuffled order. The checksum does not depend on that."""
-    system, root = fsspec.url_to_fs(url, skip_instance_cache=True, **options)
+    system, root = fsspec.url_to_fs(url, **options)
 
     def read(path: str) -> int:
         checksum = 0
@@ -43,6 +43,7 @@ def epoch(url: str, options: dict[str, Any], threads: int, seed: int = 0) -> dic
         return checksum
 
     began_s = time.monotonic()
+    system.invalidate_cache()
     random.Random(seed).shuffle(paths := system.find(root))
     with ThreadPoolExecutor(threads) as pool:
         checksum = sum(pool.map(read, paths))

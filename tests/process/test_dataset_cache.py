@@ -21,7 +21,7 @@ from fsspec.tests import abstract
 
 from tests.process.conftest import MIB, Pool, content_of
 from tests.waiting import wait_until
-from weft.client.datasets import local_source
+from weft.client.datasets import filesystem, local_source
 from weft.client.datasets.file_version import BLOCK_BYTES
 from weft.client.datasets.filesystem import WeftCacheFileSystem
 from weft.client.datasets.local_source import LocalSource
@@ -42,7 +42,7 @@ def new_files_are_cached(monkeypatch: pytest.MonkeyPatch) -> None:
 def empty_caches(pool: Pool) -> None:
     for cache in pool.cluster.caches():
         pool.cluster.cache(cache.name).delete()
-    WeftCacheFileSystem.clear_instance_cache()
+    filesystem._dataset.cache_clear()
 
 
 @pytest.fixture
@@ -67,7 +67,8 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 def cached(pool: Pool, **options: Any) -> Any:
     """A file system with no state, as in another process."""
-    return WeftCacheFileSystem(url=pool.url, secret=pool.secret, skip_instance_cache=True, **options)
+    filesystem._dataset.cache_clear()
+    return WeftCacheFileSystem(url=pool.url, secret=pool.secret, **options)
 
 
 @pytest.fixture
@@ -114,12 +115,24 @@ def test_warm_immutable_source_gets_no_request(pool: Pool, tmp_path: Path, calls
         assert not system.exists(tmp_path / "a/none")
         return system.cat([*system.find(tmp_path)])
 
-    first = epoch(cached(pool, immutable=True))
+    first = epoch(cached(pool, immutable=True, fo=tmp_path))
     assert (len(first), first[f"{tmp_path}/link"]) == (21, CONTENT[:7])
     calls.clear()
-    assert (epoch(cached(pool, immutable=True)), +calls) == (first, {})
+    assert (epoch(cached(pool, immutable=True, fo=tmp_path)), +calls) == (first, {})
     epoch(cached(pool))
     assert (calls["open"], calls["bytes"]) == (21, 7), "only the link has blocks of its own"
+
+
+def test_new_dataset_beside_an_immutable_one_is_found(pool: Pool, tmp_path: Path) -> None:
+    options = {"weftcache": {"url": pool.url, "secret": pool.secret, "immutable": True}}
+    systems = []
+    for name in ("first", "second"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "file").touch()
+        system, root = fsspec.url_to_fs(f"weftcache::file://{tmp_path}/{name}", **options)
+        assert (system.isdir(root), system.find(root)) == (True, [f"{root}/file"])
+        systems.append(system)
+    assert systems[0]._dataset is systems[1]._dataset, "each URL has connections of its own"
 
 
 def test_changes_appear_within_the_ttl(pool: Pool, file: Path) -> None:

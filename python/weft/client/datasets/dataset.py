@@ -42,9 +42,9 @@ class Dataset:
         """Start without threads, as a forked child must."""
         self._threads = ThreadPoolExecutor(_READAHEAD_THREADS, "weft-readahead")
 
-    def open(self, path: str) -> FileVersion:
+    def open(self, path: str, *, is_below_root: bool = True) -> FileVersion:
         """The current version of a file. Unless the source is immutable, it also checks this user's permission."""
-        path, listed = self.metadata.resolve(path) if self.is_immutable else (path, None)
+        path, listed = self.metadata.resolve(path, is_below_root=is_below_root) if self.is_immutable else (path, None)
         return FileVersion(self.source, self.store, path, listed)
 
     def reader(self, version: FileVersion) -> Reader:

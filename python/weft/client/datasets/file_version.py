@@ -11,6 +11,7 @@ import stat
 import threading
 from typing import Final
 
+from weft.client.datasets.buffers import take_buffer
 from weft.client.datasets.shared_store import SharedStore
 from weft.client.datasets.source import Info, Source, SourceFile, digest
 from weft.dataplane import block_checksum
@@ -53,7 +54,7 @@ class FileVersion:
         info, start = self.info, blocks.start * BLOCK_BYTES
         if self.has_changed:
             raise VersionChanged
-        content = memoryview(bytearray(min(blocks.stop * BLOCK_BYTES, info.size) - start))
+        content = take_buffer(min(blocks.stop * BLOCK_BYTES, info.size) - start)
 
         def fetch(numbers: range) -> None:
             into = content[numbers.start * BLOCK_BYTES : numbers.stop * BLOCK_BYTES]

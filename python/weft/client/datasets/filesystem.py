@@ -8,11 +8,12 @@ import io
 import os
 import stat
 from datetime import UTC, datetime
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any, Final, NoReturn
 
 import fsspec
 from fsspec.implementations.local import LocalFileSystem
+from fsspec.utils import tokenize
 
 from weft.client.cluster import connect
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
@@ -29,6 +30,7 @@ except ImportError:
         f"weftcache needs fsspec 2025.10 or later, and this is {fsspec.__version__}; upgrade it"
     ) from None
 
+_DATASETS_MAX: Final = 16
 _BUFFER_BYTES: Final = 32 << 10
 
 
@@ -40,6 +42,8 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     """
 
     protocol = "weftcache"
+    # fsspec makes one for each URL, whose path is `fo`. They share their `Dataset` instead.
+    cachable = False
 
     def __init__(
         self,
@@ -52,7 +56,7 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         immutable: bool = False,
         url: str | None = None,
         secret: str | None = None,
-        fo: str | None = None,  # noqa: ARG002 - fsspec passes the chained path.
+        fo: str | None = None,
         **options: Any,
     ) -> None:
         # Options of the source are a common mistake here, and would be ignored.
@@ -64,10 +68,8 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         self.root_marker, self._parent = self.fs.root_marker, self.fs._parent  # noqa: SLF001
         # fsspec calls this on the class for the first link of a chain, and on the instance for paths.
         self._strip_protocol = self._target_path
-        source = LocalSource() if isinstance(self.fs, LocalFileSystem) else UrlSource(self.fs)
-        self._dataset = Dataset(
-            source, partial(connect, url, secret=secret), cache=cache, ttl_s=ttl, immutable=immutable
-        )
+        self._root = None if fo is None else f"{self._target_path(fo).rstrip('/')}/"
+        self._dataset = _dataset(_Target(self.fs), url, secret, cache, ttl, immutable)
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
         """The entries of a folder, or a file itself."""
@@ -83,7 +85,7 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     def info(self, path: str, **_: Any) -> dict[str, Any]:
         """The name, type, size and modification time. Links are followed."""
         path = self._target_path(path)
-        return self._described(path, self._dataset.metadata.resolve(path)[1])
+        return self._described(path, self._dataset.metadata.resolve(path, is_below_root=self._is_below_root(path))[1])
 
     def modified(self, path: str) -> datetime:
         """When the content last changed."""
@@ -113,7 +115,11 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         return self.fs._strip_protocol(path)  # noqa: SLF001
 
     def _raw(self, path: str) -> "_RawFile":
-        return _RawFile(self._dataset.reader(self._dataset.open(self._target_path(path))))
+        path = self._target_path(path)
+        return _RawFile(self._dataset.reader(self._dataset.open(path, is_below_root=self._is_below_root(path))))
+
+    def _is_below_root(self, path: str) -> bool:
+        return self._root is not None and path.startswith(self._root)
 
     def _described(self, path: str, info: Info) -> dict[str, Any]:
         if is_link := stat.S_ISLNK(info.mode):
@@ -124,6 +130,27 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         kind = "directory" if stat.S_ISDIR(info.mode) else "file" if stat.S_ISREG(info.mode) else "other"
         described = {"name": path, "type": kind, "size": info.size, "mtime": info.modified_ns / 1e9}
         return described | {"islink": is_link, "version": info.version.hex()}
+
+
+class _Target:
+    """A file system that equals others with the same options."""
+
+    def __init__(self, fs: Any) -> None:
+        self.fs, self._key = fs, (type(fs), tokenize(fs.storage_args, fs.storage_options))
+
+    def __hash__(self) -> int:
+        return hash(self._key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Target) and self._key == other._key
+
+
+@lru_cache(_DATASETS_MAX)
+def _dataset(
+    target: _Target, url: str | None, secret: str | None, cache: str, ttl_s: float, immutable: bool
+) -> Dataset:
+    source = LocalSource() if isinstance(target.fs, LocalFileSystem) else UrlSource(target.fs)
+    return Dataset(source, partial(connect, url, secret=secret), cache=cache, ttl_s=ttl_s, immutable=immutable)
 
 
 class _RawFile(io.RawIOBase):

@@ -84,6 +84,9 @@ class _LocalFile:
     def __init__(self, path: str) -> None:
         # Opening a named pipe must not wait for its writer.
         self._file = open(path, "rb", 0, opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK))  # noqa: SIM115
+        # The kernel's readahead would fetch blocks that other hosts have claimed.
+        with suppress(OSError):
+            os.posix_fadvise(self._file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
 
     def stat(self, *, is_exact: bool = True) -> Info:
         if is_exact and _statx is not None:

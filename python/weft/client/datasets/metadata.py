@@ -44,40 +44,45 @@ class Metadata:
         """The entries of a folder."""
         return self._local("list", folder) or self._shared("list", folder, lambda: self._source.list(folder))
 
-    def entry(self, path: str) -> Info:
-        """What is at a path. A link is not followed."""
-        folder, name = posixpath.split(path)
+    def entry(self, path: str, *, is_below_root: bool = True) -> Info:
+        """What is at a path. A link is not followed.
+
+        Outside the dataset's root, a listing does not prove that a name is missing: the next dataset may appear there.
+        """
         if (own := self._local("stat", path)) is not None:
             return next(iter(own))[1]
-        is_listed = self._source.lists_all and name not in ("", ".", "..") and bool(folder)
-        listing = self._local("list", folder) if is_listed else None
-        if listing is None and is_listed and math.isinf(self._ttl_s):
-            # One listing then serves every file of the folder, on every host.
-            try:
-                listing = self.listing(folder)
-            except PermissionError:
-                listing = None
-        if listing is None and math.isinf(self._ttl_s):
+        if (listing := self._listing_above(path)) is not None:
+            if (found := listing.find(posixpath.basename(path))) is not None:
+                return found
+            if is_below_root:
+                raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+        if math.isinf(self._ttl_s):
             return next(iter(self._shared("stat", path, lambda: [(_ITSELF, self._source.stat(path))])))[1]
-        if listing is None:
-            began_s = time.monotonic()
-            self.note(path, info := self._source.stat(path), began_s)
-            return info
-        if (found := listing.find(name)) is None:
-            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
-        return found
+        began_s = time.monotonic()
+        self.note(path, info := self._source.stat(path), began_s)
+        return info
 
-    def resolve(self, path: str) -> tuple[str, Info]:
+    def resolve(self, path: str, *, is_below_root: bool = True) -> tuple[str, Info]:
         """The path that links lead to, and what is there."""
         for _ in range(_LINKS_MAX):
-            if not stat.S_ISLNK((info := self.entry(path)).mode):
+            if not stat.S_ISLNK((info := self.entry(path, is_below_root=is_below_root)).mode):
                 return path, info
-            path = posixpath.join(posixpath.dirname(path), os.fsdecode(info.target))
+            path, is_below_root = posixpath.join(posixpath.dirname(path), os.fsdecode(info.target)), False
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
 
     def note(self, path: str, info: Info, seen_s: float) -> None:
         """Remember what the source has said of a path."""
         self._remember("stat", path, Listing(encode_listing([(_ITSELF, info)])), seen_s + 2 * _OWN_PART * self._ttl_s)
+
+    def _listing_above(self, path: str) -> Listing | None:
+        """An immutable folder is listed, since that serves all of its files on every host. Others only if they were."""
+        folder, name = posixpath.split(path)
+        if not (self._source.lists_all and folder) or name in ("", ".", ".."):
+            return None
+        try:
+            return self.listing(folder) if math.isinf(self._ttl_s) else self._local("list", folder)
+        except PermissionError:
+            return None
 
     def _shared(self, kind: str, path: str, fetch: Callable[[], Iterable[tuple[str, Info]]]) -> Listing:
         key, lifetime_s = digest(kind, 1, self._ttl_s, self._source.identify(path)), _OWN_PART * self._ttl_s

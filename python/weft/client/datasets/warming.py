@@ -31,7 +31,7 @@ def find_files(dataset: Dataset, root: str, threads: int, failed: Failed) -> dic
                 found.append((path, info.size if stat.S_ISREG(info.mode) else None))
         return found
 
-    if not stat.S_ISDIR((top := dataset.metadata.resolve(root)[1]).mode):
+    if not stat.S_ISDIR((top := dataset.metadata.resolve(root, is_below_root=False)[1]).mode):
         return {root: top.size}
     sizes: dict[str, int] = {}
     folders = [root]

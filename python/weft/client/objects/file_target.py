@@ -32,6 +32,7 @@ Write = Callable[[Buffer], None]
 Produce = Callable[[Write], None]
 """Passes the content on in order, part by part."""
 
+_WRITEBACK_BYTES = 64 << 20
 _LINKS_MAX = 40
 """As many links as Linux follows in one path."""
 
@@ -135,9 +136,19 @@ def write_all(file: Any, part: Buffer) -> None:
 
 
 def _stream(produce: Produce, descriptor: int) -> None:
+    is_file, cached_bytes = stat.S_ISREG(os.fstat(descriptor).st_mode), 0
+
+    def write(part: Buffer) -> None:
+        nonlocal cached_bytes
+        write_all(file, part)
+        if is_file and (cached_bytes := cached_bytes + memoryview(part).nbytes) >= _WRITEBACK_BYTES:
+            # This starts the writeback, so that the disk works during the transfer, and frees what it has finished.
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+            cached_bytes = 0
+
     with open(descriptor, "wb", buffering=0, closefd=False) as file:
-        produce(lambda part: write_all(file, part))
-        if stat.S_ISREG(os.fstat(descriptor).st_mode):
+        produce(write)
+        if is_file:
             # A network file system may only now find that there is no room.
             os.fsync(descriptor)
 
