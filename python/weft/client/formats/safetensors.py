@@ -19,6 +19,7 @@ from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.location import Location, check_size, read_bytes
 from weft.client.formats.npy import read_block, write_elements
 from weft.client.objects.file_target import Write
+from weft.coordinator_client.type_info import prepared
 from weft.model.errors import BadArgument
 
 _TYPES: Final = {
@@ -70,7 +71,7 @@ class TensorReader(ExitStack):
     def read_index(self, index: Location) -> Tensors:
         """The tensors of the shards that a `.safetensors.index.json` lists. Raises ValueError."""
         try:
-            shards = msgspec.json.decode(self._file(index).read(_HEADER_BYTES_MAX), type=_Index).weight_map
+            shards = msgspec.json.decode(self._file(index).read(_HEADER_BYTES_MAX), type=prepared(_Index)).weight_map
         except msgspec.DecodeError as error:
             raise ValueError(f"it is not the index of a sharded model: {error}") from None
         tensors = self.read([index.sibling(name) for name in sorted(set(shards.values()))])
@@ -104,9 +105,9 @@ class TensorReader(ExitStack):
         first_byte = _LENGTH_BYTES + length
         check_size(size_bytes, first_byte)
         try:
-            header = msgspec.json.decode(read_bytes(file, length), type=dict[str, Any])
-            metadata = msgspec.convert(header.pop(_METADATA, None) or {}, dict[str, str])
-            entries = msgspec.convert(header, dict[str, _Entry])
+            header = msgspec.json.decode(read_bytes(file, length), type=prepared(dict[str, Any]))
+            metadata = msgspec.convert(header.pop(_METADATA, None) or {}, prepared(dict[str, str]))
+            entries = msgspec.convert(header, prepared(dict[str, _Entry]))
         except msgspec.DecodeError as error:
             raise ValueError(f"its safetensors header is invalid: {error}") from None
         by_name, end = {}, 0
