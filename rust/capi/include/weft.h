@@ -98,6 +98,8 @@ int uccl_engine_send_vector(uccl_conn_t *conn, const uccl_mr_t *mrs, const void 
                             int count, uint64_t *transfer);
 /* Waits for the peer's next send, of at most max_size bytes. Returns -1 if none arrives in time. */
 int uccl_engine_recv(uccl_conn_t *conn, uccl_mr_t mr, void *data, size_t max_size);
+/* The same without waiting: sets *transfer for weft_xfer_state and weft_xfer_release. */
+int weft_post_recv(uccl_conn_t *conn, uccl_mr_t mr, void *data, size_t max_size, uint64_t *transfer);
 /* Whether the transfer has ended; weft_xfer_state tells how. */
 bool uccl_engine_xfer_status(uccl_conn_t *conn, uint64_t transfer);
 
@@ -160,6 +162,8 @@ int weft_pager_faults(weft_pager_t *pager, uint64_t *local, uint64_t *remote);
 
 /* Why the calling thread's last call failed; valid until its next call. */
 const char *weft_last_error(void);
+/* Sets that reason, for wrappers such as tcpx_engine.h that check arguments themselves. */
+void weft_set_last_error(const char *reason);
 
 #ifdef __cplusplus
 }

@@ -213,9 +213,16 @@ impl Conn {
 
     /// Waits for the peer's next send.
     pub fn receive(&self, mr: u64, address: u64, size: usize) -> Result<u64, Failure> {
-        let span = self.span(mr, address, size)?;
-        let transfer = self.endpoint.receive(&self.link, TAG, span, default_deadline(size as u64))?;
-        self.result(&transfer)
+        self.result(&*self.post_receive(mr, address, size)?)
+    }
+
+    /// Starts to receive the peer's next send, and returns the number of the transfer.
+    pub fn begin_receiving(&self, mr: u64, address: u64, size: usize) -> Result<u64, Failure> {
+        Ok(self.keep(vec![self.post_receive(mr, address, size)?]))
+    }
+
+    fn post_receive(&self, mr: u64, address: u64, size: usize) -> Result<Arc<Transfer>, Failure> {
+        self.endpoint.receive(&self.link, TAG, self.span(mr, address, size)?, default_deadline(size as u64))
     }
 
     fn keep(&self, transfers: Vec<Arc<Transfer>>) -> u64 {

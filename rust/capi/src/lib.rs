@@ -54,6 +54,12 @@ pub extern "C" fn weft_last_error() -> *const c_char {
 }
 
 #[unsafe(no_mangle)]
+pub unsafe extern "C" fn weft_set_last_error(reason: *const c_char) {
+    // SAFETY: a C string if it is not null, as the header requires.
+    fail_with(unsafe { text(reason) }.unwrap_or_default(), ());
+}
+
+#[unsafe(no_mangle)]
 pub extern "C" fn uccl_engine_create(_num_cpus: c_int, _in_python: bool) -> *mut Engine {
     handle(Engine::start(None))
 }
@@ -361,6 +367,22 @@ pub unsafe extern "C" fn uccl_engine_send_vector(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn uccl_engine_recv(conn: *mut Conn, mr: u64, data: *mut c_void, max_size: usize) -> c_int {
     status(with!(conn, -1).receive(mr, data as u64, max_size).map(drop))
+}
+
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn weft_post_recv(
+    conn: *mut Conn,
+    mr: u64,
+    data: *mut c_void,
+    max_size: usize,
+    transfer: *mut u64,
+) -> c_int {
+    let conn = with!(conn, -1);
+    if transfer.is_null() {
+        return fail_with("the pointer for the transfer's number is null", -1);
+    }
+    // SAFETY: the pointer was checked.
+    unsafe { number(conn.begin_receiving(mr, data as u64, max_size), transfer) }
 }
 
 #[unsafe(no_mangle)]

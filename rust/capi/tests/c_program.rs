@@ -1,4 +1,4 @@
-//! Compiles small programs against `weft.h` and `uccl_engine.h`, and runs each over both transports, and over TCP with TLS.
+//! Compiles small programs against the headers in `include`, and runs each over both transports, and over TCP with TLS.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,12 +16,17 @@ fn uccl_calls_of_2025_and_of_today_move_bytes() {
     compile_and_run("c++", "-std=c++17", "uccl_calls.cc");
 }
 
+#[test]
+fn tcpx_endpoints_transfer_between_processes() {
+    compile_and_run("c++", "-std=c++17", "tcpx_endpoint.cc");
+}
+
 fn compile_and_run(compiler: &str, standard: &str, source: &str) {
     let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     // The library is in the same folder as the test itself.
     let built = std::env::current_exe().expect("this test").parent().expect("a folder").to_owned();
     assert!(built.join("libweft.so").exists(), "libweft.so was not built in {}", built.display());
-    let program = built.join(format!("weft-{compiler}-transfers"));
+    let program = built.join(format!("weft-{}", source.replace('.', "-")));
     if compiler == "c++" && Command::new(compiler).arg("--version").output().is_err() {
         return eprintln!("skipped: there is no compiler for C++");
     }
