@@ -449,3 +449,16 @@ async def test_page_on_the_routes_of_orchestratord_is_right(home: bool) -> None:
                 answer = await client(method, path.replace("{id}", "x"), None if method != "POST" else {})
                 found = "404" if "ROUTE_NOT_FOUND" in answer.text else "503" if answer.status_code == 503 else "served"
                 assert row[1 if home else 2].startswith(found), (method, path, answer.text)
+
+
+async def test_unsupported_routes_name_their_replacement(client: ApiClient) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "reference" / "originals.md").read_text()
+    rows = re.findall(r"^\| (.+) \| 404 \| 404 \| (.+) \|$", page, re.MULTILINE)
+    assert len(rows) >= 9
+    for routes, replacement in rows:
+        for method, path in re.findall(r"`(\w+) (/[^`]+)`", routes):
+            answer = await client(method, path.replace("{id}", "x"))
+            advice = refused(answer, 404, "ROUTE_NOT_FOUND")["message"].partition(": ")[2]
+            assert advice, path
+            assert all(route in advice for route in re.findall(r"`(\w+ /[^`]+)`", replacement)), path
+    assert (await client("GET", "/v2/tasksx")).json()["message"] == "there is no route /v2/tasksx"

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 import msgspec
 
 from weft.api.errors import Family
+from weft.api.replaced_routes import replacement_for
 from weft.api.routes import Route
 from weft.model.errors import MethodNotAllowed, RouteNotFound
 from weft.serve.request import Handler
@@ -88,7 +89,8 @@ class RouteTable:
         for template in self._templates.get(len(segments), {}).values():
             if (parameters := template.match(segments)) is not None:
                 return self._choose(template.by_method, method, path), parameters
-        raise RouteNotFound(f"there is no route {path}")
+        advice = replacement_for(path)
+        raise RouteNotFound(f"there is no route {path}" + (f": {advice}" if advice else ""))
 
     def family_near(self, path: str) -> Family:
         """The API whose error form to use for a path without a route: that of similar routes, if they agree."""
