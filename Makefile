@@ -29,8 +29,15 @@ LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
 .PHONY: help build wheel wheels libweft install nixl demo lint quick test coverage test-arrays test-datasets bench-datasets test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos bench bench-peers bench-caches bench-jobs scale format clean
 
-help:  ## lists the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */  make \1\t/' | expand -t 20
+# Prints the heading (1), and the targets whose names match (2), with the comments that follow `##`.
+GROUP = printf '\n%s\n' '$(1)'; grep -hE '^($(2)):.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([^:]+):.*\#\# */  make \1\t/' | expand -t 26
+
+help:
+	@$(call GROUP,Start here,demo|test)
+	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|clean)
+	@$(call GROUP,After an edit,quick|check|format|coverage)
+	@$(call GROUP,Long checks,sim|chaos|test-[a-z]+)
+	@$(call GROUP,Benchmarks,bench[a-z-]*|scale)
 
 build: $(BUILD)/installed  ## makes .venv with Weft installed; PROFILE=release builds its Rust core as for a wheel
 
@@ -102,7 +109,7 @@ libuccl_engine.so: $(LIBWEFT)  ## the same library under UCCL's name, for C++ pr
 install: $(LIBWEFT)  ## installs the library for C under PREFIX=/usr/local, with its header and a pkg-config file
 	@install -d $(DESTDIR)$(PREFIX)/lib/pkgconfig $(DESTDIR)$(PREFIX)/include
 	@install -m 755 $(LIBWEFT) $(DESTDIR)$(PREFIX)/lib/libweft.so
-	@install -m 644 rust/capi/include/weft.h rust/capi/include/uccl_engine.h $(DESTDIR)$(PREFIX)/include/
+	@install -m 644 rust/capi/include/*.h $(DESTDIR)$(PREFIX)/include/
 	@ln -sf libweft.so $(DESTDIR)$(PREFIX)/lib/libuccl_engine.so
 	@printf '%s\n' 'prefix=$(PREFIX)' 'Name: weft' 'Description: Memory, pages and transfers between machines' \
 	  "Version: $$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)" \
@@ -179,7 +186,7 @@ $(BUILD)/floor/%: benches/floor/%.c benches/floor/floor.h
 	@mkdir -p $(BUILD)/floor
 	@cc -O2 -Wall -Wextra -Werror -pthread $< -o $@
 
-demo: build  ## the story on one machine: memory of one process arrives in another, page by page
+demo: build  ## starts a cluster on this machine, pages real files through it, kills a lender, and runs sort under weft run
 	@$(VENV)/bin/weft demo $(FILE)
 
 lint: build $(BUILD)/tools
@@ -191,7 +198,7 @@ lint: build $(BUILD)/tools
 
 QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
 
-quick: lint  ## after an edit: format, lint, types, and the tests of the rules, the coordinator and the client that start no process
+quick: lint  ## format, lint, types, and the tests of the rules, the coordinator and the client that start no process
 	@$(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),auto) -m 'not long and not process' $(QUICK)
 
 check: lint  ## format, lint, types, import rules
@@ -204,7 +211,7 @@ $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 
 OLDER := WEFT_HIDE_KERNEL_FEATURES=after-5.10
 
-test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## everything: Rust, then Python, then a part of it with the lowest versions
+test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## what CI runs: the checks, the Rust and Python tests, and a part of them with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
 	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \

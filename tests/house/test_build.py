@@ -1,4 +1,4 @@
-"""What keeps the first build short."""
+"""What keeps the first build short, and the targets easy to find."""
 
 import re
 import subprocess
@@ -38,3 +38,9 @@ def test_library_of_weft_run_does_not_call_its_own_replacements() -> None:
     sources = [path for crate in crates for path in (ROOT / "rust" / crate / "src").rglob("*.rs")]
     assert sources
     assert [str(path) for path in sources if re.search(r"libc::(madvise|mmap|munmap)\b", path.read_text())] == []
+
+
+def test_help_lists_every_documented_target_once() -> None:
+    documented = re.findall(r"^([\w.-]+):.*##", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    shown = subprocess.run(["make", "help"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
+    assert sorted(re.findall(r"^  make (\S+)", shown, re.MULTILINE)) == sorted(documented)

@@ -1,0 +1,48 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests install Debian's packages, and need root for network namespaces, cgroups and userfaultfd.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init --shm-size=4g
+    steps:
+      - uses: actions/checkout@v4
+      - name: Install Python and the network tools
+        run: |
+          apt-get update -qq
+          apt-get install -qq -y --no-install-recommends python3-venv python3-dev iproute2 fuse3
+          rustup component add clippy rustfmt
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  wheels:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: rustup update stable
+      - run: make wheels
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels
+          path: dist/*.whl
+          if-no-files-found: error
