@@ -1,4 +1,4 @@
-"""`make test-install`: installs a wheel with only its declared dependencies, and runs the README's programs.
+"""`make test-install`: installs a wheel with only its declared dependencies, and runs the README's programs and the demo.
 
     python -m tests.installation WHEEL [VERSION...]
 
@@ -71,6 +71,8 @@ def check(wheel: Path, version: str) -> None:
     run(python, "-c", IMPORT_ALL)
     user = as_ordinary_user(may_serve_faults=False, python=python) if os.geteuid() == 0 else []
     run(*user, python, ROOT / "tests" / "documented_programs.py", "readme")
+    if "the output matches a run without Weft" not in (story := run(*user, environment / "bin" / "weft", "demo")):
+        raise StepFailedError(f"weft demo skipped its `weft run` step:\n{story[-1_000:]}")
     shutil.rmtree(environment)
 
 
@@ -99,7 +101,7 @@ def main(wheel: str, *versions: str) -> int:
             failed.append(version)
             print(f"Python {version}: FAILED\n{error}", flush=True)
         else:
-            print(f"Python {version}: installed, and the README's programs ran", flush=True)
+            print(f"Python {version}: installed, and the README's programs and the demo ran", flush=True)
     return 1 if failed else 0
 
 
