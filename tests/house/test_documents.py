@@ -10,7 +10,7 @@ from weft import __version__
 from weft.cli.__main__ import weft as weft_command
 
 ROOT = Path(__file__).parents[2]
-DOCUMENTS = sorted([ROOT / "README.md", ROOT / "benches" / "README.md", *(ROOT / "docs").rglob("*.md")])
+DOCUMENTS = sorted([*ROOT.glob("*.md"), ROOT / "benches" / "README.md", *(ROOT / "docs").rglob("*.md")])
 LINK = re.compile(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 NAMED_FILE = re.compile(r"`((?:benches|containers|examples|python|rust|tests)/[\w./-]+\.[a-z]+)`")
@@ -78,6 +78,15 @@ def test_packages_have_one_version() -> None:
     for name, table in (("pyproject.toml", "project"), ("Cargo.toml", "workspace")):
         content = tomllib.loads((ROOT / name).read_text())[table]
         assert content.get("package", content)["version"] == __version__, name
+    assert re.findall(r"^## (.+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == __version__
+
+
+def test_every_decision_is_in_the_index() -> None:
+    folder = ROOT / "docs" / "decisions"
+    index = (folder / "README.md").read_text()
+    titles = {path.name: HEADING.findall(path.read_text())[0] for path in folder.glob("0*.md")}
+    assert titles
+    assert [name for name, title in titles.items() if f"[{title}]({name})" not in index] == []
 
 
 def test_no_placeholder_is_left() -> None:

@@ -83,6 +83,10 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
                 is_up = not any(words[1] == "coordinator" for words in block)
                 for words in block:
                     arguments = [known.get(word, word) for word in words[1:]]
+                    if "--forget" in arguments:
+                        for one in (elsewhere, there, here):
+                            one.type(arguments)
+                        continue
                     if arguments == ["down"]:
                         leave_all()
                         is_up = False
@@ -95,6 +99,21 @@ def test_documented_commands_work(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
                         known["HASH"] = stored[0]
                 here.end_background()
         assert sum(map(len, done)) > 25, "too few commands were found in the documents"
+
+
+def test_leaked_secret_is_useless_after_the_documented_steps(tmp_path: Path) -> None:
+    [(leave, start, join)] = [block for block in commands_of(ROOT / "docs" / "security.md") if "--forget" in block[0]]
+    with machines(tmp_path, "ada", "bob", "eve") as (ada, bob, eve):
+        leaked = JOIN.findall(ada.run("weft", "up"))[0]
+        bob.run("weft", "up", "--join", leaked)
+        for machine in (bob, ada):
+            machine.run(*leave)
+        invitation = JOIN.findall(ada.run(*start))[0]
+        bob.run(*join[:-1], invitation)
+        refused = eve.try_run("weft", "up", "--join", leaked)
+        assert refused.returncode != 0
+        assert "secret" in refused.stderr
+        assert "bob" in ada.run("weft", "status")
 
 
 SNIPPETS = """
