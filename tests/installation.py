@@ -1,4 +1,4 @@
-"""`make test-install`: installs a wheel with only its declared dependencies, and runs the README's programs and the demo.
+"""`make test-install`: installs a wheel with only its declared dependencies, and runs the README and the demo.
 
     python -m tests.installation WHEEL [VERSION...]
 
