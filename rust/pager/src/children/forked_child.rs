@@ -243,7 +243,9 @@ impl Children {
     pub fn admit(&self) -> Result<(), String> {
         let began = clock::now();
         loop {
-            let room = make_room_for(self.served.load(Ordering::SeqCst) + 1);
+            // While messages are being handled, the child of the previous fork may not be counted yet.
+            let uncounted = usize::from(self.readings.load(Ordering::SeqCst) % 2 == 1);
+            let room = make_room_for(self.served.load(Ordering::SeqCst) + uncounted + 1);
             if room.is_ok() || clock::since(began) > ADMISSION_PATIENCE {
                 return room;
             }
