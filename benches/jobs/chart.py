@@ -5,30 +5,27 @@ python -m benches.jobs.chart benches/out/jobs.json > docs/real-jobs.svg
 
 import json
 import math
+import statistics
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 _JOBS = {"lightgbm": "LightGBM", "sklearn": "scikit-learn", "duckdb": "DuckDB", "pandas": "pandas", "polars": "Polars"}
-_ENCRYPTED, _PLAIN, _SWAP = "#1f6feb", "#8fb8f6", "#9aa5b1"
-# By mode, the bar's colour and its label, which is also the heading of its column in docs/figures.md.
-_PANELS = (
-    {
-        "loopback-tls": ("Weft, loopback", _ENCRYPTED),
-        "loopback": ("Weft, loopback, unencrypted", _PLAIN),
-        "swap-file": ("swap, fast local disk", _SWAP),
-    },
-    {
-        "link-tls": ("Weft, 0.5 ms RTT", _ENCRYPTED),
-        "link": ("Weft, 0.5 ms RTT, unencrypted", _PLAIN),
-        "cloud-disk": ("swap, cloud disk", _SWAP),
-    },
-)
+_MEAN = "geometric mean"
+_WEFT, _SWAP = "#1f6feb", "#9aa5b1"
+# Weft's modes are those of its default configuration. A label is also the heading of a column in docs/figures.md.
+_MODES = {
+    "loopback-tls": ("Weft, loopback", _WEFT),
+    "swap-file": ("swap, fast local disk", _SWAP),
+    "zswap": ("zswap", _SWAP),
+    "link-tls": ("Weft, 0.5 ms RTT", _WEFT),
+    "cloud-disk": ("swap, cloud disk", _SWAP),
+}
+_MODES_OF_EACH_JOB = ("link-tls", "cloud-disk")
 _PERCENT = 50
 _FONT = 'font-family="system-ui, sans-serif" font-size="12" fill="#16202a"'
 # The layout, in pixels.
-_LEFT, _TOP, _PANEL, _GAP, _BAR, _ROW = 96, 98, 300, 44, 13, 54
-_WIDTH, _BOTTOM = _LEFT + len(_PANELS) * (_PANEL + _GAP), _TOP + len(_JOBS) * _ROW
+_WIDTH, _LEFT, _TOP, _SCALE, _ROW, _GAP = 720, 250, 44, 430, 16, 10
 
 Ratios = Mapping[tuple[str, str], float | None]
 """By job and mode. None for a run that did not finish."""
@@ -36,35 +33,39 @@ Ratios = Mapping[tuple[str, str], float | None]
 
 def chart(ratios: Ratios) -> str:
     """The SVG. It has a white background, so that it is legible on dark pages too."""
-    shown = [ratios[job, mode] for job in _JOBS for panel in _PANELS for mode in panel]
-    ratio_max = math.ceil(max(ratio or 1 for ratio in shown))
+    groups = {_MEAN: {mode: _mean([ratios[job, mode] for job in _JOBS]) for mode in _MODES}}
+    groups |= {name: {mode: ratios[job, mode] for mode in _MODES_OF_EACH_JOB} for job, name in _JOBS.items()}
+    ratio_max = math.ceil(max(ratio or 1 for group in groups.values() for ratio in group.values()))
+    bars, bottom = list[str](), _TOP
+    for name, group in groups.items():
+        bars += _group(name, group, bottom, ratio_max)
+        bottom += len(group) * _ROW + _GAP
     title = f"Run time with {_PERCENT}% of memory local, relative to all local (lower is better)"
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {_BOTTOM + 28}" width="{_WIDTH}" {_FONT}>',
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {_WIDTH} {bottom + 24}" width="{_WIDTH}" {_FONT}>',
         '<rect width="100%" height="100%" fill="#fff"/>',
-        f'<text x="{_LEFT}" y="24" font-size="15" font-weight="600">{title}</text>',
-        *(_text(_LEFT - 8, _TOP + row * _ROW + _ROW / 2 + 4, name, "end") for row, name in enumerate(_JOBS.values())),
+        f'<text x="8" y="24" font-size="15" font-weight="600">{title}</text>',
     ]
-    for number, panel in enumerate(_PANELS):
-        parts += _panel(_LEFT + number * (_PANEL + _GAP), panel, ratios, ratio_max)
-    return "\n".join([*parts, "</svg>\n"])
-
-
-def _panel(left: int, modes: Mapping[str, tuple[str, str]], ratios: Ratios, ratio_max: int) -> Iterator[str]:
     for tick in range(ratio_max + 1):
-        x = left + _PANEL * tick / ratio_max
-        yield f'<path d="M{x:.0f} {_TOP}V{_BOTTOM}" stroke="#e4e9ee"/>'
-        yield _text(x, _BOTTOM + 16, f"{tick}x", "middle")
-    for place, (mode, (label, colour)) in enumerate(modes.items()):
-        legend_y = _TOP - 56 + place * 17
-        yield f'<rect x="{left}" y="{legend_y}" width="10" height="10" fill="{colour}"/>'
-        yield _text(left + 15, legend_y + 9, label)
-        for row, job in enumerate(_JOBS):
-            ratio, y = ratios[job, mode], _TOP + row * _ROW + 5 + place * (_BAR + 1)
-            width = _PANEL * (ratio or 0) / ratio_max
-            value = "did not finish" if ratio is None else f"{ratio:.2f}"
-            yield f'<rect x="{left}" y="{y}" width="{width:.0f}" height="{_BAR}" fill="{colour}"/>'
-            yield f'<text x="{left + width + 4:.0f}" y="{y + 11}" aria-label="{_JOBS[job]}, {label}">{value}</text>'
+        x = _LEFT + _SCALE * tick / ratio_max
+        parts += [f'<path d="M{x:.0f} {_TOP}V{bottom}" stroke="#e4e9ee"/>', _text(x, bottom + 14, f"{tick}x", "middle")]
+    return "\n".join([*parts, *bars, "</svg>\n"])
+
+
+def _mean(ratios: Sequence[float | None]) -> float | None:
+    finished = [ratio for ratio in ratios if ratio is not None]
+    return statistics.geometric_mean(finished) if len(finished) == len(ratios) else None
+
+
+def _group(name: str, ratios: Mapping[str, float | None], top: int, ratio_max: int) -> Iterator[str]:
+    yield f'<text x="8" y="{top + 11}" font-weight="600">{name}</text>'
+    for row, (mode, ratio) in enumerate(ratios.items()):
+        (label, colour), y = _MODES[mode], top + row * _ROW
+        width = _SCALE * (ratio or 0) / ratio_max
+        value = "did not finish" if ratio is None else f"{ratio:.2f}"
+        yield _text(_LEFT - 8, y + 11, label, "end")
+        yield f'<rect x="{_LEFT}" y="{y}" width="{width:.0f}" height="{_ROW - 2}" fill="{colour}"/>'
+        yield f'<text x="{_LEFT + width + 4:.0f}" y="{y + 11}" aria-label="{name}, {label}">{value}</text>'
 
 
 def _text(x: float, y: float, text: str, anchor: str = "start") -> str:
