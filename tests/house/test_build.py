@@ -2,6 +2,8 @@
 
 import re
 import subprocess
+import sys
+import tarfile
 import tomllib
 from pathlib import Path
 
@@ -38,6 +40,15 @@ def test_library_of_weft_run_does_not_call_its_own_replacements() -> None:
     sources = [path for crate in crates for path in (ROOT / "rust" / crate / "src").rglob("*.rs")]
     assert sources
     assert [str(path) for path in sources if re.search(r"libc::(madvise|mmap|munmap)\b", path.read_text())] == []
+
+
+@pytest.mark.skipif(not (ROOT / ".git").exists(), reason="git lists the files of a source distribution")
+def test_source_distribution_has_the_build_backend_and_every_crate(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-m", "maturin", "sdist", "--out", tmp_path], cwd=ROOT, check=True)
+    with tarfile.open(next(tmp_path.iterdir())) as archive:
+        names = {name.partition("/")[2] for name in archive.getnames()}
+    members = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["members"]
+    assert {"packaging/build_backend.py", *(f"{member}/Cargo.toml" for member in members)} <= names
 
 
 def test_help_lists_every_documented_target_once() -> None:
