@@ -23,6 +23,8 @@ jobs:
       options: --privileged --init --shm-size=4g
     steps:
       - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - name: Install Python and the network tools
         run: |
           apt-get update -qq
@@ -36,6 +38,8 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
