@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from benches.jobs.catalogue import ANALYTICS
 from benches.jobs.results import OVER_BUDGET, WRONG_OUTPUT, Result, mean_lines
-from benches.jobs.sampled_run import TIMED_OUT, Launch, Outcome, run_sampled
+from benches.jobs.sampled_run import KILLED, TIMED_OUT, Launch, Outcome, run_sampled
 
 MIB = 1 << 20
 
@@ -28,6 +28,21 @@ def result(mode: str, peak_mib: int = 100, digest: str = "right", failure: str =
 )
 def test_row_is_flagged(judged: Result, remarks: list[str], is_missed: bool) -> None:
     assert (judged.remarks, judged.is_missed) == (remarks, is_missed)
+
+
+@pytest.mark.parametrize(
+    ("mode", "failures", "remarks"),
+    [
+        ("swap-file", [KILLED, ""], ["1 repeated after an OOM kill"]),
+        ("swap-file", [KILLED, KILLED, KILLED, ""], [KILLED, "2 repeated after an OOM kill"]),
+        ("swap-file", [TIMED_OUT, ""], [TIMED_OUT]),
+        ("loopback-capped", [KILLED, ""], [KILLED]),
+    ],
+)
+def test_only_swap_is_repeated_after_a_kill(mode: str, failures: list[str], remarks: list[str]) -> None:
+    judged, outcomes = result(mode), (Outcome(2.0, MIB, "right", failure, "") for failure in failures)
+    judged.add_run(lambda: next(outcomes))
+    assert (len(judged.runs), judged.remarks) == (2, remarks)
 
 
 def test_mean_needs_every_job_to_finish() -> None:

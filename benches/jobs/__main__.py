@@ -10,6 +10,7 @@ import shutil
 import sys
 import tempfile
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 from benches.far.suite import ended_by_signals
@@ -46,7 +47,7 @@ def measure(job: str, folder: Path, options: argparse.Namespace) -> list[Result]
             if len(result.runs) == number and not result.failure:
                 setup = Setup(folder, options.weft, result.local_bytes, peak_bytes)
                 with if_available(f"{job}, {result.mode}"), MODES[result.mode](setup) as launch:
-                    result.runs.append(run_sampled(command, folder, launch, options.timeout))
+                    result.add_run(partial(run_sampled, command, folder, launch, options.timeout))
     return [Result(job, "ordinary", 100, peak_bytes, ordinary, ordinary), *(one for one in results if one.runs)]
 
 

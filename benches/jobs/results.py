@@ -2,17 +2,18 @@
 
 import statistics
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from benches.jobs.catalogue import ANALYTICS
 from benches.jobs.modes import WEFT_MODES, allowed_bytes
-from benches.jobs.sampled_run import Outcome
+from benches.jobs.sampled_run import KILLED, Outcome
 from benches.rounds import paired
 from weft.model.constants import MIB
 
 HEADING = f"{'job':<11}{'mode':<18}{'local':>6}{'MiB':>7}{'seconds':>9}{'ratio':>7}{'peak MiB':>10}"
 WRONG_OUTPUT, OVER_BUDGET = "WRONG OUTPUT", "OVER BUDGET"
+_TRIES_MAX = 3
 
 
 @dataclass
@@ -25,6 +26,17 @@ class Result:
     local_bytes: int
     ordinary: list[Outcome]
     runs: list[Outcome] = field(default_factory=list)
+    repeated: int = 0
+    """The runs that were OOM-killed and then repeated. They are not in `runs`."""
+
+    def add_run(self, run: Callable[[], Outcome]) -> None:
+        """The kernel sometimes OOM-kills a job that waits for swap, so those modes get further tries."""
+        for tries_left in reversed(range(1 if self.mode in WEFT_MODES else _TRIES_MAX)):
+            outcome = run()
+            if outcome.failure != KILLED or not tries_left:
+                self.runs.append(outcome)
+                return
+            self.repeated += 1
 
     @property
     def failure(self) -> str:
@@ -44,7 +56,8 @@ class Result:
     def remarks(self) -> list[str]:
         is_wrong = any(not run.failure and run.digest != self.ordinary[0].digest for run in self.runs)
         is_over = self.mode in WEFT_MODES and self.peak_bytes > allowed_bytes(self.local_bytes)
-        return [remark for remark in (self.failure, WRONG_OUTPUT * is_wrong, OVER_BUDGET * is_over) if remark]
+        repeated = f"{self.repeated} repeated after an OOM kill" if self.repeated else ""
+        return [one for one in (self.failure, WRONG_OUTPUT * is_wrong, OVER_BUDGET * is_over, repeated) if one]
 
     @property
     def is_missed(self) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 from benches.jobs.catalogue import THREAD_SETTINGS
 
 SAMPLE_S = 0.05
-TIMED_OUT = "timed out"
+TIMED_OUT, KILLED = "timed out", "killed"
 _SMALL_BYTES = 8 << 20
 
 
@@ -82,7 +82,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
 
 def _described(status: int) -> str:
     if status in (-signal.SIGKILL, 128 + signal.SIGKILL):
-        return "killed"
+        return KILLED
     return f"exit status {status}" if status else ""
 
 
