@@ -53,7 +53,7 @@ def test_readme_quotes_figures_as_they_are() -> None:
     headings, _, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in f"| Job {table}".splitlines())
     figures = {f"{row[0]}, {heading}": cell for row in rows for heading, cell in zip(headings, row, strict=True)}
     bars = dict(re.findall(r'aria-label="([^"]+)">([^<]+)<', (ROOT / "docs" / "real-jobs.svg").read_text()))
-    assert len(bars) >= 15
+    assert len(bars) == 15
     assert bars == {name: figures.get(name) for name in bars}, "redraw the chart with benches/jobs/chart.py"
 
     text = (ROOT / "README.md").read_text().partition("\n## Performance\n")[2].partition("\n## ")[0]
