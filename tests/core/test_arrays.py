@@ -75,6 +75,32 @@ def test_move_does_not_fence_off_a_mapping(mode: Mode) -> None:
     assert takes_writers(existing_region(core.state, "x"))
 
 
+def test_only_the_first_reader_of_a_seal_and_a_term_wakes_the_lenders() -> None:
+    core = core_with_lenders(4)
+    create(core, "x")
+    closes, generations = [], []
+
+    def wakes_lenders(mode: Mode = Mode.READ) -> bool:
+        before = [node.generation for node in core.state.nodes.values()]
+        closes.append(attach(core, "x", mode))
+        generations.append(core.state.attachments.get(closes[-1].attachment_id).generation)
+        assert generations[-1] >= floor(core)
+        return before != [node.generation for node in core.state.nodes.values()]
+
+    for _ in range(2):
+        core.execute(commands.SealRegion(name="x"))
+        assert [wakes_lenders(), wakes_lenders(), wakes_lenders(Mode.PRIVATE)] == [True, False, False]
+        core.execute_batch(*closes, commands.UnsealRegion(name="x"))
+        closes.clear()
+        assert floor(core) > max(generations)
+    core.execute(commands.SealRegion(name="x"))
+    assert wakes_lenders()
+    core.execute(commands.OpenTerm(writer="next"))
+    assert [wakes_lenders(), wakes_lenders()] == [True, False]
+    assert generations[-1] >= core.state.generations.first
+    assert state_digest(replay(core.log)) == state_digest(core.state)
+
+
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_copy_is_given_up_with_a_replica_that_may_be_its_source(is_removed: bool) -> None:
     core = core_with_lenders(4, 4, 4)

@@ -4,6 +4,9 @@ Every attachment gets the next generation of its region. Lenders refuse requests
 floor: the generation of the oldest open attachment, or of the next one if none is open. The floor never falls, so the
 holder of a closed attachment stays shut out, however late its requests arrive.
 
+The readers of a sealed array share one generation, because its floor stays until it is unsealed. So lenders confirm
+only the first reader. Otherwise N hosts that open one shared value would wake N lenders N times.
+
 What if the log was set back to an older copy? Lenders may then know attachments of a region that the log does not. So
 the first attachment in a new term begins above all that an earlier term can have given out.
 """
@@ -113,6 +116,8 @@ def apply_attachment_closed(draft: Draft, event: AttachmentClosed) -> None:
 def _next_generation(view: View, region: Region) -> Generation:
     """The generation of a region's next attachment. A region that is new in this term counts from 1."""
     begin = Generation(0) if view.generations.has_begun(region.created_at_ms) else view.generations.first
+    if region.array is not None and region.sealed and region.generation >= max(region.floor, begin):
+        return region.generation
     # Writers of an array have grants of its floor.
     newest = region.generation if region.array is None else max(region.generation, region.floor)
     return Generation(max(newest + 1, begin))
