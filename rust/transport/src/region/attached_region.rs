@@ -1,6 +1,5 @@
 //! The source of a region's pages: it connects to their lenders, and follows changes of the region's layout.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -8,17 +7,15 @@ use std::time::Instant;
 use weft_pager::FetchError;
 use weft_pager::page_source::{PageChannel, PageSource, RUN_PAGES_MAX};
 use weft_paging::stripes_and_bands::Layout;
-use weft_sys::clock::halfway;
 use weft_sys::lock::MutexExt;
 
-use crate::connections::retry::Retry;
 use crate::connections::tcp_connect::ConnectOptions;
 use crate::region::client::RegionClient;
+use crate::region::first_connections::dial_all;
 use crate::region::flush_writes::RegionSink;
 use crate::region::heat::ExtentHeat;
 use crate::region::homes::{ExtentHome, Homes};
 use crate::region::keep_old_content::is_torn;
-use crate::region::lender_connection::{Continuity, LenderConnection};
 use crate::region::lender_error::LenderError;
 use crate::region::page_channel::{Channel, Link};
 use crate::region::replicas::{ExtentLenders, Placement, Placements, RegionRouter};
@@ -97,14 +94,12 @@ impl RegionSource {
     pub fn connect_all(&self, deadline: Instant) -> Result<(), FetchError> {
         let placement = self.placements.current();
         let homes = &placement.homes;
-        let mut dialed = BTreeMap::new();
+        let lender_of = |extent: usize| homes.extents[extent].lender;
+        let dialed = dial_all(homes, placement.router.readable().flatten().map(|&extent| lender_of(extent)), deadline);
         for replicas in placement.router.readable() {
-            let opened = replicas.iter().map(|&extent| {
-                let lender = homes.extents[extent].lender;
-                let connected =
-                    dialed.entry(lender).or_insert_with(|| dial_patiently(homes, lender, halfway(deadline)));
-                connected.as_ref().map_err(LenderError::clone)?.0.handle(extent)
-            });
+            let opened = replicas
+                .iter()
+                .map(|&extent| dialed[&lender_of(extent)].as_ref().map_err(LenderError::clone)?.0.handle(extent));
             opened.reduce(Result::or).transpose()?;
         }
         let link = |(lender, connected): (_, Result<_, _>)| Link::new(Arc::clone(homes), lender, false, connected.ok());
@@ -161,22 +156,6 @@ impl PageSource for RegionSource {
     fn run_at(&self, page: u64) -> u32 {
         let pages = self.placements.current().router.contiguous(page);
         u32::try_from(pages).unwrap_or(u32::MAX).clamp(1, RUN_PAGES_MAX)
-    }
-}
-
-/// Connects to a lender, and tries again while its error may pass.
-fn dial_patiently(
-    homes: &Homes,
-    lender: usize,
-    deadline: Instant,
-) -> Result<(LenderConnection, Continuity), LenderError> {
-    let (mut continuity, mut retry) = (Continuity::new(), Retry::until(deadline));
-    loop {
-        continuity.epoch += 1;
-        match LenderConnection::dial(homes, lender, continuity, deadline) {
-            Err(error) if error.temporary && retry.wait(error.code) => {}
-            dialed => return dialed.map(|connection| (connection, continuity)),
-        }
     }
 }
 

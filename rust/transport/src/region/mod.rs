@@ -13,6 +13,7 @@ pub(crate) mod attached_region;
 pub(crate) mod batch;
 pub(crate) mod client;
 pub(crate) mod exchange;
+mod first_connections;
 pub(crate) mod flush_writes;
 pub(crate) mod heat;
 pub(crate) mod homes;

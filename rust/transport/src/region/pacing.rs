@@ -14,6 +14,8 @@ const QUEUE_BYTES_MIN: f64 = 1.5 * 1024.0 * 1024.0;
 const NEW_QUEUE_BYTES_MIN: f64 = 1024.0 * 1024.0;
 /// Readahead is paced from this many busy lenders on; with fewer, its depth limits it.
 const SCANNED_LENDERS_MIN: usize = 3;
+/// One full batch of readahead.
+const SHORT_WINDOW_BYTES: u64 = 256 << 10;
 /// A longer round trip of readahead is taken for a queue behind which the connection was made.
 const SCAN_ROUND_TRIP_MAX: Duration = Duration::from_millis(30);
 /// How many round trips of a lender's rate are in flight, so that the rate can grow. More would favour connections that were
@@ -55,6 +57,11 @@ impl ScanWindow {
         }
         let time = QUEUE + round_trip.min(SCAN_ROUND_TRIP_MAX).mul_f64(ROUND_TRIPS);
         (NEW_QUEUE_BYTES_MIN / self.busy as f64).max(self.bytes_per_s * time.as_secs_f64()) as u64
+    }
+
+    /// Whether the window is a share of a short queue, so that a fault would gain nothing by overtaking it.
+    pub fn is_short(&self) -> bool {
+        self.bytes(Duration::ZERO) <= SHORT_WINDOW_BYTES
     }
 
     pub fn note_sent(&mut self, now: Instant) {

@@ -18,6 +18,7 @@ use weft_sys::memory::PAGE_BYTES;
 use weft_wire::Code;
 
 use crate::connections::retry::Retry;
+use crate::region::homes::Homes;
 use crate::region::lender_error::LenderError;
 use crate::region::lender_link::{self, Ended};
 use crate::region::page_requests::Part;
@@ -75,6 +76,8 @@ pub(crate) struct Channel {
     links: BTreeMap<u64, Link>,
     next_link: u64,
     submitted: Vec<PageRead>,
+    /// The links that got optional reads since their last turn.
+    read_ahead: Vec<u64>,
     pending: BTreeMap<u64, Pending>,
     ended: Vec<Ended<Part>>,
     patience: Duration,
@@ -85,13 +88,14 @@ pub(crate) struct Channel {
 impl Channel {
     /// A channel that begins with these links, and makes the others when they are needed.
     pub(super) fn new(routes: Box<dyn Routes>, links: Vec<Link>) -> Self {
-        let (submitted, pending, ended) = Default::default();
+        let (submitted, read_ahead, pending, ended) = Default::default();
         let (next_link, links) = (links.len() as u64, (0..).zip(links).collect());
         Self {
             routes,
             links,
             next_link,
             submitted,
+            read_ahead,
             pending,
             ended,
             patience: PATIENCE_MIN,
@@ -100,28 +104,30 @@ impl Channel {
         }
     }
 
-    /// The link for a read. Optional reads have a connection of their own, and use the other one only until that is there.
-    fn link_for(&mut self, route: &Route, lender: usize, is_optional: bool, reactor: &Reactor) -> u64 {
-        let mut link = |is_bulk: bool| {
-            let is_it = |link: &Link| {
-                link.lender == lender && link.is_bulk == is_bulk && Arc::ptr_eq(&link.homes, &route.homes)
-            };
-            let id = self.links.iter().find(|(_, link)| is_it(link)).map_or(self.next_link, |(id, _)| *id);
-            self.next_link = self.next_link.max(id + 1);
-            let link =
-                self.links.entry(id).or_insert_with(|| Link::new(Arc::clone(&route.homes), lender, is_bulk, None));
-            if is_bulk {
-                link.connect(reactor);
-            }
-            (id, link.transport())
-        };
-        match link(false) {
-            // Reads from shared memory queue behind nothing.
-            (first, Some(transport)) if is_optional && transport != "ipc" => match link(true) {
-                (bulk, Some(_)) => bulk,
-                _ => first,
-            },
-            (first, _) => first,
+    /// The link for a read. Optional reads use their own connection, once it is there.
+    fn link_for(&mut self, route: &Route, lender: usize, is_optional: bool) -> u64 {
+        let first = self.link(&route.homes, lender, false);
+        let is_bulk = |link: &Link| link.is_bulk && link.lender == lender && Arc::ptr_eq(&link.homes, &route.homes);
+        let bulk = || self.links.iter().find(|(_, link)| is_bulk(link) && link.transport().is_some());
+        is_optional.then(bulk).flatten().map_or(first, |(id, _)| *id)
+    }
+
+    /// The id of a lender's link, which is made if there is none.
+    fn link(&mut self, homes: &Arc<Homes>, lender: usize, is_bulk: bool) -> u64 {
+        let is_it = |link: &Link| link.lender == lender && link.is_bulk == is_bulk && Arc::ptr_eq(&link.homes, homes);
+        let id = self.links.iter().find(|(_, link)| is_it(link)).map_or(self.next_link, |(id, _)| *id);
+        self.next_link = self.next_link.max(id + 1);
+        self.links.entry(id).or_insert_with(|| Link::new(Arc::clone(homes), lender, is_bulk, None));
+        id
+    }
+
+    /// Opens a second connection to a lender, if faults would queue behind the readahead on this first one.
+    fn separate_readahead(&mut self, first: u64, reactor: &Reactor) {
+        let Some(link) = self.links.get(&first).filter(|link| !link.is_bulk && !link.window.is_short()) else { return };
+        // Reads from shared memory queue behind nothing.
+        if link.transport().is_some_and(|transport| transport != "ipc") {
+            let bulk = self.link(&Arc::clone(&link.homes), link.lender, true);
+            self.links.get_mut(&bulk).expect("it was found or made").connect(reactor);
         }
     }
 
@@ -136,7 +142,7 @@ impl Channel {
             Err(error) => return done.push((read.id, Err(error))),
         };
         assert!(u64::from(read.count) <= place.pages, "a run lies in one stretch of one extent");
-        let id = self.link_for(route, route.homes.extents[place.extent].lender, read.is_optional, reactor);
+        let id = self.link_for(route, route.homes.extents[place.extent].lender, read.is_optional);
         let link = self.links.get_mut(&id).expect("it was found or made");
         if read.is_optional
             && link.silence(now) > OPTIONAL_PATIENCES * self.patience
@@ -148,6 +154,9 @@ impl Channel {
         link.push(Part { id: read.id, extent: place.extent, offset: place.offset, into, is_optional }, now);
         let (route, stage) = (Arc::clone(route), Stage::Sent { link: id, extent: place.extent });
         self.last_link = id;
+        if is_optional && !self.read_ahead.contains(&id) {
+            self.read_ahead.push(id);
+        }
         self.pending
             .insert(read.id, Pending { route, stage, routed_at: now, was_alone: self.pending.is_empty(), ..pending });
     }
@@ -284,10 +293,11 @@ impl PageChannel for Channel {
         let mut ended = std::mem::take(&mut self.ended);
         // A single fault counts nothing.
         let busy = if self.pending.len() > 1 { self.scanned_lenders() } else { 0 };
-        for link in self.links.values_mut() {
-            link.window.busy = busy;
-            link.advance(reactor, &mut ended);
+        self.links.values_mut().for_each(|link| link.window.busy = busy);
+        while let Some(first) = self.read_ahead.pop() {
+            self.separate_readahead(first, reactor);
         }
+        self.links.values_mut().for_each(|link| link.advance(reactor, &mut ended));
         for (id, result) in ended.drain(..) {
             let pending = self.pending.remove(&id).expect("a read is on one link");
             match result {

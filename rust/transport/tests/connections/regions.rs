@@ -315,6 +315,69 @@ fn connect_all_reports_refusals_early() {
     assert_eq!((lost.code, lost.node.as_str()), ("extent_lost", "c"));
 }
 
+/// An upgrade that completes only while the handshakes with all lenders are under way.
+#[derive(Default)]
+struct Rendezvous(AtomicUsize);
+
+impl Upgrade for Rendezvous {
+    fn drive(&self, lane: TcpLane, deadline: Instant) -> Result<Box<dyn Driven>, TransportError> {
+        self.0.fetch_add(1, Ordering::SeqCst);
+        while self.0.load(Ordering::SeqCst) < LENDERS.len() {
+            assert!(Instant::now() < deadline, "the other handshakes wait for this one");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        Ok(Box::new(TcpDriven::over(lane)))
+    }
+}
+
+#[test]
+fn connect_all_shakes_hands_with_all_lenders_at_once() {
+    let world = World::new();
+    let (source, rendezvous) = (world.source(), Arc::new(Rendezvous::default()));
+    LENDERS.iter().for_each(|name| source.set_upgrade(name, Some(Arc::clone(&rendezvous) as _)));
+    source.connect_all(soon()).expect("all is well");
+    assert_eq!(rendezvous.0.load(Ordering::SeqCst), LENDERS.len());
+}
+
+/// How many connections are made for one read of readahead from each of so many lenders.
+fn connections_of_readahead(count: u32) -> usize {
+    let band = Band { first_stripe: 0, stripes: count.into(), extents: (0..count).collect() };
+    let (mut extents, mut addresses, mut servers) = (Vec::new(), Vec::new(), Vec::new());
+    for index in 0..count {
+        let name = format!("lender{index}");
+        let server = Server::start(Identity::new(CLUSTER, SECRET, name.as_str(), LENDER_LIFE), config(0)).unwrap();
+        server.store().reserve("r1", index, STRIPE, 1).unwrap();
+        extents.push(ExtentLenders::single(&name, LENDER_LIFE));
+        addresses.push((name, server.address()));
+        servers.push(server);
+    }
+    let layout = Layout::new(STRIPE, vec![band]).unwrap();
+    let spec = RegionSpec { layout, extents, addresses: addresses.clone(), grant: grant() };
+    let (source, made) = (RegionSource::new(spec, Arc::new(borrower()), options()), Arc::new(Counting::default()));
+    addresses.iter().for_each(|(name, _)| source.set_upgrade(name, Some(Arc::clone(&made) as _)));
+    source.connect_all(soon()).unwrap();
+    let (mut channel, mut landing) = (reader_of(&source), vec![0u8; count as usize * 16 * PAGE]);
+    for (stripe, into) in (0..).zip(landing.chunks_mut(16 * PAGE)) {
+        submit(&mut channel, stripe * STRIPE / PAGE as u64, into, true);
+    }
+    while channel.outstanding() > 0 {
+        channel.wait().1.unwrap();
+    }
+    // A handshake that is still under way holds a reference.
+    drop((channel, source));
+    let deadline = soon();
+    while Arc::strong_count(&made) > 1 {
+        assert!(Instant::now() < deadline, "a handshake does not end");
+        std::thread::sleep(std::time::Duration::from_millis(1));
+    }
+    made.0.load(Ordering::SeqCst)
+}
+
+#[test]
+fn readahead_gets_a_second_connection_unless_its_window_is_short() {
+    assert_eq!([2, 8].map(connections_of_readahead), [4, 8]);
+}
+
 #[test]
 fn read_waits_for_renewal_of_expired_grant() {
     // A program that was stopped for longer than its lease touches a page before another thread has renewed the grant.
