@@ -201,8 +201,12 @@ fn bytes_of_an_interrupted_write_cannot_overwrite_a_later_one() {
         a.hold();
         b.hold();
         let (held, other, lenders) = (Arc::clone(&a), Arc::clone(&b), Arc::clone(&servers));
+        let mut before = Vec::new();
         let interrupt = move || {
-            let is_held = held.received() >= BYTES / 2;
+            // Pacing decides how much is in flight. It is at least one request on each connection.
+            let received = held.received_by_connection();
+            let is_held = received == before && received.iter().all(|bytes| *bytes >= 64 << 10);
+            before = received;
             if is_held && fails {
                 lenders[1].store().release("r1", 1);
                 other.release();

@@ -1,5 +1,6 @@
 //! A proxy that holds requests back, so that its lender is unresponsive.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,8 @@ pub struct Valve {
     changed: Condvar,
     connections: AtomicUsize,
     ended: AtomicUsize,
-    received: AtomicUsize,
+    /// By connection.
+    received: Mutex<BTreeMap<usize, usize>>,
 }
 
 impl Valve {
@@ -45,7 +47,11 @@ impl Valve {
 
     /// The bytes that clients have sent.
     pub fn received(&self) -> usize {
-        self.received.load(Ordering::SeqCst)
+        self.received_by_connection().iter().sum()
+    }
+
+    pub fn received_by_connection(&self) -> Vec<usize> {
+        self.received.lock().unwrap().values().copied().collect()
     }
 
     /// The connections that the lender has closed.
@@ -61,7 +67,7 @@ impl Valve {
                 let mut buffer = vec![0; 256 << 10];
                 while let Ok(got @ 1..) = client.read(&mut buffer) {
                     let _ = sender.send(buffer[..got].to_vec());
-                    self.received.fetch_add(got, Ordering::SeqCst);
+                    *self.received.lock().unwrap().entry(number).or_default() += got;
                 }
             });
             scope.spawn(move || {
