@@ -360,6 +360,21 @@ def test_reader_far_behind_skips_nothing(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
+def test_reader_of_a_slow_node_catches_up_over_several_scans(tmp_path: Path) -> None:
+    async def scenario(stage: CelestiaStage) -> None:
+        await stage.layer.put(b"long ago")
+        for _ in range(20 * CELESTIA_HEIGHTS_AT_ONCE):
+            stage.chain.produce()
+        await stage.layer.put(b"just now")
+        stage.stop_blocks()
+        reader = stage.new_layer("reader")
+        stage.node.latency_ms = stage.timeout_ms // 20
+        assert (await scan_all(reader))[0] == [b"long ago", b"just now"]
+        await reader.close()
+
+    run(tmp_path, scenario)
+
+
 def test_blob_is_put_again_after_chain_reset(tmp_path: Path) -> None:
     async def scenario(stage: CelestiaStage) -> None:
         await stage.layer.put(BLOB)

@@ -32,7 +32,7 @@ from weft.availability.layer import (
     commit_to,
     whole_number,
 )
-from weft.availability.layers.celestia.chain import LAYER, Chain, failure
+from weft.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE, LAYER, Chain, failure
 from weft.availability.layers.celestia.deadline import Deadline
 from weft.availability.layers.celestia.node import CelestiaNode
 from weft.availability.layers.celestia.node_errors import CallFailed
@@ -361,6 +361,10 @@ class CelestiaLayer:
                 if len(kept) == count_max:
                     return Scan(kept, _spell(read.height, found.place.ordinal), False, damaged, foreign_count)
                 kept.append(Kept(found.place.commitment, read.height, found.blob))
+            is_request_over = (read.height - height + 1) % CELESTIA_HEIGHTS_AT_ONCE == 0
+            if is_request_over and read.height < last and deadline.left_ms < self._timeout_ms / 2:
+                # After a timeout, the reader of a slow node would begin at the same height again and again.
+                return Scan(kept, _spell(read.height + 1, 0), False, damaged, foreign_count)
         after = _spell(last + 1, 0) if last >= height else _spell(height, ordinal)
         return Scan(kept, after, last >= head, damaged, foreign_count)
 
