@@ -8,9 +8,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import weft
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from tests.waiting import wait_until
 from weft import errors
+from weft.client.regions.inherited_leases import is_left_to_descendants
 from weft.client.regions.temporary_regions import end_abandoned_regions
 
 pytestmark = pytest.mark.process
@@ -60,6 +62,20 @@ def test_descendant_keeps_a_replaced_value_until_it_exits(pool: Pool, tmp_path: 
     (tmp_path / "go").touch()
     assert parent.line_with("read", DEADLINE_S) == "read 7"
     wait_until(lambda: len(pool.cluster.regions()) == 1)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_closed_connection_releases_the_lease_of_a_killed_worker(pool: Pool, caplog: pytest.LogCaptureFixture) -> None:
+    region = pool.filled("sealed", content_of(4 * MIB))
+    worker = multiprocessing.get_context("fork").Process(target=time.sleep, args=(DEADLINE_S,))
+    with weft.connect(pool.url, secret=pool.secret) as cluster, cluster.region("sealed").attach() as memory:
+        attachment_id = memory.attachment_id
+        worker.start()
+    assert is_left_to_descendants(attachment_id)
+    worker.kill()
+    worker.join()
+    wait_until(lambda: not is_left_to_descendants(attachment_id) and not region.refresh().info.attachments)
+    assert not [record for record in caplog.records if record.levelname == "ERROR"]
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")

@@ -40,11 +40,16 @@ class SyncHttpxHttp:
         self._encryption = CoordinatorEncryption(url, secret)
         self._pools: dict[_Security, httpx.Client] = {}
         self._process_id = os.getpid()
+        self._is_closed = False
 
     def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        self._probe(request, timeout_s)
-        return self._send(request, timeout_s)
+        try:
+            self._probe(request, timeout_s)
+            return self._send(request, timeout_s)
+        finally:
+            if self._is_closed:
+                self.close()
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
@@ -72,8 +77,9 @@ class SyncHttpxHttp:
         return response
 
     def close(self) -> None:
-        """Close the pools."""
-        for pool in list(self._pools.values()):
+        """Close the pools. A later request, as for a lease that forked children kept, has a connection for itself."""
+        pools, self._pools, self._is_closed = self._pools, {}, True
+        for pool in list(pools.values()):
             pool.close()
 
     def _pool(self, security: _Security) -> httpx.Client:
