@@ -4,17 +4,21 @@ import asyncio
 import gc
 import signal
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StreamConfig
+from nats.js.api import DiscardPolicy, PersistMode, RetentionPolicy, StorageType, StreamConfig
+from nats.js.errors import NotFoundError, ServiceUnavailableError
 
 from tests.core_harness import CoreHarness, register_node
 from tests.journal_servers import NatsCluster, NatsServer
 from weft.journal import nats_client as natsclient
 from weft.journal.nats import NatsJournal
+from weft.journal.nats_streams import StreamNames, wanted_streams
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalKind, JournalPlace, parse_journal
@@ -235,6 +239,37 @@ async def test_silent_server_times_out(monkeypatch: Any) -> None:
             await NatsJournal.open(JournalPlace(kind=JournalKind.NATS, servers=(url,), shown=url))
         await asyncio.wait_for(closed_event.wait(), 5)
     assert ends == [b""]
+
+
+async def patiently(request: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a request until its stream has a leader."""
+    async with asyncio.timeout(60):
+        while True:
+            try:
+                return await request()
+            except (JournalFailed, TimeoutError, ServiceUnavailableError):
+                await asyncio.sleep(0.1)
+
+
+async def test_replicated_pulses_move_to_disk_and_survive_a_restart_of_all_servers(nats_cluster: NatsCluster) -> None:
+    place = nats_cluster.place("older")
+    _, pulses, _ = wanted_streams(StreamNames.of("older"), 3)
+    async with closing(await NatsJournal.open(nats_cluster.place("other"))) as other:
+        await patiently(lambda: other._jetstream.add_stream(replace(pulses, storage=StorageType.MEMORY)))
+    async with closing(await NatsJournal.open(place)) as journal:
+        await patiently(lambda: journal.pulse(b"in memory"))
+        with suppress(NotFoundError):  # The answer to an earlier attempt may have been late.
+            await patiently(lambda: journal._jetstream.delete_stream("OLDER_PULSE"))
+        await patiently(lambda: journal.pulse(b"on disk"))
+    nats_cluster.kill()
+    for server in nats_cluster.servers:
+        server.start()
+    async with closing(await patiently(lambda: NatsJournal.open(place))) as journal:
+        await patiently(lambda: journal.pulse(b"again"))
+        assert await patiently(journal.last_pulse) == b"again"
+        info = await patiently(lambda: journal._jetstream.stream_info("OLDER_PULSE"))
+        assert info.config.storage == StorageType.FILE
+        assert info.state.last_seq >= 2, "the stream has forgotten the pulse before the restart"
 
 
 async def test_pulses_work_after_server_restart(tmp_path: Path) -> None:

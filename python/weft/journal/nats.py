@@ -7,9 +7,9 @@ answer at all, because three servers are electing a leader, the append fails wit
 reads the tail.
 
 The stream republishes the headers of stored messages to wake followers. This is only a hint, sent after the commit, and
-may get lost. The pulse is in a second stream, which keeps one message in memory; the note is in a third, on disk. If
-one of the streams already exists, `nats_streams` checks whether it would keep every message, and the journal refuses it
-otherwise. A single server that restarts loses the stream in memory; the next pulse creates it again.
+may get lost. The pulse is in a second stream, which keeps one message; the note is in a third. If one of the streams
+already exists, `nats_streams` checks whether it would keep every message, and the journal refuses it otherwise. A
+single server keeps the pulse in memory, and loses its stream when it restarts; the next pulse creates it again.
 
 After some errors from a server, the client closes permanently instead of reconnecting; the next request then creates a
 new client. If a request is cancelled just when its answer arrives, the client can lose the cancellation, and a task

@@ -23,6 +23,8 @@ from nats.js.errors import APIError
 _LIMITS: Final = ("max_age", "max_msgs", "max_bytes", "max_msg_size")
 _REFUSING_LIMITS: Final = frozenset({"max_msgs", "max_bytes"})
 """Limits at which a stream that discards new messages refuses an append and loses nothing."""
+_PULSES: Final = "Weft's writer lives"
+"""The description of the one stream whose content may be lost. Earlier versions always kept it in memory."""
 _BOUND_REQUIRED: Final = 10113
 """The server's code for an account in which every stream must have `max_bytes`."""
 _LAST_ONLY_BYTES: Final = 1 << 20
@@ -64,9 +66,10 @@ def wanted_streams(names: StreamNames, replicas: int) -> tuple[StreamConfig, Str
     )
     pulses = StreamConfig(
         name=names.pulses,
-        description="Weft's writer lives",
+        description=_PULSES,
         subjects=[names.pulse_subject],
-        storage=StorageType.MEMORY,
+        # Replicas in memory forget their Raft log. After several restarts, they may never elect a leader again.
+        storage=StorageType.FILE if replicas > 1 else StorageType.MEMORY,
         max_msgs_per_subject=1,
         num_replicas=replicas,
     )
@@ -109,7 +112,7 @@ def why_unfit(found: StreamConfig, wanted: StreamConfig) -> str | None:
         return f"accepts subjects other than {(wanted.subjects or [''])[0]}"
     if found.sealed or found.no_ack:
         return "accepts no more messages" if found.sealed else "does not acknowledge messages"
-    if wanted.storage is not StorageType.FILE:
+    if wanted.description == _PULSES:
         return None
     is_last_only = wanted.max_msgs_per_subject == 1
     harmless = _REFUSING_LIMITS if found.discard == DiscardPolicy.NEW or is_last_only else frozenset()
