@@ -148,6 +148,21 @@ def test_unsealed_array_names_the_coordinator_that_it_needs_to_fail_over(
             x[:]
 
 
+def test_delete_returns_when_another_program_reuses_the_name(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    region, coordinator = pool.cluster.region("x", size=MIB), pool.cluster.coordinator
+    deleted_id, await_deletion = region.info.region_id, coordinator.await_deletion
+
+    def await_after_reuse(*arguments, **named):
+        with weft.connect(pool.url, secret=pool.secret) as other:
+            other.array("x", MIB)
+        return await_deletion(*arguments, **named)
+
+    monkeypatch.setattr(coordinator, "await_deletion", await_after_reuse)
+    region.delete()
+    monkeypatch.undo()
+    assert pool.cluster.region("x").info.region_id != deleted_id
+
+
 def test_plan_that_a_restarting_lender_fails_is_made_again(pool: Pool) -> None:
     # The first plan waits until the lenders have tried each other, and would avoid a stopped one.
     pool.cluster.array("first", 1).delete()

@@ -443,14 +443,19 @@ class CoordinatorApi:
         body = ReplicaBody(hash=object_hash, node_id=node_id)
         return self._ask("mark_replica_missing", Done, patience_s, body=body)
 
-    def await_deletion(self, name: str, patience_s: float | None = None) -> Flow[None]:
-        """Return once the lenders have released a deleted region and its name is free. Raises TimedOut."""
+    def await_deletion(self, name: str, patience_s: float | None = None, *, region_id: str | None = None) -> Flow[None]:
+        """Return once the lenders have released a deleted region and its name is free. Raises TimedOut.
+
+        Another program may reuse the name at once. The `region_id` of the deleted region tells the two apart.
+        """
         limit_s = self._patience_s if patience_s is None else patience_s
         deadline_s = (yield from now()) + limit_s
         while (yield from now()) < deadline_s:
             try:
-                yield from self.region(name)
+                found = yield from self.region(name)
             except RegionNotFound:
+                return
+            if region_id not in (None, found.region_id) and found.state != "deleting":
                 return
             yield Pause(_DELETION_PAUSE_S)
         raise _still_exists(name, limit_s)

@@ -256,7 +256,7 @@ class Region:
         self._ask_without_dead_holders(
             lambda: self._session.coordinator.delete_region(self.name, force=force), ends_descendants=True
         )
-        self._session.ask(self._session.coordinator.await_deletion(self.name))
+        self._session.ask(self._session.coordinator.await_deletion(self.name, region_id=self._info.region_id))
 
     def _place_maker(self, attachment_id: str) -> Callable[[int], Attachment]:
         """Return a function that attaches a new temporary region for changed pages of a private attachment."""
