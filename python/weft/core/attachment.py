@@ -1,10 +1,10 @@
 """Attachments: the right of a process to use a region, and the generation that fences off earlier holders.
 
-Every attachment gets the next generation of its region. Lenders refuse requests of a generation below the region's
+An attachment gets the next generation of its region. Lenders refuse requests of a generation below the region's
 floor: the generation of the oldest open attachment, or of the next one if none is open. The floor never falls, so the
 holder of a closed attachment stays shut out, however late its requests arrive.
 
-The readers of a sealed array share one generation, because its floor stays until it is unsealed. So lenders confirm
+The exception: readers of a sealed array share a generation, as its floor stays until it is unsealed. So lenders confirm
 only the first reader. Otherwise N hosts that open one shared value would wake N lenders N times.
 
 What if the log was set back to an older copy? Lenders may then know attachments of a region that the log does not. So
