@@ -56,7 +56,6 @@ pub(super) struct ChildEviction {
     /// Why the last eviction failed, if it did.
     failure: Option<String>,
     has_reported: bool,
-    content: Vec<u8>,
 }
 
 impl ChildEviction {
@@ -74,7 +73,6 @@ impl ChildEviction {
             next_eviction: now,
             failure: None,
             has_reported: false,
-            content: Vec::new(),
         }
     }
 
@@ -189,11 +187,13 @@ impl ChildEviction {
     ///
     /// # Errors
     /// Why modified pages could not be stored. They are back in the child.
-    fn evict(&mut self, faults: &mut ChildFaults, wanted: u64) -> Result<(), String> {
-        self.content.resize(EVICTED_BLOCKS * BLOCK_BYTES, 0);
-        let mut modified = Vec::new();
+    fn evict(&self, faults: &mut ChildFaults, wanted: u64) -> Result<(), String> {
+        // The parent may serve hundreds of children, so none keeps a buffer, and only modified blocks advance in it.
+        let mut buffer = vec![0; EVICTED_BLOCKS * BLOCK_BYTES];
+        let (mut unused, mut modified) = (buffer.chunks_exact_mut(BLOCK_BYTES).peekable(), Vec::new());
         settle(faults);
-        for (index, content) in self.content.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+        for index in 0..EVICTED_BLOCKS {
+            let content = &mut **unused.peek_mut().expect("each block takes at most one");
             // A fork or a `MADV_DONTNEED` must not be followed while modified pages are neither in the child nor stored.
             let is_wanted = faults.pages.count() > wanted && (index == 0 || !is_changing(faults));
             let Some((block, each)) = is_wanted.then(|| faults.pages.take_oldest()).flatten() else { break };
@@ -201,12 +201,16 @@ impl ChildEviction {
                 for_each_part(faults, block, each.pages, |faults, part| evict_part(faults, part, content));
             let page_of = |index: u32| &content[index as usize * PAGE..][..PAGE];
             let differs = |index: &u32| checksum(page_of(*index)) != each.sums[*index as usize];
-            for (index, count) in runs_of(bits_of(moved).filter(differs).fold(0, |bits, index| bits | 1 << index)) {
+            let changed = bits_of(moved).filter(differs).fold(0, |bits, index| bits | 1 << index);
+            for (index, count) in runs_of(changed) {
                 let run = Run { first: first_of(block) + u64::from(index), count };
                 faults.in_flight.drop_range(run.first, run.pages().end);
                 modified.push((run, Span::of_const(&content[index as usize * PAGE..][..count as usize * PAGE])));
             }
             faults.pages.put_back(block, &each, mapped & !moved);
+            if changed != 0 {
+                unused.next();
+            }
         }
         let writes: Vec<_> = modified.iter().map(|(run, content)| (run.first * PAGE_BYTES, *content)).collect();
         let stored = faults.child.memory.store(&writes, self.write_patience);
