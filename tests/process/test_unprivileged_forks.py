@@ -27,6 +27,22 @@ def digest(index):
 with multiprocessing.get_context("fork").Pool(3) as pool:
     print(pool.map(digest, range(0, 96, 2)), [hashlib.sha256(each).hexdigest() for each in data])
 """
+# The children stay for longer than `weft run` takes between two checks for memory that is not paged.
+MANY_CHILDREN = """
+import os, random, time
+data = random.Random(0).randbytes(1 << 20) * 64
+(results, result), (released, release) = os.pipe(), os.pipe()
+for index in range(32):
+    if os.fork() == 0:
+        os.close(release)
+        os.write(result, bytes([max(data[index::4096])]))
+        os.read(released, 1)
+        os._exit(0)
+print(sorted(os.read(results, 1) for _ in range(32)))
+time.sleep(2.5)
+os.close(release)
+print([os.wait()[1] for _ in range(32)])
+"""
 MCLAPPLY = """
 set.seed(1); parts <- lapply(1:24, function(i) runif(1e6))
 cat(unlist(parallel::mclapply(parts, function(x) sum(sort(x) * seq_along(x)), mc.cores = 3)), system("echo shell"))
@@ -42,6 +58,16 @@ def compare(may_serve_faults: bool, *command: str) -> str:
 
 def test_multiprocessing_pool(may_serve_faults):
     compare(may_serve_faults, sys.executable, "-c", POOL)
+
+
+@pytest.mark.long
+def test_buffers_for_many_children_are_not_reported_as_unpaged_memory(may_serve_faults):
+    native, paged, messages = run_both(
+        sys.executable, "-c", MANY_CHILDREN, may_serve_faults=may_serve_faults, LOCAL_MIB="20"
+    )
+    assert paged == native != ""
+    assert "each of" in messages, "the warning about too many children is missing"
+    assert "stays local" not in messages
 
 
 @pytest.mark.parametrize("seeds", [4, pytest.param(100, marks=pytest.mark.long)])

@@ -45,6 +45,8 @@ _SHARE_BYTES_MIN: Final = LOCAL_BYTES_MIN + (2 << 20)
 _EVICTING_S: Final = 10.0
 # A place smaller than this is not worth its connections.
 _PLACE_BYTES_MIN: Final = 8 << 20
+# What a parent needs to serve a forked child: buffers of 4 MiB to fetch and to evict, a thread, and connections.
+_BYTES_PER_CHILD_MAX: Final = 10 << 20
 _RECORD_BYTES_MAX: Final = 1 << 20
 _CREDENTIALS: Final = struct.Struct("3i")
 _STANDARD_ERROR: Final = 2
@@ -168,7 +170,7 @@ class Supervisor:
         """Say once that a process has memory here that the library does not serve."""
         while not self._has_ended.wait(_LOOK_S):
             with self._lock:
-                served = {process.number: process.here_bytes for process in self._processes}
+                served = {process.number: process.served_bytes for process in self._processes}
                 explained = {process.number for process in self._processes if process.has_given_up}
             unserved = find_unserved(self._sizes.local_bytes, served, explained, self.has_warned_of_child)
             if unserved is not None:
@@ -266,6 +268,11 @@ class _Process:
     def here_bytes(self) -> int:
         """How much of its memory the library has on this machine."""
         return self.use.get("here_bytes", 0)
+
+    @property
+    def served_bytes(self) -> int:
+        """That, and the most that the library needs in it to serve its forked descendants."""
+        return self.here_bytes + len(self._children) * _BYTES_PER_CHILD_MAX
 
     @property
     def held_bytes(self) -> int:
