@@ -2,6 +2,7 @@
 
 import _thread
 import os
+import signal
 import subprocess
 import sys
 import threading
@@ -116,6 +117,15 @@ def test_unconfirmed_read_waits_for_the_lender_if_the_coordinator_may_be_deposed
         assert read.result(DEADLINE_S) == 5
 
 
+@pytest.fixture
+def sigint_raises():
+    """A shell starts background jobs with SIGINT ignored, and Python then installs no handler."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.usefixtures("sigint_raises")
 def test_signal_handler_ends_a_transfer_that_waits(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WEFT_TRANSPORT", "tcp")
     x, data = pool.cluster.array("x", 32 * MIB, "u1"), np.ones(32 * MIB, "u1")
