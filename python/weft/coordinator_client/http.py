@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import ssl
+import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
@@ -30,15 +31,28 @@ _NOT_YET_VALID: Final = 9
 _Security = Literal["plain", "https", "cluster"]
 """How a request travels: in clear text, to an https:// URL, or through the TLS of an encrypted cluster."""
 
+_STREAM_LEVEL: Final = 0
+
+
+class _Nesting(threading.local):
+    """How many requests the current thread is in."""
+
+    level = 0
+
 
 class SyncHttpxHttp:
-    """Sends requests over connection pools, from any thread. A forked child gets its own pools."""
+    """Sends requests over connection pools, from any thread. A forked child gets its own pools.
+
+    A finalizer or a signal handler can send a request while its thread holds a pool's lock, which is not reentrant.
+    So each level of nesting has its own pools, and so do streams.
+    """
 
     def __init__(self, url: str, *, transport: httpx.BaseTransport | None = None, secret: bytes | None = None) -> None:
         self._url = url
         self._transport = transport
         self._encryption = CoordinatorEncryption(url, secret)
-        self._pools: dict[_Security, httpx.Client] = {}
+        self._pools: dict[tuple[_Security, int], httpx.Client] = {}
+        self._nesting = _Nesting()
         self._process_id = os.getpid()
         self._is_closed = False
 
@@ -58,7 +72,7 @@ class SyncHttpxHttp:
         security = _security(self._url, request, self._encryption)
         with (
             _map_errors(self._url, request, quiet_s, security) as attempt,
-            self._pool(security).stream(**_call(self._url, request, quiet_s, security)) as answer,
+            self._pool(security, _STREAM_LEVEL).stream(**_call(self._url, request, quiet_s, security)) as answer,
         ):
             attempt.is_answered = True
             self._encryption.learn(answer.headers, is_verified=security != "plain")
@@ -71,27 +85,36 @@ class SyncHttpxHttp:
 
     def _send(self, request: Request, timeout_s: float) -> Response:
         security = _security(self._url, request, self._encryption)
-        with _map_errors(self._url, request, timeout_s, security):
-            response = _response(self._pool(security).request(**_call(self._url, request, timeout_s, security)))
+        outer_level = self._nesting.level
+        try:
+            self._nesting.level = outer_level + 1
+            with _map_errors(self._url, request, timeout_s, security):
+                pool = self._pool(security, outer_level + 1)
+                response = _response(pool.request(**_call(self._url, request, timeout_s, security)))
+        finally:
+            self._nesting.level = outer_level
         self._encryption.learn(response.headers, is_verified=security != "plain")
         return response
 
     def close(self) -> None:
         """Close the pools. A later request, as for a lease that forked children kept, has a connection for itself."""
-        pools, self._pools, self._is_closed = self._pools, {}, True
+        self._is_closed = True
+        if self._nesting.level > 0:
+            return  # The interrupted `send` closes them.
+        pools, self._pools = self._pools, {}
         for pool in list(pools.values()):
             pool.close()
 
-    def _pool(self, security: _Security) -> httpx.Client:
+    def _pool(self, security: _Security, level: int) -> httpx.Client:
         if os.getpid() != self._process_id:
             # Two processes that share a connection would read each other's answers.
             self._pools, self._process_id = {}, os.getpid()
-        pool = self._pools.get(security)
+        pool = self._pools.get((security, level))
         if pool is None:
             settings = _settings(security, self._encryption)
             # Of two threads that come here at once, both use the pool of the first.
             pool = self._pools.setdefault(
-                security, httpx.Client(base_url=self._url, transport=self._transport, **settings)
+                (security, level), httpx.Client(base_url=self._url, transport=self._transport, **settings)
             )
         return pool
 
