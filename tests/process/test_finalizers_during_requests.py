@@ -7,6 +7,7 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, MIB
+from weft.coordinator_client.client import Client
 
 pytestmark = pytest.mark.process
 
@@ -47,3 +48,19 @@ def test_collected_attachment_is_flushed_and_released(pool):
 def test_cluster_can_be_closed_during_a_request(pool):
     cluster = weft.connect(pool.url, secret=pool.secret)
     assert finishes_if_interrupted(cluster.regions, cluster.close)
+
+
+@pytest.mark.parametrize("inner", ["request", "open stream", "close stream", "close client"])
+@pytest.mark.parametrize("outer", ["request", "open stream", "close stream"])
+def test_any_use_of_a_client_can_interrupt_any_other(pool, outer, inner):
+    client = Client(pool.url)
+    streams = [client.events(), client.events()]
+    assert next(streams[0]) == next(streams[1])
+    uses = {
+        "request": lambda: client.call("list_regions"),
+        "open stream": lambda: next(client.events()),
+        "close stream": lambda: streams.pop().close(),
+        "close client": client.close,
+    }
+    assert finishes_if_interrupted(uses[outer], uses[inner])
+    client.close()

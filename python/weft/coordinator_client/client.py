@@ -55,6 +55,7 @@ class Client(Operations, Closeable):
         self._http = http or SyncHttpxHttp(_base_url(url))
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
+        self._close_count = 0
 
     def __repr__(self) -> str:
         return _describe(self, self._url)
@@ -78,11 +79,11 @@ class Client(Operations, Closeable):
         """Yield every event after a position in the log; with `follow`, keep streaming new events.
 
         Reconnects when a connection ends. Raises errors that last longer than the timeout, and PositionCompacted when
-        the log no longer reaches back that far.
+        the log no longer reaches back that far. Raises RuntimeError if the client is closed during the iteration.
         """
         stream = EventStream(since, follow=follow, token=self._token.current())
-        last_received_s = self._clock.now_s()
-        while True:
+        last_received_s, close_count = self._clock.now_s(), self._close_count
+        while self._close_count == close_count:
             try:
                 with self._http.stream(stream.request(f"{self._chance.getrandbits(64):016x}"), QUIET_S) as answer:
                     if answer.status != 200:
@@ -90,15 +91,19 @@ class Client(Operations, Closeable):
                     for part in answer.parts:
                         last_received_s = self._clock.now_s()
                         yield from stream.feed(part)
+                        if follow and self._close_count != close_count:
+                            break  # `close` misses a stream that is still connecting.
                 if not follow:
                     return
             except WeftError as error:
                 if not error.temporary or self._clock.now_s() - last_received_s > self._patience_s:
                     raise
             self._clock.sleep(FOLLOW_PAUSE_S)
+        raise RuntimeError("the client was closed while it streamed events; keep it open until the iteration ends")
 
     def close(self) -> None:
         """Close the connections."""
+        self._close_count += 1
         self._http.close()
 
 

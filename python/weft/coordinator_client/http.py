@@ -31,39 +31,34 @@ _NOT_YET_VALID: Final = 9
 _Security = Literal["plain", "https", "cluster"]
 """How a request travels: in clear text, to an https:// URL, or through the TLS of an encrypted cluster."""
 
-_STREAM_LEVEL: Final = 0
 
+class _ThreadState(threading.local):
+    """Whether the current thread may hold the lock of a shared pool."""
 
-class _Nesting(threading.local):
-    """How many requests the current thread is in."""
-
-    level = 0
+    is_in_pool = False
 
 
 class SyncHttpxHttp:
     """Sends requests over connection pools, from any thread. A forked child gets its own pools.
 
-    A finalizer or a signal handler can send a request while its thread holds a pool's lock, which is not reentrant.
-    So each level of nesting has its own pools, and so do streams.
+    A finalizer or a signal handler can run while its thread holds a pool's lock, which is not reentrant. So a nested
+    request has a connection for itself, and so has each stream, which the garbage collector may close anywhere.
     """
 
     def __init__(self, url: str, *, transport: httpx.BaseTransport | None = None, secret: bytes | None = None) -> None:
         self._url = url
         self._transport = transport
         self._encryption = CoordinatorEncryption(url, secret)
-        self._pools: dict[tuple[_Security, int], httpx.Client] = {}
-        self._nesting = _Nesting()
+        self._pools: dict[_Security, httpx.Client] = {}
+        self._streams: set[httpx.Response] = set()
+        self._thread = _ThreadState()
         self._process_id = os.getpid()
         self._is_closed = False
 
     def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        try:
-            self._probe(request, timeout_s)
-            return self._send(request, timeout_s)
-        finally:
-            if self._is_closed:
-                self.close()
+        self._probe(request, timeout_s)
+        return self._send(request, timeout_s)
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
@@ -72,11 +67,16 @@ class SyncHttpxHttp:
         security = _security(self._url, request, self._encryption)
         with (
             _map_errors(self._url, request, quiet_s, security) as attempt,
-            self._pool(security, _STREAM_LEVEL).stream(**_call(self._url, request, quiet_s, security)) as answer,
+            self._new_client(security) as client,
+            client.stream(**_call(self._url, request, quiet_s, security)) as answer,
         ):
             attempt.is_answered = True
             self._encryption.learn(answer.headers, is_verified=security != "plain")
-            yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
+            self._streams.add(answer)
+            try:
+                yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
+            finally:
+                self._streams.discard(answer)
 
     def _probe(self, request: Request, timeout_s: float) -> None:
         if self._encryption.needs_probe(request) and self._transport is None:
@@ -85,38 +85,47 @@ class SyncHttpxHttp:
 
     def _send(self, request: Request, timeout_s: float) -> Response:
         security = _security(self._url, request, self._encryption)
-        outer_level = self._nesting.level
-        try:
-            self._nesting.level = outer_level + 1
-            with _map_errors(self._url, request, timeout_s, security):
-                pool = self._pool(security, outer_level + 1)
-                response = _response(pool.request(**_call(self._url, request, timeout_s, security)))
-        finally:
-            self._nesting.level = outer_level
+        open_client = self._new_client if self._is_closed or self._thread.is_in_pool else self._enter_pool
+        with _map_errors(self._url, request, timeout_s, security), open_client(security) as client:
+            response = _response(client.request(**_call(self._url, request, timeout_s, security)))
         self._encryption.learn(response.headers, is_verified=security != "plain")
         return response
 
     def close(self) -> None:
-        """Close the pools. A later request, as for a lease that forked children kept, has a connection for itself."""
+        """Close all connections. A later request, as for a lease that forked children kept, has one for itself."""
         self._is_closed = True
-        if self._nesting.level > 0:
-            return  # The interrupted `send` closes them.
-        pools, self._pools = self._pools, {}
+        for answer in self._streams.copy():
+            # Unlike closing the response, this takes no lock.
+            if (connection := answer.extensions.get("network_stream")) is not None:
+                connection.close()
+        if not self._thread.is_in_pool:  # Otherwise the interrupted request closes them.
+            self._close_pools()
+
+    @contextmanager
+    def _enter_pool(self, security: _Security) -> Iterator[httpx.Client]:
+        try:
+            self._thread.is_in_pool = True
+            pools = self._own_pools()
+            # Of two threads that come here at once, both use the pool of the first.
+            yield pools.get(security) or pools.setdefault(security, self._new_client(security))
+        finally:
+            self._thread.is_in_pool = False
+            if self._is_closed:
+                self._close_pools()
+
+    def _close_pools(self) -> None:
+        pools, self._pools = self._own_pools(), {}
         for pool in list(pools.values()):
             pool.close()
 
-    def _pool(self, security: _Security, level: int) -> httpx.Client:
+    def _own_pools(self) -> dict[_Security, httpx.Client]:
         if os.getpid() != self._process_id:
-            # Two processes that share a connection would read each other's answers.
+            # A child would read its parent's responses, or wait for a lock that a thread of the parent held.
             self._pools, self._process_id = {}, os.getpid()
-        pool = self._pools.get((security, level))
-        if pool is None:
-            settings = _settings(security, self._encryption)
-            # Of two threads that come here at once, both use the pool of the first.
-            pool = self._pools.setdefault(
-                (security, level), httpx.Client(base_url=self._url, transport=self._transport, **settings)
-            )
-        return pool
+        return self._pools
+
+    def _new_client(self, security: _Security) -> httpx.Client:
+        return httpx.Client(base_url=self._url, transport=self._transport, **_settings(security, self._encryption))
 
 
 class AsyncHttpxHttp:

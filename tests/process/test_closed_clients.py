@@ -1,0 +1,48 @@
+"""What `close` does to the event streams and the later requests of a client."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.process.conftest import DEADLINE_S
+from weft.coordinator_client.client import Client
+from weft.coordinator_client.encryption import PROBE
+from weft.coordinator_client.http import SyncHttpxHttp
+
+pytestmark = pytest.mark.process
+
+
+def open_sockets():
+    targets = set()
+    for descriptor in Path("/proc/self/fd").iterdir():
+        with suppress(FileNotFoundError):
+            targets.add(str(descriptor.readlink()))
+    return {target for target in targets if target.startswith("socket:")}
+
+
+def test_close_disconnects_a_stream_and_ends_its_iteration(pool):
+    before = open_sockets()
+    with Client(pool.url) as client:
+        events = client.events()
+        next(events)
+        assert open_sockets() - before
+    assert not open_sockets() - before
+    pool.cluster.region("later", size=1)
+    with pytest.raises(RuntimeError, match="client was closed"):
+        next(event for event in events if "later" in repr(event))
+
+
+def test_stream_may_begin_after_close(pool):
+    with Client(pool.url) as client:
+        events = client.events(follow=False)
+    assert list(events)
+
+
+def test_requests_after_close_do_not_disconnect_each_other(pool):
+    before, http = open_sockets(), SyncHttpxHttp(pool.url)
+    http.close()
+    with ThreadPoolExecutor(8) as threads:
+        assert set(threads.map(lambda _: http.send(PROBE, DEADLINE_S).status, range(200))) == {200}
+    assert not open_sockets() - before
