@@ -6,8 +6,10 @@ import time
 import numpy
 import pytest
 
+import weft
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from tests.waiting import wait_until
+from weft.client.regions import temporary_regions
 
 pytestmark = pytest.mark.process
 
@@ -93,6 +95,23 @@ def test_private_changes_survive_killed_lender(pool: Pool, repeats: int) -> None
             time.sleep(0.05)
         assert (values == words + 1).all()
         del values
+
+
+def test_wait_for_an_abandoned_region_ends_when_its_name_is_reused(pool: Pool, monkeypatch: pytest.MonkeyPatch) -> None:
+    pool.cluster.region("x", size=MIB, temporary=True).wait_ready()
+    await_deletion, awaited = pool.cluster.coordinator.await_deletion, []
+
+    def await_after_reuse(name, **named):
+        with weft.connect(pool.url, secret=pool.secret) as other:
+            other.array(name, MIB)
+        yield from await_deletion(name, **named)
+        awaited.append(name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(temporary_regions, "all_abandoned", lambda: [temporary_regions.region_key("x")])
+        patch.setattr(pool.cluster.coordinator, "await_deletion", await_after_reuse)
+        assert temporary_regions.end_abandoned_regions(pool.cluster) == 1
+    assert awaited == ["x"]
 
 
 def test_temporary_region_ends_with_last_attachment(pool: Pool) -> None:

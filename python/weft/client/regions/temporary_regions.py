@@ -41,21 +41,21 @@ def with_room(session: Session, plan: Callable[[], Answer]) -> Answer:
 def end_abandoned_regions(session: Session) -> int:
     """Free the memory of temporary regions whose programs died on this machine, and return how many there were."""
     abandoned = all_abandoned()
-    ended = session.ask(end_abandoned(session.coordinator, abandoned)) if abandoned else []
-    for name in ended:
+    ended = session.ask(end_abandoned(session.coordinator, abandoned)) if abandoned else {}
+    for name, region_id in ended.items():
         with contextlib.suppress(TimedOut):
-            session.ask(session.coordinator.await_deletion(name))
+            session.ask(session.coordinator.await_deletion(name, region_id=region_id))
     return len(ended)
 
 
-def end_abandoned(coordinator: CoordinatorApi, abandoned: Collection[str]) -> Flow[list[str]]:
-    """End these attachments, and the temporary regions that only they use. Returns the names of those regions.
+def end_abandoned(coordinator: CoordinatorApi, abandoned: Collection[str]) -> Flow[dict[str, str]]:
+    """End these attachments, and the temporary regions that only they use. Returns those regions' ids, by name.
 
     `abandoned` is from `all_abandoned`. The proof of an end is forgotten when the coordinator knows of it, not before.
     The writer of a lasting region is left to the next program, which says that unflushed writes are lost. But extents
     that move would wait for it.
     """
-    ended = []
+    ended = {}
     for info in (yield from coordinator.regions()).regions:
         ends_writer = info.temporary or is_moving(info.layout, info.replicas)
         dead = [
@@ -75,5 +75,5 @@ def end_abandoned(coordinator: CoordinatorApi, abandoned: Collection[str]) -> Fl
             forget(region_key(info.name))
         elif not dead or len(dead) < len(info.attachments):
             continue
-        ended.append(info.name)
+        ended[info.name] = info.region_id
     return ended
