@@ -43,6 +43,16 @@ time.sleep(2.5)
 os.close(release)
 print([os.wait()[1] for _ in range(32)])
 """
+READ_ONLY = """
+import ctypes, mmap, os, random, sys, zlib
+data, block = mmap.mmap(-1, 128 << 20, flags=mmap.MAP_PRIVATE), random.Random(0).randbytes(1 << 20)
+for _ in range(128):
+    data.write(block)
+if sys.argv[1] == "child" and os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+assert ctypes.CDLL(None).mprotect(ctypes.byref(ctypes.c_char.from_buffer(data)), len(data), mmap.PROT_READ) == 0
+print(zlib.crc32(data))
+"""
 MCLAPPLY = """
 set.seed(1); parts <- lapply(1:24, function(i) runif(1e6))
 cat(unlist(parallel::mclapply(parts, function(x) sum(sort(x) * seq_along(x)), mc.cores = 3)), system("echo shell"))
@@ -68,6 +78,16 @@ def test_buffers_for_many_children_are_not_reported_as_unpaged_memory(may_serve_
     assert paged == native != ""
     assert "each of" in messages, "the warning about too many children is missing"
     assert "stays local" not in messages
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("reader", ["parent", "child"])
+def test_excess_of_read_only_pages_names_its_cause(may_serve_faults, reader):
+    native, paged, messages = run_both(
+        sys.executable, "-c", READ_ONLY, reader, may_serve_faults=may_serve_faults, LOCAL_MIB="20"
+    )
+    assert paged == native != ""
+    assert "not writable (`mprotect`)" in messages
 
 
 @pytest.mark.parametrize("seeds", [4, pytest.param(100, marks=pytest.mark.long)])

@@ -44,6 +44,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// An excess of so many pages is not reported.
 const UNREPORTED_PAGES: u64 = 4096;
+const UNEVICTABLE: &str = "its pages are locked, pinned or not writable (`mprotect`); raise the limit";
 
 /// When the next steps are due for one child.
 pub(super) struct ChildEviction {
@@ -117,7 +118,7 @@ impl ChildEviction {
             };
             let has_evicted = faults.pages.count() < before;
             tries -= u64::from(!has_evicted);
-            self.failure = failure.or_else(|| (tries == 0).then(|| "its pages are locked or pinned".into()));
+            self.failure = failure.or_else(|| (tries == 0).then(|| UNEVICTABLE.into()));
             if self.failure.is_some() {
                 self.next_eviction = clock::now() + FAILURE_PAUSE;
                 return false;

@@ -47,8 +47,8 @@ impl Overflow {
         let cause = refusal().unwrap_or_else(|| {
             let cause = match target.counters().evictions_refused.get() {
                 0 => {
-                    "its pages are locked or pinned, or remote memory is slow to respond; raise the limit, or see \
-                     `weft status`"
+                    "its pages are locked, pinned or not writable (`mprotect`), or remote memory is slow to respond; \
+                     raise the limit, or see `weft status`"
                 }
                 _ => "a lender does not accept evicted pages; see `weft status`",
             };
