@@ -263,6 +263,33 @@ def test_broken_async_stream_resumes() -> None:
     assert asyncio.run(scenario()) == ["1.0", "2.0", "2.1", "3.0", "4.0"]
 
 
+def test_stream_resumes_after_a_pause_longer_than_the_timeout():
+    clock = FakeClock()
+    events = client(StreamingHttp(*BROKEN), clock, timeout=10).events()
+    assert next(events).position == 1
+    clock.sleep(14)
+    assert next(events).position == 2
+
+
+def test_async_stream_resumes_after_a_pause_longer_than_the_timeout():
+    async def scenario():
+        clock = AwaitedClock()
+        events = AsyncClient(http=AsyncStreamingHttp(*BROKEN), clock=clock, timeout=10).events()
+        assert (await anext(events)).position == 1
+        await clock.sleep(14)
+        assert (await anext(events)).position == 2
+
+    asyncio.run(scenario())
+
+
+def test_stream_fails_once_an_outage_has_lasted_for_the_timeout():
+    clock, http = FakeClock(), StreamingHttp(BROKEN[0], *[(200, [Disconnected("ended")])] * 100)
+    began_s = clock.now_s()
+    with pytest.raises(Disconnected):
+        list(client(http, clock, timeout=10).events())
+    assert clock.now_s() - began_s == 10
+
+
 def test_stream_without_follow_ends_with_log() -> None:
     http = StreamingHttp((200, [event(1), event(2)]))
     assert [one.position for one in client(http).events(follow=False)] == [1, 2]

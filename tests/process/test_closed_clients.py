@@ -1,7 +1,9 @@
 """What `close` does to the event streams and the later requests of a client."""
 
+import multiprocessing
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from itertools import accumulate
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from tests.process.conftest import DEADLINE_S
 from weft.coordinator_client.client import Client
 from weft.coordinator_client.encryption import PROBE
+from weft.coordinator_client.event_stream import EventStream
 from weft.coordinator_client.http import SyncHttpxHttp
 
 pytestmark = pytest.mark.process
@@ -27,11 +30,22 @@ def test_close_disconnects_a_stream_and_ends_its_iteration(pool):
     with Client(pool.url) as client:
         events = client.events()
         next(events)
-        assert open_sockets() - before
-    assert not open_sockets() - before
-    pool.cluster.region("later", size=1)
+        [connection] = open_sockets() - before
+    pool.cluster.region("after-the-close", size=1)
     with pytest.raises(RuntimeError, match="client was closed"):
-        next(event for event in events if "later" in repr(event))
+        next(event for event in events if "after-the-close" in repr(event))
+    assert connection not in open_sockets()
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_close_in_a_forked_child_leaves_the_parents_stream_connected(pool):
+    with closing(SyncHttpxHttp(pool.url)) as http, http.stream(EventStream().request("1"), DEADLINE_S) as answer:
+        child = multiprocessing.get_context("fork").Process(target=http.close)
+        child.start()
+        child.join(DEADLINE_S)
+        assert child.exitcode == 0
+        pool.cluster.region("after-the-fork", size=1)
+        assert any(b"after-the-fork" in received for received in accumulate(answer.parts))
 
 
 def test_stream_may_begin_after_close(pool):

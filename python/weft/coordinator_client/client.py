@@ -19,7 +19,7 @@ from weft import config
 from weft.api.events import EventInfo
 from weft.coordinator_client import coordinator_api
 from weft.coordinator_client.call import build_call
-from weft.coordinator_client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream
+from weft.coordinator_client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream, Outage
 from weft.coordinator_client.flow import Flow, now, run, run_async
 from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
 from weft.coordinator_client.interfaces import AsyncClock, AsyncStreamingHttp, Chance, StreamingHttp, SyncClock
@@ -82,21 +82,21 @@ class Client(Operations, Closeable):
         the log no longer reaches back that far. Raises RuntimeError if the client is closed during the iteration.
         """
         stream = EventStream(since, follow=follow, token=self._token.current())
-        last_received_s, close_count = self._clock.now_s(), self._close_count
+        outage, close_count = Outage(self._patience_s, self._clock.now_s()), self._close_count
         while self._close_count == close_count:
             try:
                 with self._http.stream(stream.request(f"{self._chance.getrandbits(64):016x}"), QUIET_S) as answer:
                     if answer.status != 200:
                         stream.check(answer.status, answer.headers, b"".join(answer.parts))
                     for part in answer.parts:
-                        last_received_s = self._clock.now_s()
+                        outage.end()
                         yield from stream.feed(part)
                         if follow and self._close_count != close_count:
                             break  # `close` misses a stream that is still connecting.
                 if not follow:
                     return
             except WeftError as error:
-                if not error.temporary or self._clock.now_s() - last_received_s > self._patience_s:
+                if self._close_count == close_count and not outage.tolerates(error, self._clock.now_s()):
                     raise
             self._clock.sleep(FOLLOW_PAUSE_S)
         raise RuntimeError("the client was closed while it streamed events; keep it open until the iteration ends")
@@ -147,9 +147,9 @@ class AsyncClient(AsyncOperations):
         return await run_async(flow, self._http, self._clock, self._chance)
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
-        """Yield every event after a position in the log; see `Client.events`."""
+        """Yield every event after a position in the log, as `Client.events` does. To stop it, cancel its task."""
         stream = EventStream(since, follow=follow, token=self._token.current())
-        last_received_s = self._clock.now_s()
+        outage = Outage(self._patience_s, self._clock.now_s())
         while True:
             try:
                 request = stream.request(f"{self._chance.getrandbits(64):016x}")
@@ -158,13 +158,13 @@ class AsyncClient(AsyncOperations):
                         body = b"".join([part async for part in answer.parts])
                         stream.check(answer.status, answer.headers, body)
                     async for part in answer.parts:
-                        last_received_s = self._clock.now_s()
+                        outage.end()
                         for event in stream.feed(part):
                             yield event
                 if not follow:
                     return
             except WeftError as error:
-                if not error.temporary or self._clock.now_s() - last_received_s > self._patience_s:
+                if not outage.tolerates(error, self._clock.now_s()):
                     raise
             await self._clock.sleep(FOLLOW_PAUSE_S)
 

@@ -13,7 +13,7 @@ from weft.api.events import WATCH_QUIET_MS, EventInfo, decode_event
 from weft.coordinator_client.call import ApiCall, as_request, refusal
 from weft.coordinator_client.interfaces import Request, Response
 from weft.coordinator_client.type_info import prepared
-from weft.model.errors import Failed, InvalidField
+from weft.model.errors import Failed, InvalidField, WeftError
 
 FOLLOW_PAUSE_S: Final = 0.5
 """Before a client connects again that follows the events."""
@@ -21,6 +21,24 @@ QUIET_S: Final = 3 * WATCH_QUIET_MS / 1_000
 """A stream sends a sign of life every fifteen seconds. After three times that in silence it counts as dead."""
 STREAM_BYTES_MAX: Final = 64 << 20
 """The longest single event. The layout of the largest region takes a few hundred kilobytes."""
+
+
+class Outage:
+    """Decides whether a reader reconnects. Time in which the log was idle or the reader busy does not count."""
+
+    def __init__(self, timeout_s: float, now_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._began_s: float | None = now_s
+
+    def end(self) -> None:
+        """Record that data has arrived."""
+        self._began_s = None
+
+    def tolerates(self, error: WeftError, now_s: float) -> bool:
+        """Record a failure, and return whether to try again."""
+        if self._began_s is None:
+            self._began_s = now_s
+        return error.temporary and now_s - self._began_s < self._timeout_s
 
 
 class EventStream:

@@ -3,11 +3,12 @@
 import asyncio
 import errno
 import os
+import socket
 import ssl
 import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal
@@ -50,7 +51,7 @@ class SyncHttpxHttp:
         self._transport = transport
         self._encryption = CoordinatorEncryption(url, secret)
         self._pools: dict[_Security, httpx.Client] = {}
-        self._streams: set[httpx.Response] = set()
+        self._stream_owners: dict[httpx.Response, int] = {}
         self._thread = _ThreadState()
         self._process_id = os.getpid()
         self._is_closed = False
@@ -72,11 +73,11 @@ class SyncHttpxHttp:
         ):
             attempt.is_answered = True
             self._encryption.learn(answer.headers, is_verified=security != "plain")
-            self._streams.add(answer)
+            self._stream_owners[answer] = os.getpid()
             try:
                 yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
             finally:
-                self._streams.discard(answer)
+                del self._stream_owners[answer]
 
     def _probe(self, request: Request, timeout_s: float) -> None:
         if self._encryption.needs_probe(request) and self._transport is None:
@@ -94,10 +95,9 @@ class SyncHttpxHttp:
     def close(self) -> None:
         """Close all connections. A later request, as for a lease that forked children kept, has one for itself."""
         self._is_closed = True
-        for answer in self._streams.copy():
-            # Unlike closing the response, this takes no lock.
-            if (connection := answer.extensions.get("network_stream")) is not None:
-                connection.close()
+        for answer, process_id in self._stream_owners.copy().items():
+            if process_id == os.getpid():  # A forked child shares its parent's connections.
+                _disconnect(answer)
         if not self._thread.is_in_pool:  # Otherwise the interrupted request closes them.
             self._close_pools()
 
@@ -192,6 +192,14 @@ class _Attempt:
     """Whether the answer to a streamed request has begun."""
 
     is_answered = False
+
+
+def _disconnect(answer: httpx.Response) -> None:
+    """Shut down a stream's connection. Unlike closing the response, this takes no lock and wakes a blocked reader."""
+    if (connection := answer.extensions.get("network_stream")) is not None:
+        with suppress(OSError):
+            # After `SSLSocket.shutdown`, the reader would receive the ciphertext that is still buffered.
+            socket.socket.shutdown(connection.get_extra_info("socket"), socket.SHUT_RDWR)
 
 
 @contextmanager
