@@ -89,11 +89,16 @@ def test_arrays_leave_out_an_earlier_lender(mixed: Mixed) -> None:
         assert set(lenders_of(cluster.array("x", 8 << 20, "u1").region.layout)) == {"b"}
 
 
-def test_arrays_work_throughout_a_rolling_upgrade() -> None:
+@pytest.fixture
+def last_release() -> Path:
+    return python_of("8dc9413c")
+
+
+def test_arrays_work_throughout_a_rolling_upgrade(last_release: Path) -> None:
     """Each program checks what the one before wrote, with lenders of the last release, of both, and of this one."""
     settings = {"WEFT_SECRET": secrets.token_hex(32), "WEFT_TRANSPORT": "tcp", "WEFT_ENCRYPTION": "on"}
     with Crew(settings, without=OWN_SETTINGS) as crew:
-        mixed, steps = Mixed(crew, start_coordinator(crew), python_of("8dc9413c"), settings["WEFT_SECRET"]), count()
+        mixed, steps = Mixed(crew, start_coordinator(crew), last_release, settings["WEFT_SECRET"]), count()
 
         def use_with_both_releases() -> None:
             for earlier in (False, True):
