@@ -150,7 +150,7 @@ async def test_stopping_node_drains_before_it_leaves(local: LocalCluster, tmp_pa
     engine(tmp_path, slots_free=3)
     await wait_for_node(local, is_ready)
     node.stop.set()
-    seen = await wait_for_node(local, lambda node: node.status == "Draining")
+    seen = await wait_for_node(local, lambda node: node.status == "Draining" and node.pool_status[0].draining)
     assert [pool.draining for pool in seen.pool_status] == [True]
     assert seen.bindings == []
     assert not node.task.done()
