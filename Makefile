@@ -214,7 +214,7 @@ OLDER := WEFT_HIDE_KERNEL_FEATURES=after-5.10
 test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## what CI runs: the checks, the Rust and Python tests, and a part of them with the lowest versions
 	@echo "weft: Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run
-	@timeout --kill-after=10 1800 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
+	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
 	  test $$status != 124 || echo "weft: a Rust test did not end; each has deadlines, so this is a defect"; exit $$status; }
 	@echo "weft: Python tests"
 	@$(PYTHON) -m pytest --numprocesses $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder --ignore tests/house  # `check` ran these.
