@@ -117,17 +117,13 @@ CASE(children_that_share_memory) {
     }
 }
 
-/* In the stress mode, a page of the child is evicted during its very next call. An attempt can fail on a busy machine,
- * where the child's evicting thread responds late. */
+/* In the stress mode, a page of the child is evicted during its very next call. */
 CASE(calls_of_forked_children) {
     char *text = strcpy(malloc(2 * PAGE) + PAGE, "inherited\n");
     for (int depth = 0; depth < 2; depth++) {
         if (fork() != 0) break;
-        unsigned char flag = 1;
-        for (int attempt = 0; attempt < 20 && flag & 1; attempt++) {
-            (void)*(volatile char *)text;
-            mincore((void *)((uintptr_t)text / PAGE * PAGE), PAGE, &flag);
-        }
+        unsigned char flag = *(volatile char *)text;
+        mincore((void *)((uintptr_t)text / PAGE * PAGE), PAGE, &flag);
         SHOW(!is_stressed() || !(flag & 1)), SHOW(write(1, text, 10));
     }
     wait(0);
