@@ -34,7 +34,7 @@ def test_first_example_runs(system: str, tmp_path: Path) -> None:
 
 def test_readme_shows_the_commands_of_the_examples() -> None:
     table = (ROOT / "README.md").read_text().partition("## The five original systems")[2].partition("\n## ")[0]
-    commands = re.findall(r"\| `([^`]+)`[^|`]* \|$", table, re.MULTILINE)
+    commands = re.findall(r"\| `([^`]+)` \|$", table, re.MULTILINE)
     assert len(commands) == len(EXAMPLES) == 5
     for command, [(_, script)] in zip(commands, EXAMPLES.values(), strict=True):
         assert re.search(rf"^{re.escape(command)}\s", script, re.MULTILINE), command
