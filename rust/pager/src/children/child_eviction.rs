@@ -16,9 +16,11 @@ use weft_paging::readahead::Run;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::clock;
 use weft_sys::memory::Span;
+use weft_sys::reclaim::collect_new_pages;
 use weft_sys::uffd::{Halt, Message, Why};
 
 use crate::children::child_faults::ChildFaults;
+use crate::children::child_link::ChildLink;
 use crate::children::orders::{Action, Order};
 use crate::eviction_method::EvictionMethod;
 use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
@@ -42,6 +44,8 @@ const FEW_CHILDREN: usize = 8;
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How long eviction rests after it has failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// Reclaim misses a page that waits in a list of another CPU, so evicting all pages by copying may take several passes.
+const RECLAIM_PASSES: usize = 3;
 /// An excess of so many pages is not reported.
 const UNREPORTED_PAGES: u64 = 4096;
 const UNEVICTABLE: &str = "its pages are locked, pinned or not writable (`mprotect`); raise the limit";
@@ -131,18 +135,33 @@ impl ChildEviction {
         false
     }
 
-    /// Answers [`MeetingPages::evict_inherited`](super::orders::MeetingPages::evict_inherited), unless the child is not ready yet.
+    /// Answers [`MeetingPages::evict_inherited`](super::orders::MeetingPages::evict_inherited). If the child has missed an
+    /// order, the request stays pending, and the fault loop calls this again.
     pub fn evict_all(&mut self, faults: &mut ChildFaults) {
+        let late_answers = faults.link.late_answers();
+        let has_missed_orders =
+            |link: &mut ChildLink| link.exists() && (!link.is_ready() || link.late_answers() != late_answers);
         for (block, shared) in faults.pages.sample_shared(1) {
             faults.pages.charge(block, shared, |_| 0);
         }
         let blocks = faults.pages.oldest(usize::MAX);
         blocks.iter().for_each(|&(block, pages)| _ = order(faults, Action::Unshare, block, pages));
-        if faults.link.exists() && !faults.link.is_ready() {
+        if has_missed_orders(&mut faults.link) {
             return;
         }
         (faults.is_full, faults.is_stressed) = (true, false);
-        (0..blocks.len().div_ceil(EVICTED_BLOCKS)).for_each(|_| drop(self.evict(faults, 0)));
+        for _ in 0..RECLAIM_PASSES {
+            let batches = faults.pages.oldest(usize::MAX).len().div_ceil(EVICTED_BLOCKS);
+            (0..batches).for_each(|_| drop(self.evict(faults, 0)));
+            if has_missed_orders(&mut faults.link) {
+                faults.is_stressed = true;
+                return;
+            }
+            if faults.pages.count() == 0 || faults.meeting_pages.method != EvictionMethod::Copy {
+                break;
+            }
+            collect_new_pages();
+        }
         // If this fails, the thread faults again.
         let address = faults.meeting_pages.stress_address();
         let _ = faults.uffd.zero(address, PAGE).map_err(|_| faults.uffd.wake(address, PAGE));

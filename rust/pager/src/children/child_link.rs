@@ -49,6 +49,8 @@ pub(super) enum ChildLink {
         child: UnixStream,
         /// Whether an answer is outstanding.
         is_late: bool,
+        /// How many answers have arrived after their deadline.
+        late_answers: u64,
     },
 }
 
@@ -101,7 +103,11 @@ impl ChildLink {
     }
 
     fn of(child: UnixStream, can_evict: bool) -> Self {
-        if can_evict { Self::Connected { child, is_late: false } } else { Self::Watching { _child: child } }
+        if can_evict {
+            Self::Connected { child, is_late: false, late_answers: 0 }
+        } else {
+            Self::Watching { _child: child }
+        }
     }
 
     /// Whether the child has a thread that takes orders, or is about to.
@@ -113,6 +119,11 @@ impl ChildLink {
     /// away even if it is abandoned. So none is given to a child that is stopped.
     pub fn is_ready(&mut self) -> bool {
         self.exchange(Order { action: Action::Ping, address: 0, pages: 0 }).is_some()
+    }
+
+    /// Increases whenever the thread has caught up after being late. Orders given meanwhile were dropped.
+    pub fn late_answers(&self) -> u64 {
+        if let Self::Connected { late_answers, .. } = self { *late_answers } else { 0 }
     }
 
     /// Gives an order, and returns the pages of its answer; none if the thread has ended or is late.
@@ -129,7 +140,7 @@ impl ChildLink {
         content: &mut [u8],
         deferred: &mut Vec<Message>,
     ) -> u64 {
-        let Self::Connected { child, is_late: false } = self else { return 0 };
+        let Self::Connected { child, is_late: false, .. } = self else { return 0 };
         let (mut messages, mut reported) = (Vec::new(), 0);
         let mut exchange = || -> io::Result<u64> {
             Order { action: Action::Evict, address: pages.base, pages: pages.bits }.write(child)?;
@@ -155,7 +166,7 @@ impl ChildLink {
     }
 
     fn exchange(&mut self, order: Order) -> Option<u64> {
-        let Self::Connected { child, is_late } = self else { return None };
+        let Self::Connected { child, is_late, late_answers } = self else { return None };
         if *is_late && order.action != Action::Ping {
             return None;
         }
@@ -166,10 +177,11 @@ impl ChildLink {
             }
             let mut answer = [0; 8];
             if !matches!(order.action, Action::Unshare | Action::Prepare) {
-                *is_late = true;
+                let was_late = std::mem::replace(is_late, true);
                 child.set_read_timeout(Some(PING_PATIENCE))?;
                 child.read_exact(&mut answer)?;
                 *is_late = false;
+                *late_answers += u64::from(was_late);
             }
             Ok(u64::from_ne_bytes(answer) & order.pages)
         };

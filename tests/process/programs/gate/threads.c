@@ -129,6 +129,33 @@ CASE(calls_of_forked_children) {
     wait(0);
 }
 
+/* As on a busy machine, the children answer the pager late, and resume on another CPU. */
+CASE(calls_of_delayed_children) {
+    enum { CHILDREN = 8 };
+    volatile char *text = strcpy(malloc(2 * PAGE) + PAGE, "inherited\n");
+    _Atomic int *is_done = mmap(0, PAGE, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    pid_t children[CHILDREN];
+    for (int index = 0; index < CHILDREN; index++) {
+        CHECK((children[index] = fork()) >= 0);
+        while (children[index] == 0) {
+            unsigned char flag = *text;
+            mincore((void *)((uintptr_t)text / PAGE * PAGE), PAGE, &flag);
+            if (flag & 1 && is_stressed()) _exit(1);
+            if (*is_done) _exit(0);
+        }
+    }
+    for (int round = 0; round < 60; round++) {
+        usleep(15000);
+        for (int index = 0; index < CHILDREN; index++) kill(children[index], SIGSTOP);
+        usleep(70000);
+        for (int index = 0; index < CHILDREN; index++) kill(children[index], SIGCONT);
+    }
+    *is_done = 1;
+    int failed = 0;
+    for (int status; wait(&status) > 0;) failed += status != 0;
+    SHOW(failed);
+}
+
 static void unused(int signal, siginfo_t *info, void *context) {}
 
 CASE(other_programs) {
