@@ -1,5 +1,6 @@
 """`weft mount --source`: a cached folder for any program."""
 
+import itertools
 import mmap
 import os
 import random
@@ -87,6 +88,49 @@ def test_open_file_keeps_its_version_and_a_new_reader_gets_the_new_one(pool: Poo
         assert first + old.read() == CONTENT
         (source / "file").unlink()
         wait_until(lambda: not (data / "file").exists() and not list(data.iterdir()))
+
+
+def read_without_stat(descriptor: int) -> bytes:
+    """Python's own files call `fstat` first, which would refresh the kernel's size."""
+    try:
+        return b"".join(iter(lambda: os.read(descriptor, 65536), b""))
+    finally:
+        os.close(descriptor)
+
+
+def test_replaced_file_is_neither_padded_nor_cut_to_its_cached_size(pool: Pool, source: Path) -> None:
+    with mounted(pool, source, "--ttl", "600") as data, ThreadPoolExecutor(4) as threads:
+        for number, (old, new) in enumerate(itertools.permutations([0, 77, 70_001, 398_512, MIB], 2)):
+            (source / str(number)).write_bytes(b"x" * old)
+            assert (path := data / str(number)).stat().st_size == old
+            (source / "new").write_bytes(CONTENT[:new])
+            (source / "new").replace(source / str(number))
+            for content in threads.map(lambda path: read_without_stat(os.open(path, os.O_RDONLY)), [path] * 4):
+                assert (len(content), content) == (new, CONTENT[:new])
+
+
+def test_file_overwritten_before_its_first_read_is_read_whole_or_is_stale(pool: Pool, source: Path) -> None:
+    def overwritten(size: int) -> int:
+        (source / str(size)).write_bytes(b"x" * 200_001)
+        descriptor = os.open(data / str(size), os.O_RDONLY)
+        (source / str(size)).write_bytes(CONTENT[:size])
+        return descriptor
+
+    with mounted(pool, source, "--ttl", "600") as data:
+        assert read_without_stat(overwritten(MIB)) == CONTENT[:MIB]
+        with pytest.raises(OSError, match="Stale"):
+            read_without_stat(overwritten(77))
+
+
+def test_size_is_final_once_the_kernel_has_the_last_page(pool: Pool, source: Path) -> None:
+    """That page is padded with zeros, which a larger size would expose to concurrent readers."""
+    (source / "file").write_bytes(CONTENT)
+    with mounted(pool, source, "--ttl", "600") as data, (data / "file").open("rb", 0) as old:
+        assert os.pread(old.fileno(), 100, len(CONTENT) - 7) == CONTENT[-7:]
+        with (source / "file").open("ab") as file:
+            file.write(b"more")
+        assert old.read() == CONTENT
+        wait_until(lambda: (data / "file").read_bytes() == CONTENT + b"more")
 
 
 def version_of(number: int, size: int) -> bytes:

@@ -61,6 +61,10 @@ impl Filesystem for Shown {
         let _ = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // Otherwise a file that is opened to be replaced would first be read.
         let _ = config.add_capabilities(InitFlags::FUSE_ATOMIC_O_TRUNC);
+        if self.may_change() {
+            // Otherwise only a read beyond the cached size would ask for the current one.
+            let _ = config.add_capabilities(InitFlags::FUSE_AUTO_INVAL_DATA);
+        }
         Ok(())
     }
 
@@ -201,7 +205,7 @@ impl Filesystem for Shown {
     fn open(&self, _request: &Request, inode: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let writes = flags.acc_mode() != OpenAccMode::O_RDONLY;
         let opened = self.open(inode, writes, flags.0 & libc::O_TRUNC != 0);
-        self.size_doubter(inode)();
+        let opened = opened.inspect(|handle| self.size_updater(*handle)());
         // A reader has nothing to store when it closes the file.
         let flags = if writes { FopenFlags::empty() } else { FopenFlags::FOPEN_NOFLUSH };
         answer!(reply, opened, handle => reply.opened(handle, flags));
@@ -236,7 +240,7 @@ impl Filesystem for Shown {
     fn read(
         &self,
         _request: &Request,
-        inode: INodeNo,
+        _inode: INodeNo,
         handle: FileHandle,
         offset: u64,
         size: u32,
@@ -244,9 +248,9 @@ impl Filesystem for Shown {
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let doubt_size = self.size_doubter(inode);
+        let update_size = self.size_updater(handle);
         let done = move |read: io::Result<&[u8]>| {
-            doubt_size();
+            update_size();
             answer!(reply, read, data => reply.data(data));
         };
         match self.file(handle) {

@@ -8,6 +8,7 @@
 //! The bytes of a region go directly between the kernel and the lenders. The names and the content of objects come from
 //! an implementation of [`Tree`].
 
+mod cached_size;
 mod filesystem;
 mod inodes;
 mod mirror;

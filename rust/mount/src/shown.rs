@@ -11,6 +11,7 @@ use fuser::{FileAttr, FileHandle, FileType, INodeNo, Notifier};
 use rustix::process::{getegid, geteuid};
 use weft_sys::lock::MutexExt;
 
+use crate::cached_size::CachedSize;
 use crate::inodes::Inodes;
 use crate::mirror::{self, Mirror};
 use crate::tree::{Changes, Entry, OpenFile, Tree};
@@ -46,6 +47,8 @@ pub struct Open {
     inode: INodeNo,
     writes: bool,
     file: Arc<dyn OpenFile>,
+    /// Only in a mirror that may change.
+    cached_size: Option<Arc<CachedSize>>,
 }
 
 /// The open files by their handles.
@@ -89,11 +92,23 @@ impl Shown {
         if self.mirror.is_some() { mirror::to_name(&text) } else { text.into() }
     }
 
-    /// A function that makes the kernel ask for a file's size before it reports the file's end, where that may be needed.
-    pub fn size_doubter(&self, inode: INodeNo) -> impl FnOnce() + Send + 'static {
-        let notifier = self.mirror.filter(|mirror| mirror.may_change).map(|_| Arc::clone(&self.notifier));
-        // Without an offset, it keeps the content, and so waits for no page that is being read.
-        move || drop(notifier.and_then(|notifier| Some(notifier.get()?.inval_inode(inode, -1, 0))))
+    /// See [`Mirror::may_change`].
+    pub fn may_change(&self) -> bool {
+        self.mirror.is_some_and(|mirror| mirror.may_change)
+    }
+
+    /// A function that updates the [`CachedSize`] of an open file, if it has one. Call it before answering an open or a read.
+    pub fn size_updater(&self, handle: FileHandle) -> impl FnOnce() + Send + 'static {
+        let open = self.files.lock_unpoisoned().get(&handle.0).and_then(|open| {
+            Some((open.cached_size.clone()?, open.inode, Arc::clone(&open.file), Arc::clone(&self.notifier)))
+        });
+        move || {
+            if let Some((cached_size, inode, file, notifier)) = open
+                && let (Some(kernel), Ok(entry)) = (notifier.get(), file.entry())
+            {
+                cached_size.update(kernel, inode, entry.size);
+            }
+        }
     }
 
     /// The attributes of a number. A file without a path has no link any more.
@@ -164,7 +179,10 @@ impl Shown {
     pub fn keep_open(&self, inode: INodeNo, identity: u64, writes: bool, file: Arc<dyn OpenFile>) -> FileHandle {
         self.inodes.lock_unpoisoned().open(inode, identity);
         let handle = self.next_handle();
-        self.files.lock_unpoisoned().insert(handle, Open { inode, writes, file });
+        let mut files = self.files.lock_unpoisoned();
+        let shared = || files.values().find(|open| open.inode == inode)?.cached_size.clone();
+        let cached_size = self.may_change().then(|| shared().unwrap_or_default());
+        files.insert(handle, Open { inode, writes, file, cached_size });
         FileHandle(handle)
     }
 

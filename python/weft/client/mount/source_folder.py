@@ -2,6 +2,9 @@
 
 The kernel has one page cache for all who have a file open. So they share one `FileVersion`, and a version that appears
 meanwhile gets a new identity, which makes it another file to the kernel.
+
+The kernel pads a file's last page with zeros, and a later change of size would expose them to concurrent readers. So an
+open file never shrinks, and grows at most once, before its last page is read.
 """
 
 import errno
@@ -13,7 +16,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
@@ -31,9 +34,21 @@ _TYPES_MAX: Final = 16
 @dataclass
 class _Shared:
     version: FileVersion
+    info: Info
+    """What the kernel is told."""
     identity: int
     checked_s: float
     users: int = 0
+    is_size_final: bool = False
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def size_after_read(self, *, has_reached_end: bool) -> int:
+        """The size for the kernel, which follows the source while it still may."""
+        with self.lock:
+            if not self.is_size_final and (now := self.version.info).size > self.info.size:
+                self.info, self.is_size_final = now, True
+            self.is_size_final |= has_reached_end
+            return self.info.size
 
 
 class SourceFolder:
@@ -54,7 +69,7 @@ class SourceFolder:
             info = self._dataset.metadata.entry(self._path(path))
         with self._lock:
             if (shared := self._current(path, info)) is not None:
-                return _entry(shared.version.info, shared.identity)
+                return _entry(shared.info, shared.identity)
             return _entry(info, self._identity(path, info))
 
     def list(self, folder: str) -> list[tuple[str, Entry]]:
@@ -81,7 +96,8 @@ class SourceFolder:
             self._dataset.metadata.note(self._path(path), version.info, began_s)
         with self._lock:
             if (shared := self._current(path, version.info)) is None:
-                shared = self._open[path] = _Shared(version, self._identity(path, version.info), time.monotonic())
+                identity = self._identity(path, version.info)
+                shared = self._open[path] = _Shared(version, version.info, identity, time.monotonic())
             shared.users += 1
         if shared.version is not version:
             version.close()
@@ -128,11 +144,18 @@ class _OpenFile:
 
     @property
     def entry(self) -> Entry:
-        return _entry(self._shared.version.info, self._shared.identity)
+        return _entry(self._shared.info, self._shared.identity)
 
     def read(self, offset: int, size_bytes: int) -> bytes:
         with _errors_as_numbers(self._path):
-            return b"".join(self._reader.read(offset, size_bytes))
+            content = b"".join(self._reader.read(offset, size_bytes))
+            end = self._shared.size_after_read(has_reached_end=len(content) < size_bytes)
+            wanted = max(0, min(size_bytes, end - offset))
+            if len(content) < wanted:  # Another thread may have just found that the file has grown.
+                content = b"".join(self._reader.read(offset, wanted))
+            if len(content) < wanted:
+                raise OSError(errno.ESTALE, "the file was truncated while it was open; open it again")
+            return content[:wanted]
 
     def store(self) -> None:
         pass
