@@ -1,7 +1,7 @@
 """A week of a cluster: daily backups, layers that prune and fail, and a backup that is restored at a random moment.
 
 Every acknowledged write must be there in the end, or in a branch that the coordinator names and an operator can choose.
-`make sim` does this with a hundred weeks in which the coordinator never rests.
+`make sim` does this with a hundred weeks, in ten of which the coordinator never rests.
 """
 
 import asyncio
@@ -165,6 +165,12 @@ async def take_other_branch(week: Week, missing: set[str]) -> None:
 def _one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the journal's file be used without its thread: in virtual time there are none."""
     monkeypatch.setattr("weft.journal.sqlite.opening", lambda path, **_: opening(path, in_one_thread=False))
+
+
+@pytest.fixture(autouse=True)
+def _slow_pulse(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing pauses the coordinator here, and four stall checks a second would take most of the test's CPU time."""
+    monkeypatch.setattr("weft.coordinator.liveness.stall_detector.PULSE_MS", CHECK_MS)
 
 
 def run_week(directory: Path, seed: int, *, rests: bool) -> None:
