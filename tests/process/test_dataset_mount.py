@@ -102,7 +102,8 @@ def test_replaced_file_is_neither_padded_nor_cut_to_its_cached_size(pool: Pool, 
     with mounted(pool, source, "--ttl", "600") as data, ThreadPoolExecutor(4) as threads:
         for number, (old, new) in enumerate(itertools.permutations([0, 77, 70_001, 398_512, MIB], 2)):
             (source / str(number)).write_bytes(b"x" * old)
-            assert (path := data / str(number)).stat().st_size == old
+            path = data / str(number)
+            assert path.stat().st_size == old
             (source / "new").write_bytes(CONTENT[:new])
             (source / "new").replace(source / str(number))
             for content in threads.map(lambda path: read_without_stat(os.open(path, os.O_RDONLY)), [path] * 4):
