@@ -5,8 +5,9 @@ import mmap
 import os
 import random
 import subprocess
+import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -98,16 +99,62 @@ def read_without_stat(descriptor: int) -> bytes:
         os.close(descriptor)
 
 
-def test_replaced_file_is_neither_padded_nor_cut_to_its_cached_size(pool: Pool, source: Path) -> None:
+def send_without_stat(descriptor: int) -> bytes:
+    """As BusyBox's `cat` does. Unlike `read`, `sendfile` never refreshes the kernel's size."""
+    with tempfile.TemporaryFile() as sent:
+        try:
+            while os.sendfile(sent.fileno(), descriptor, None, MIB):
+                pass
+        finally:
+            os.close(descriptor)
+        sent.seek(0)
+        return sent.read()
+
+
+@pytest.mark.parametrize("read", [read_without_stat, send_without_stat])
+def test_replaced_file_is_neither_padded_nor_cut_to_its_cached_size(
+    pool: Pool, source: Path, read: Callable[[int], bytes]
+) -> None:
     with mounted(pool, source, "--ttl", "600") as data, ThreadPoolExecutor(4) as threads:
-        for number, (old, new) in enumerate(itertools.permutations([0, 77, 70_001, 398_512, MIB], 2)):
+        for number, (old, new) in enumerate(itertools.permutations([0, 77, 4097, 70_001, 398_512, MIB], 2)):
             (source / str(number)).write_bytes(b"x" * old)
             path = data / str(number)
             assert path.stat().st_size == old
             (source / "new").write_bytes(CONTENT[:new])
             (source / "new").replace(source / str(number))
-            for content in threads.map(lambda path: read_without_stat(os.open(path, os.O_RDONLY)), [path] * 4):
+            for content in threads.map(lambda path: read(os.open(path, os.O_RDONLY)), [path] * 4):
                 assert (len(content), content) == (new, CONTENT[:new])
+
+
+def test_sendfile_does_not_pad_a_file_that_shrank_and_then_grew_while_open(pool: Pool, source: Path) -> None:
+    (source / "file").write_bytes(b"x" * MIB)
+    with mounted(pool, source, "--ttl", "600") as data:
+        assert (data / "file").stat().st_size == MIB
+        (source / "file").write_bytes(CONTENT[:77])
+        descriptor = os.open(data / "file", os.O_RDONLY)
+        with (source / "file").open("ab") as file:
+            file.write(CONTENT[77:99])
+        assert send_without_stat(descriptor) in (CONTENT[:77], CONTENT[:99])
+
+
+def test_opening_a_file_does_not_change_its_pages_in_a_pipe(pool: Pool, source: Path) -> None:
+    (source / "file").write_bytes(b"content")
+    output, into = os.pipe()
+    with mounted(pool, source) as data:
+        for _ in range(8):
+            with (data / "file").open("rb") as file:
+                os.splice(file.fileno(), into, 100)
+        os.close(into)
+        assert read_without_stat(output) == b"content" * 8
+
+
+def test_direct_read_beyond_the_end_returns_nothing(pool: Pool, source: Path) -> None:
+    (source / "file").write_bytes(CONTENT[:77])
+    with mounted(pool, source) as data, mmap.mmap(-1, 4 * MIB) as buffer:
+        descriptor = os.open(data / "file", os.O_RDONLY | os.O_DIRECT)
+        sizes = [os.preadv(descriptor, [buffer], offset) for offset in (0, MIB)]
+        os.close(descriptor)
+        assert sizes == [77, 0]
 
 
 def test_file_overwritten_before_its_first_read_is_read_whole_or_is_stale(pool: Pool, source: Path) -> None:

@@ -244,10 +244,13 @@ impl Filesystem for Shown {
         handle: FileHandle,
         offset: u64,
         size: u32,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        if flags.0 & libc::O_DIRECT == 0 && self.ends_before(handle, offset) {
+            return reply.error(Errno::ESTALE);
+        }
         let update_size = self.size_updater(handle);
         let done = move |read: io::Result<&[u8]>| {
             update_size();

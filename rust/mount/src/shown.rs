@@ -111,6 +111,12 @@ impl Shown {
         }
     }
 
+    /// See [`CachedSize::ends_before`].
+    pub fn ends_before(&self, handle: FileHandle, offset: u64) -> bool {
+        let cached_size = self.files.lock_unpoisoned().get(&handle.0).and_then(|open| open.cached_size.clone());
+        cached_size.is_some_and(|size| size.ends_before(offset))
+    }
+
     /// The attributes of a number. A file without a path has no link any more.
     pub fn known(&self, inode: INodeNo) -> io::Result<FileAttr> {
         let attributes = self.attributes(inode, &self.entry(inode)?);
@@ -120,10 +126,12 @@ impl Shown {
 
     pub fn attributes(&self, inode: INodeNo, entry: &Entry) -> FileAttr {
         let kind = kind_of(entry.mode);
+        let cached_size = self.may_change().then(|| cached_size_of(&self.files.lock_unpoisoned(), inode)).flatten();
+        let size = cached_size.map_or(entry.size, |cached| cached.report(entry.size));
         FileAttr {
             ino: inode,
-            size: entry.size,
-            blocks: entry.size.div_ceil(STAT_BLOCK_BYTES),
+            size,
+            blocks: size.div_ceil(STAT_BLOCK_BYTES),
             atime: entry.accessed_at,
             mtime: entry.modified_at,
             ctime: entry.changed_at,
@@ -143,7 +151,8 @@ impl Shown {
     /// The attributes of a path that the kernel asked for by name.
     pub fn found(&self, path: &str) -> io::Result<FileAttr> {
         let entry = self.tree.entry(path)?;
-        Ok(self.attributes(self.inodes.lock_unpoisoned().look_up(path, entry.identity), &entry))
+        let inode = self.inodes.lock_unpoisoned().look_up(path, entry.identity);
+        Ok(self.attributes(inode, &entry))
     }
 
     /// What a number stands for. A file that was removed or replaced is known as long as a program has it open.
@@ -180,8 +189,7 @@ impl Shown {
         self.inodes.lock_unpoisoned().open(inode, identity);
         let handle = self.next_handle();
         let mut files = self.files.lock_unpoisoned();
-        let shared = || files.values().find(|open| open.inode == inode)?.cached_size.clone();
-        let cached_size = self.may_change().then(|| shared().unwrap_or_default());
+        let cached_size = self.may_change().then(|| cached_size_of(&files, inode).unwrap_or_default());
         files.insert(handle, Open { inode, writes, file, cached_size });
         FileHandle(handle)
     }
@@ -272,6 +280,10 @@ impl Shown {
             None => self.tree.change(&self.path(inode)?, changes).map_err(|error| self.stale_if_gone(error)),
         }
     }
+}
+
+fn cached_size_of(files: &HashMap<u64, Open>, inode: INodeNo) -> Option<Arc<CachedSize>> {
+    files.values().find(|open| open.inode == inode)?.cached_size.clone()
 }
 
 fn kind_of(mode: u32) -> FileType {
