@@ -49,7 +49,7 @@ def run(pool, *arguments):
     [
         "reuse",
         "populates",
-        "populates-later",
+        *(f"populates-{how}" for how in ("later", "huge-pages", "in-pieces")),
         "bursts",
         "forks-first",
         *(f"child-{what}" for what in ("reads", "writes", "frees", "has-hole")),

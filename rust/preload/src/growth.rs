@@ -115,7 +115,7 @@ fn start_follower() -> io::Result<()> {
     threads::start(follow)
 }
 
-/// Returns when the room may be used up to `until`, by as many threads as the program has.
+/// Returns when the room may be used up to `until`, and the program is within the other limits of [`throttle`].
 pub fn hold_back(until: u64) {
     if !throttle::allows(until) {
         let stalls = heap().and_then(|heap| heap.served.get()).map(|served| served.pager.stalls());
@@ -159,7 +159,7 @@ pub fn begin_anew() {
         let unasked_bytes =
             (local_bytes / ASKS_AT_PART).min(if inherited_bytes() > 0 { early_bytes } else { u64::MAX });
         ASKS_AT.store(until + unasked_bytes, Ordering::Relaxed);
-        throttle::allow_threads(u64::MAX);
+        throttle::allow_filling();
         throttle::allow(until + local_bytes);
     }
 }
@@ -333,6 +333,8 @@ impl Heap {
             let began = clock::now();
             let is_report_wanted = self.last_report.is_requested();
             let is_report_due = is_report_wanted || clock::since(reported) > REPORTED;
+            // Read before the size, so that what is populated in between counts against the allowance.
+            let populated = throttle::populated_bytes();
             // A scan of gigabytes takes so long that it cannot be repeated in time. While the whole process fits, none is needed.
             let bound = resident
                 .bytes()
@@ -343,9 +345,13 @@ impl Heap {
                 self.outside_bytes.store(resident.charged_bytes(), Ordering::Relaxed);
             }
             let spare = (share + share / EXCESS_PART + FILLED_BYTES).saturating_sub(here);
-            let is_unchecked = may_outgrow && !self.has_handed_over();
+            let left = share.saturating_sub(here);
             // In this order, so that each new thread is either counted here or waits.
-            throttle::allow_threads(if is_unchecked { spare / FILLED_BYTES } else { u64::MAX });
+            if may_outgrow && !self.has_handed_over() {
+                throttle::limit_filling(spare / FILLED_BYTES, populated + left);
+            } else {
+                throttle::allow_filling();
+            }
             let unnoticed = program_threads::count() * FILLED_BYTES;
             let is_near = here > share - fresh / 2 || may_outgrow && unnoticed > spare;
             let (allowed, pause) = match served {
@@ -355,13 +361,12 @@ impl Heap {
                     let end = newest(&runs, kept / 2).max(until.saturating_sub(kept));
                     let allowed = until + fresh / 4;
                     self.hand_over(served, end.next_multiple_of(STEP_BYTES).min(until), allowed)?;
-                    throttle::allow_threads(u64::MAX);
+                    throttle::allow_filling();
                     here = self.look(&pagemap, &mut runs)?;
                     (allowed, if kept == 0 { REPORTED } else { SETTLED })
                 }
                 // Memory that was taken and not touched may fill up at any time.
                 _ if may_outgrow => {
-                    let left = share.saturating_sub(here);
                     let filling = Duration::from_nanos(left.min(spare - unnoticed) / filled_bytes_per_ns);
                     // Close to the limit, looking often matters more than what it costs.
                     let pause = filling.max((clock::since(began) * LOOK_PART).min(LOOK_NEAR_LIMIT));

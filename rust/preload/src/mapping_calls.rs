@@ -10,7 +10,7 @@ use weft_sys::memory::PAGE_BYTES;
 use weft_sys::{access_check, call_pins};
 
 use crate::page_properties::{self, Properties};
-use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno, threads};
+use crate::{announced_forks, growth, own_mappings, replaced, reserved_range, set_errno, threads, throttle};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
@@ -253,7 +253,7 @@ unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     let drop_pages = |advice| unsafe { discard(at, len, advice) };
     match advice {
         libc::MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED => drop_pages(advice),
-        libc::MADV_POPULATE_WRITE if len > POPULATED_BYTES_MAX => populate(at, len),
+        libc::MADV_POPULATE_WRITE if len > 0 => populate(at, len),
         // A page that the kernel drops later would come back with what a lender has of it.
         libc::MADV_FREE if reserved_range::serves(at.cast()) => drop_pages(libc::MADV_DONTNEED),
         MADV_GUARD_INSTALL if drop_pages(advice) == 0 => drop_pages(libc::MADV_DONTNEED),
@@ -261,10 +261,13 @@ unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     }
 }
 
-/// Populates in pieces. The kernel holds the lock of the address space during each, and the pager needs that to begin evicting.
+/// Populates in throttled pieces. The kernel holds the lock of the address space during each, and the pager needs that to begin
+/// evicting.
 fn populate(at: *mut c_void, len: size_t) -> c_int {
     let is_done = (0..len).step_by(POPULATED_BYTES_MAX).all(|offset| {
         let piece = POPULATED_BYTES_MAX.min(len - offset);
+        throttle::add_populated(piece.next_multiple_of(PAGE_BYTES) as u64);
+        growth::hold_back(0);
         // SAFETY: this advice changes no content.
         unsafe { own_mappings::madvise(at.wrapping_byte_add(offset), piece, libc::MADV_POPULATE_WRITE) == 0 }
     });

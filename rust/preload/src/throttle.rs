@@ -2,8 +2,11 @@
 //!
 //! The kernel fills new memory several times as fast as pages are compressed or sent, and no fault of ours slows that down.
 //! So the thread that follows the growth says how much of the room may be used, and a thread that takes more waits for it.
-//! While the program has much untouched ordinary memory, the follower also says how many threads it may have.
+//! While the program has much untouched ordinary memory, the follower also says how many threads it may have, and how much it
+//! may populate with `madvise`.
 //!
+//! * Why is polling not enough for that? A thread that populates takes the lock of the address space again before a waiting
+//!   writer wakes. The follower needs that lock several times for a hand-over, and would wait about 10 ms each time.
 //! * What if the waiting thread holds the loader's lock, as OpenBLAS does? The follower needs that lock to start threads, so
 //!   the wait is short while it does.
 //! * What if the follower is stuck, or a child of a raw `clone` has none? A wait ends when the follower has been silent for too
@@ -26,6 +29,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// How much of the room may be used.
 static ALLOWED_UNTIL: AtomicU64 = AtomicU64::new(u64::MAX);
 static ALLOWED_THREADS: AtomicU64 = AtomicU64::new(u64::MAX);
+/// The total that the program has populated or is about to, and how far that may rise.
+static POPULATED_BYTES: AtomicU64 = AtomicU64::new(0);
+static ALLOWED_POPULATED_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// Changes whenever the program may have more.
 static VERSION: AtomicU32 = AtomicU32::new(0);
 static STARTS_THREADS: AtomicBool = AtomicBool::new(false);
@@ -37,20 +43,38 @@ pub fn allow(until: u64) {
     let _ = futex::wake(&VERSION, futex::Flags::PRIVATE, i32::MAX.cast_unsigned());
 }
 
-/// Lets the program have so many threads. Those that wait learn of it with the next [`allow`].
-pub fn allow_threads(count: u64) {
-    ALLOWED_THREADS.store(count, Ordering::SeqCst);
+/// Limits the program's threads, and its total of [`populated_bytes`]. Threads that wait learn of it with the next [`allow`].
+pub fn limit_filling(threads: u64, populated_bytes: u64) {
+    ALLOWED_THREADS.store(threads, Ordering::SeqCst);
+    ALLOWED_POPULATED_BYTES.store(populated_bytes, Ordering::SeqCst);
 }
 
-/// Removes both limits.
+/// Undoes [`limit_filling`].
+pub fn allow_filling() {
+    limit_filling(u64::MAX, u64::MAX);
+}
+
+/// Counts memory that the caller is about to populate.
+pub fn add_populated(bytes: u64) {
+    POPULATED_BYTES.fetch_add(bytes, Ordering::SeqCst);
+}
+
+/// The sum of all [`add_populated`].
+pub fn populated_bytes() -> u64 {
+    POPULATED_BYTES.load(Ordering::SeqCst)
+}
+
+/// Removes all limits.
 pub fn lift() {
-    allow_threads(u64::MAX);
+    allow_filling();
     allow(u64::MAX);
 }
 
-/// Whether the room may be used up to `until`, by as many threads as there are.
+/// Whether the room may be used up to `until`, and the program is within [`limit_filling`].
 pub fn allows(until: u64) -> bool {
-    until <= ALLOWED_UNTIL.load(Ordering::SeqCst) && program_threads::count() <= ALLOWED_THREADS.load(Ordering::SeqCst)
+    until <= ALLOWED_UNTIL.load(Ordering::SeqCst)
+        && program_threads::count() <= ALLOWED_THREADS.load(Ordering::SeqCst)
+        && populated_bytes() <= ALLOWED_POPULATED_BYTES.load(Ordering::SeqCst)
 }
 
 /// Tells waiting threads that the follower is at work, although it allows no more yet.

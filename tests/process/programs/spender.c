@@ -86,11 +86,13 @@ static void note_high_water(void) {
     getrusage(RUSAGE_SELF, &usage);
     *peak_kib = usage.ru_maxrss;
 }
-static void populate(void) {
+static void populate(long piece_mibs) {
     enum { POPULATE_WRITE = 23 };
-    if (madvise((void *)((uintptr_t)data & -4096), mibs * MIB, POPULATE_WRITE)) fail("madvise");
+    for (long done = 0; done < mibs; done += piece_mibs)
+        if (madvise((char *)((uintptr_t)data & -4096) + done * MIB, piece_mibs * MIB, POPULATE_WRITE)) fail("madvise");
     note_high_water();
 }
+static void use_huge_pages(void) { madvise((void *)((uintptr_t)data & -4096), mibs * MIB, MADV_HUGEPAGE); }
 
 enum { THREADS = 64 };
 static pthread_barrier_t start;
@@ -103,7 +105,7 @@ static void *touch_part(void *index) {
 /* Many threads fill the data at once, with huge pages if the kernel has them. They wait while `before` runs. */
 static void burst(void (*before)(void)) {
     pthread_t threads[THREADS];
-    madvise((void *)((uintptr_t)data & -4096), mibs * MIB, MADV_HUGEPAGE);
+    use_huge_pages();
     pthread_barrier_init(&start, NULL, THREADS + 1);
     for (long index = 0; index < THREADS; index++)
         if (pthread_create(threads + index, NULL, touch_part, (void *)index)) fail("a thread");
@@ -203,7 +205,9 @@ int main(int count, char **arguments) {
         fill(round + 2);
         madvise(data, mibs * MIB, MADV_DONTNEED);
     }
-    if (!strcmp(habit, "populates-later")) populate();
+    if (!strcmp(habit, "populates-later")) populate(mibs);
+    if (!strcmp(habit, "populates-huge-pages")) use_huge_pages(), populate(mibs);
+    if (!strcmp(habit, "populates-in-pieces")) use_huge_pages(), populate(1);
     if (!strcmp(habit, "bursts")) burst(NULL);
     if (!strcmp(habit, "forks-before-burst")) burst(fork_early);
     fill(0);
