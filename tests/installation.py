@@ -13,8 +13,8 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.process.manual.test_documentation import BLOCK
 from tests.process.ordinary_user import as_ordinary_user
-from tests.process.test_documentation import BLOCK
 
 VERSIONS = ("3.11", "3.12", "3.13", "3.14", "3.15")
 ROOT = Path(__file__).parents[1]

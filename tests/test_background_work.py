@@ -78,7 +78,7 @@ async def test_fatal_exception_is_not_restarted() -> None:
 
 @pytest.mark.parametrize("name", ["writer", "terms"])
 def test_coordinator_stops_if_a_task_that_changes_its_state_fails(name: str) -> None:
-    """The state may differ from the log then. tests/process/test_background_tasks.py has the tasks that restart."""
+    """The state may differ from the log then. process/cluster/test_background_tasks.py has the tasks that restart."""
 
     async def scenario(lab: Lab) -> None:
         await lab.serve_cluster()

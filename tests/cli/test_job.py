@@ -1,4 +1,4 @@
-"""How `weft job` reads a Slurm allocation, and what its lenders' step inherits. Real Slurm: process/test_slurm.py."""
+"""How `weft job` reads a Slurm allocation, and what its lenders' step inherits. Real Slurm: test_slurm.py."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The sizes that `weft run` derives from a Slurm job. Real Slurm: process/test_slurm_run.py."""
+"""The sizes that `weft run` derives from a Slurm job. Real Slurm: process/deployment/test_slurm_run.py."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""`weft up` without a network: parsing, settings and errors. tests/process/test_three_machines.py tests the rest."""
+"""`weft up` without a network: parsing, settings and errors. tests/process/cluster tests the rest."""
 
 import contextlib
 import errno

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.process.test_environment_pages import block
+from tests.process.deployment.test_environment_pages import block
 from tests.waiting import wait_until
 
 DEADLINE_S = 600

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.house.makefiles import MAKEFILES
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -52,6 +54,6 @@ def test_source_distribution_has_the_build_backend_and_every_crate(tmp_path: Pat
 
 
 def test_help_lists_every_documented_target_once() -> None:
-    documented = re.findall(r"^([\w.-]+):.*##", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    documented = re.findall(r"^([\w.-]+):.*##", MAKEFILES, re.MULTILINE)
     shown = subprocess.run(["make", "help"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     assert sorted(re.findall(r"^  make (\S+)", shown, re.MULTILINE)) == sorted(documented)

@@ -1,6 +1,6 @@
 """Every code block of the README, guides and recipes is run by a test, or is listed in `documented_blocks.toml`.
 
-`tests/process/test_documentation.py` runs the Python blocks of the README and guides, and their `weft` commands.
+`tests/process/manual/test_documentation.py` runs the Python blocks of the README and guides, and their `weft` commands.
 `tests/documented_programs.py` runs the Python blocks of the recipes. Blocks marked `text` or `mermaid` are output or
 diagrams. The commands in `figures.md` are benchmarks, not examples.
 """
@@ -15,7 +15,7 @@ import pytest
 
 from tests.documented_programs import ENGINES
 from tests.house.test_original_lines import exists
-from tests.process.test_documentation import BLOCK, DOCUMENTS, GUESTS, NEED_MORE, RECEIPTS, ROOT
+from tests.process.manual.test_documentation import BLOCK, DOCUMENTS, GUESTS, NEED_MORE, RECEIPTS, ROOT
 from weft.cli.__main__ import weft as weft_command
 
 PAGES = [page for page in (*DOCUMENTS, *sorted((ROOT / "docs" / "recipes").glob("*.md"))) if page.stem != "figures"]

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import click
 
+from tests.house.makefiles import MAKEFILES
 from weft import __version__
 from weft.cli.__main__ import weft as weft_command
 
@@ -40,7 +41,7 @@ def test_every_example_is_named() -> None:
 
 
 def test_every_command_in_readme_exists() -> None:
-    targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    targets = set(re.findall(r"^([a-z-]+):", MAKEFILES, re.MULTILINE))
     shown = SHELL_LINE.findall((ROOT / "README.md").read_text())
     assert len(shown) >= 6, "README no longer shows its commands"
     for program, command in shown:

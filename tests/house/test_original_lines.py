@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+from tests.house.makefiles import MAKEFILES
+
 ROOT = Path(__file__).parents[2]
 LINES = Path(__file__).with_name("original_lines.txt").read_text().splitlines()
 ROWS = [line.split(" | ") for line in LINES if line and not line.startswith(("#", "["))]
@@ -10,7 +12,7 @@ ROWS = [line.split(" | ") for line in LINES if line and not line.startswith(("#"
 
 def exists(test: str) -> bool:
     if test.startswith("make "):
-        return f"\n{test.removeprefix('make ')}:" in (ROOT / "Makefile").read_text()
+        return f"\n{test.removeprefix('make ')}:" in MAKEFILES
     file, _, name = test.partition("::")
     path = ROOT / (file if file.startswith("rust/") else f"tests/{file}")
     return path.exists() and (not name or re.search(rf"(def test_|fn ){name}\(", path.read_text()) is not None)

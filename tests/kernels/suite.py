@@ -23,7 +23,7 @@ OLDER_KERNELS = ("5.10", "6.1")
 _PART_S = 3 * 3600
 """In real time, of which a busy machine gives a guest little. Tests have their own deadlines in the guest's time."""
 _COLLECT_S = 300
-_FORK_TESTS = ("test_forked_children.py", "test_random_forks.py")
+_FORK_TESTS = ("run/test_forked_children.py", "run/test_random_forks.py")
 _WITHOUT_DISPATCH = "5.10"
 
 
@@ -39,7 +39,7 @@ def _rust() -> list[str]:
 
 def _pager() -> list[str]:
     rust_tests.build_examples(["pager", "rdma-transport", "weft-verbs"])
-    return _pytest("test_pager.py")
+    return _pytest("pager/test_pager.py")
 
 
 def _pytest(*files: str) -> list[str]:
@@ -59,12 +59,12 @@ def _sweep() -> list[str]:
 def _gate() -> list[str]:
     # The first needs root, the second cannot happen inside the gate, and the third is too slow to emulate.
     left_out = "not (does_not_fit or c_library_has_touched or cases_give_their_native_output)"
-    example = "test_preload.py::test_recipe"
-    return [*_pytest("test_gate.py", example, *_FORK_TESTS), "-k", left_out]
+    example = "run/test_preload.py::test_recipe"
+    return [*_pytest("run/test_gate.py", example, *_FORK_TESTS), "-k", left_out]
 
 
 PARTS: dict[str, Callable[[], list[str]]] = {
-    "forks": partial(_pytest, *_FORK_TESTS, "test_region_forks.py"),
+    "forks": partial(_pytest, *_FORK_TESTS, "regions/test_region_forks.py"),
     "gate": _gate,
     "rust": _rust,
     "sweep": _sweep,

@@ -1,0 +1,1 @@
+"""Named arrays, shared values, and loading files into them."""

@@ -1,0 +1,1 @@
+"""Caches of blocks, and their adapter for SGLang."""

@@ -1,0 +1,79 @@
+"""`weft.kv.sglang` with real lenders and a stand-in for SGLang's base class. `make test-engines` has the real one."""
+
+import ctypes
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import weft
+from tests.process.caches.test_caches import PATIENT_MS
+from tests.process.caches.test_caches import cache as cache
+from tests.process.conftest import Pool
+from weft.errors import NotSupported
+
+pytestmark = pytest.mark.process
+
+Rank = Callable[..., tuple[Any, "ctypes.Array[ctypes.c_char]"]]
+
+
+class Storage:
+    def register_mem_pool_host(self, pool: object) -> None:
+        self.mem_pool_host = pool
+
+    def clear(self) -> None:
+        """SGLang's does nothing either."""
+
+
+@pytest.fixture
+def rank(pool: Pool, cache: weft.Cache, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rank]:
+    """Makes the store of one of two ranks of an MLA model, and its only page."""
+    monkeypatch.setenv("WEFT_SECRET", pool.secret)
+    monkeypatch.setitem(sys.modules, "sglang.srt.mem_cache.hicache_storage", SimpleNamespace(HiCacheStorage=Storage))
+    extra = {"cache": cache.name, "interface_v1": 1, "coordinator": pool.url, "patience_ms": PATIENT_MS}
+    stores = []
+
+    def make(number: int, **more: object) -> tuple[Any, "ctypes.Array[ctypes.c_char]"]:
+        page, ranks = ctypes.create_string_buffer(b"%d" % number, 64), {"tp_size": 2, "pp_rank": 0, "pp_size": 1}
+        config = SimpleNamespace(extra_config=extra, is_mla_model=True, model_name="m", tp_rank=number, **ranks, **more)
+        stores.append(store := importlib.import_module("weft.kv.sglang").HiCache(config))
+        places = [ctypes.addressof(page)], [len(page)]
+        store.register_mem_pool_host(SimpleNamespace(layout="l", dtype="d", get_page_buffer_meta=lambda _: places))
+        return store, page
+
+    yield make
+    for store in stores:
+        store.close()
+    sys.modules.pop("weft.kv.sglang", None)
+
+
+@pytest.mark.parametrize(("kind", "read"), [("replicated", b"0"), ("not replicated", b"1"), ("sharded", b"1")])
+def test_ranks_share_pages_only_if_these_are_equal(rank: Rank, kind: str, read: bytes) -> None:
+    def settings(number: int) -> dict[str, object]:
+        kinds: dict[str, dict[str, object]] = {
+            "not replicated": {"rank_replicated": False},
+            "sharded": {"dcp_size": 2, "dcp_rank": number},
+        }
+        return kinds.get(kind, {})
+
+    (first, _), (second, page) = rank(0, **settings(0)), rank(1, **settings(1))
+    assert first.batch_set_v1(["k"], None) == second.batch_set_v1(["k"], None) == [True]
+    assert (second.batch_get_v1(["k"], None), page.value) == ([True], read)
+
+
+def test_clear_removes_the_pages_of_all_ranks(rank: Rank) -> None:
+    (first, _), (second, _) = rank(0), rank(1)
+    first.batch_set_v1(["k"], None)
+    assert second.batch_exists(["k", "absent"]) == 1
+    first.clear()
+    assert second.batch_exists(["k"]) == 0
+
+
+def test_second_pool_is_refused_at_the_start(rank: Rank) -> None:
+    store, _ = rank(0)
+    store.register_mem_host_pool_v2(object(), "kv")
+    with pytest.raises(NotSupported, match="second host pool, 'swa'"):
+        store.register_mem_host_pool_v2(object(), "swa")

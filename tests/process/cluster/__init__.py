@@ -1,0 +1,1 @@
+"""Forming a cluster and operating it: `weft up`, discovery, members and nodes."""

@@ -1,0 +1,1 @@
+"""The coordinator as a process: restarts, failover, and its journal."""

@@ -1,0 +1,61 @@
+"""Opens what earlier versions stored: a journal with its snapshot, objects, and the blobs of a witness.
+
+Each archive in tests/data was written by processes of the commit that it is named for, which were then killed.
+
+`answers.json` has the last answers of its coordinator.
+"""
+
+import json
+import tarfile
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import weft
+from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
+from tests.process.object_cluster import ObjectCluster, start_coordinator
+from weft.cli.demo.cluster import OWN_SETTINGS
+from weft.cli.demo.crew import Crew
+from weft.runtime.http import HttpxHttp
+
+pytestmark = pytest.mark.process
+
+ARCHIVES = sorted((Path(__file__).parents[2] / "data").glob("*.tar.xz"))
+SECRET = "5ec2e7" * 8
+
+
+def described(regions):
+    return [[one.get(key) for key in ("name", "size_bytes", "sealed", "array", "alias")] for one in regions]
+
+
+@pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
+def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
+    with tarfile.open(archive) as stored:
+        stored.extractall(tmp_path, filter="data")
+    answers = json.loads((tmp_path / "answers.json").read_text())
+    with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
+        for path in (tmp_path / "coordinator").iterdir():
+            path.rename(crew.folder / path.name)
+        (crew.folder / "objects").mkdir()
+        (tmp_path / "objects").rename(crew.folder / "objects" / "ada")
+        coordinator, url = start_coordinator(crew)
+        with weft.connect(url, secret=SECRET, holder="tests") as cluster:
+            assert cluster.describe().cluster_id == answers["/cluster"]["cluster_id"]
+            assert {node.node_id for node in cluster.describe().members} == {
+                node["node_id"] for node in answers["/cluster"]["members"]
+            }
+            listed = msgspec.to_builtins(cluster.ask(cluster.coordinator.regions()).regions)
+            assert described(json.loads(json.dumps(listed))) == described(answers["/regions"]["regions"])
+            ObjectCluster(crew, coordinator, url, cluster).start("ada")
+            for known in answers["/objects"]["objects"]:
+                assert len(cluster.get(known["hash"])) == known["size"], "an object has another size"
+            names = [[info.name, info.hash, info.size] for info in cluster.names()]
+            assert names == answers.get("/names", [])
+            assert [[cache.name, cache.size_bytes] for cache in cluster.caches()] == answers.get("/caches", [])
+
+        async def read(http: HttpxHttp) -> None:
+            assert await blobs_of(emergency_layer(http, witness)) == [b"a blob", b"another blob"]
+
+        _, witness = start_witness(crew, "emergency", tmp_path / "witness")
+        run_with_http(read)

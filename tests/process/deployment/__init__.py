@@ -1,0 +1,1 @@
+"""Containers, systemd, Kubernetes, Slurm and other environments."""

@@ -1,0 +1,1 @@
+"""TLS between clients, nodes and the coordinator."""

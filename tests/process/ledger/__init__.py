@@ -1,0 +1,1 @@
+"""The log on availability layers, witnesses, and `weft ledger`."""

@@ -1,0 +1,1 @@
+"""Lenders that fail, drain or reclaim their memory, and replicas."""

@@ -1,0 +1,282 @@
+"""Named objects: from the command line, from programs, and as a file system."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import fsspec
+import pytest
+
+import weft
+from tests.process.object_cluster import DEADLINE_S, ObjectCluster, object_cluster, sha256_of
+from tests.process.objects.test_objects import content_of
+from weft.client.filesystem import WeftFileSystem
+from weft.model.errors import BadArgument, InvalidField, ObjectNotFound, ObjectUnavailable
+from weft.model.object import CHUNK_BYTES
+
+pytestmark = pytest.mark.process
+
+
+@pytest.fixture(scope="module")
+def one_node() -> Iterator[ObjectCluster]:
+    with object_cluster("a") as nodes:
+        yield nodes
+
+
+def test_file_is_found_by_name_and_hash_prefix(one_node: ObjectCluster, tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(content_of(1, 100_000))
+    put = one_node.command("put", str(tmp_path / "file"), "--name", "data/train.parquet")
+    object_hash = put.stdout.decode().strip()
+    assert object_hash == sha256_of(tmp_path / "file"), put.stderr
+    for known_as in ("data/train.parquet", object_hash[:16], object_hash):
+        assert one_node.command("get", known_as).stdout == content_of(1, 100_000)
+    part = one_node.command("get", "data/train.parquet", "--offset", "1000", "--size", "1KiB")
+    assert part.stdout == content_of(1, 100_000)[1000:2024]
+    [listed] = json.loads(one_node.command("object", "names", "data", "--json").stdout)
+    assert (listed["name"], listed["hash"], listed["size"]) == ("data/train.parquet", object_hash, 100_000)
+    assert one_node.command("get", "data/none").stderr.startswith(b"weft: no object is named 'data/none'. ")
+
+
+def test_name_moves_and_old_object_stays(one_node: ObjectCluster) -> None:
+    cluster = one_node.cluster
+    first, second = cluster.put(b"first", name="moved"), cluster.put(b"second", name="moved")
+    assert (cluster.get("moved"), cluster.get(first)) == (b"second", b"first")
+
+    cluster.ask(cluster.coordinator.name_object("other", second))
+    cluster.objects.remove("moved")
+    assert cluster.get("other") == b"second", "an object with another name was removed"
+    cluster.objects.remove("other")
+    with pytest.raises(ObjectNotFound):
+        cluster.get(second)
+
+
+def test_part_of_object_replaces_file_only_when_complete(one_node: ObjectCluster, tmp_path: Path) -> None:
+    one_node.cluster.put(b"0123456789", name="digits")
+    target = tmp_path / "part"
+    target.write_bytes(b"earlier")
+    assert one_node.command("get", "digitz", "--size", "4", "-o", str(target)).returncode == 1
+    assert target.read_bytes() == b"earlier"
+    assert one_node.command("get", "digits", "--offset", "2", "--size", "4", "-o", str(target)).returncode == 0
+    assert target.read_bytes() == b"2345"
+    failed = one_node.command("get", "digits", "--size", "4", "-o", str(tmp_path / "missing" / "part"))
+    assert failed.stderr.decode() == f"weft: {tmp_path}/missing/part cannot be written: No such file or directory\n"
+
+
+def test_removed_name_stands_for_no_other_object(one_node: ObjectCluster) -> None:
+    cluster = one_node.cluster
+    other = cluster.put(b"unrelated")
+    short, long = other[:6], other[:16]
+    for name in (short, long):
+        cluster.put(b"named " + name.encode(), name=name)
+        cluster.objects.remove(name)
+        with pytest.raises(ObjectNotFound, match="give all 64 digits"):
+            cluster.objects.remove(name)
+    with pytest.raises(ObjectNotFound, match="give at least 16 digits"):
+        cluster.get(short)
+    assert cluster.get(long) == cluster.get(other) == b"unrelated"
+    cluster.objects.remove(other)
+    with pytest.raises(ObjectNotFound):
+        cluster.get(other)
+
+
+@pytest.mark.parametrize("name", ["", "/a", "a/", "a//b", "../a", "a\nb", "f" * 64, "x" * 513])
+def test_invalid_name_is_rejected_before_upload(one_node: ObjectCluster, name: str) -> None:
+    with pytest.raises(InvalidField):
+        one_node.cluster.put(b"never stored", name=name)
+
+
+def test_part_of_object_is_read(one_node: ObjectCluster) -> None:
+    content = content_of(2, 2 * CHUNK_BYTES + 1000)
+    one_node.cluster.put(content, name="large")
+    with one_node.cluster.open("large") as file:
+        assert file.seek(-1000, os.SEEK_END) == 2 * CHUNK_BYTES
+        assert file.read() == content[-1000:]
+        file.seek(CHUNK_BYTES - 10)
+        assert file.read(20) == content[CHUNK_BYTES - 10 : CHUNK_BYTES + 10]
+        with pytest.raises(BadArgument):
+            file.seek(-1)
+
+
+@pytest.fixture
+def weft_addresses(one_node: ObjectCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have fsspec open `weft://` addresses on the cluster of one node."""
+    fsspec.register_implementation("weft", WeftFileSystem, clobber=True)
+    monkeypatch.setenv("WEFT_SECRET", one_node.cluster.secret.decode())
+    monkeypatch.setenv("WEFT_COORDINATOR", one_node.url)
+
+
+@pytest.mark.parametrize("mode", ["w", "wb"])
+@pytest.mark.usefixtures("weft_addresses")
+def test_failed_write_keeps_earlier_object(one_node: ObjectCluster, mode: str) -> None:
+    one_node.cluster.put(b"good", name="kept")
+    half = "half" if mode == "w" else b"half"
+
+    def write(file: Any) -> None:
+        with file as opened:
+            opened.write(half)
+            raise LookupError
+
+    with pytest.warns(RuntimeWarning, match="weft://kept was not stored"), pytest.raises(LookupError):
+        write(fsspec.open("weft://kept", mode))
+    if mode == "w":
+        with pytest.warns(RuntimeWarning, match="weft://kept was not stored"), pytest.raises(LookupError):
+            write(fsspec.filesystem("weft").open("kept", mode))
+    assert one_node.cluster.get("kept") == b"good"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_file_can_be_written_while_exception_is_handled(one_node: ObjectCluster) -> None:
+    try:
+        raise LookupError
+    except LookupError:
+        with fsspec.open("weft://report", "w") as file:
+            file.write("what failed")
+        later = fsspec.open("weft://later", "w").open()
+    later.write("and what did not")
+    later.close()
+    assert one_node.cluster.get("report") == b"what failed"
+    assert one_node.cluster.get("later") == b"and what did not"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_fsspec_opens_named_objects() -> None:
+    with fsspec.open("weft://tables/year=2026/one.csv", "wb") as file:
+        file.write(b"a,b\n1,2\n")
+    with fsspec.open("weft://tables/year=2026/one.csv", "r") as text:
+        assert text.read() == "a,b\n1,2\n"
+    system = fsspec.filesystem("weft")
+    assert system.ls("weft://tables", detail=False) == ["tables/year=2026"]
+    assert system.find("weft://tables") == ["tables/year=2026/one.csv"]
+    assert system.cat_file("weft://tables/year=2026/one.csv", start=2, end=3) == b"b"
+    assert system.cat_file("weft://tables/year=2026/one.csv", start=-2) == b"2\n"
+    system.mv("weft://tables/year=2026/one.csv", "weft://tables/two.csv")
+    assert system.ls("tables", detail=False) == ["tables/two.csv"]
+    with pytest.raises(TypeError), system.open("tables/half.csv", "wb") as file:
+        file.write("not bytes")
+    assert not system.exists("tables/half.csv"), "an unfinished file has a name"
+    system.rm("weft://tables", recursive=True)
+    assert not system.exists("weft://tables/two.csv")
+    with pytest.raises(FileNotFoundError):
+        system.open("tables/two.csv")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_transaction_stores_all_files_or_none(one_node: ObjectCluster) -> None:
+    system = fsspec.filesystem("weft")
+    with system.transaction:
+        system.pipe("results/one", b"1")
+        assert not system.exists("results/one")
+    with pytest.raises(TypeError), system.transaction:
+        system.pipe({"results/two": b"2", "results/three": "not bytes"})
+    assert system.find("results") == ["results/one"]
+    assert one_node.cluster.get("results/one") == b"1"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_object_may_have_name_of_folder(one_node: ObjectCluster, tmp_path: Path) -> None:
+    for name, content in {"both/data": b"12345", "both/data/part": b"678", "both/other/one": b"9"}.items():
+        one_node.cluster.put(content, name=name)
+    system = fsspec.filesystem("weft")
+    assert system.find("both") == ["both/data", "both/data/part", "both/other/one"]
+    assert system.find("both", maxdepth=1, withdirs=True) == ["both", "both/data", "both/other"]
+    assert system.find("both/data") == ["both/data", "both/data/part"]
+    assert system.du("both") == 9
+    assert system.cat_file("both/data") == b"12345"
+    assert sorted(system.glob("both/*")) == ["both/data", "both/other"]
+    with pytest.raises(FileExistsError, match="an object and a folder have the same name"):
+        system.get("both", str(tmp_path / "copy"), recursive=True)
+    system.mv("both", "moved", recursive=True)
+    assert system.find("moved") == ["moved/data", "moved/data/part", "moved/other/one"]
+    system.rm("moved", recursive=True)
+    assert not system.exists("both")
+    assert not system.exists("moved")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+@pytest.mark.parametrize("target", ["weft://own/one", "own/", "own"])
+def test_moving_file_onto_itself_keeps_it(one_node: ObjectCluster, target: str) -> None:
+    one_node.cluster.put(b"precious", name="own/one")
+    fsspec.filesystem("weft").mv("own/one", target)
+    assert one_node.cluster.get("own/one") == b"precious"
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_folder_can_be_moved_into_itself(one_node: ObjectCluster) -> None:
+    one_node.cluster.put(b"precious", name="moving/one")
+    system = fsspec.filesystem("weft")
+    system.mv("moving", "moving/below", recursive=True)
+    [left] = system.find("moving")
+    assert (left != "moving/one", one_node.cluster.get(left)) == (True, b"precious")
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_existing_name_is_no_pattern(one_node: ObjectCluster) -> None:
+    for name in ("odd/a*b", "odd/aXb", "odd/[1]", "odd/1"):
+        one_node.cluster.put(name.encode(), name=name)
+    system = fsspec.filesystem("weft")
+    system.rm("odd/a*b")
+    system.rm("odd/[1]")
+    assert system.find("odd") == ["odd/1", "odd/aXb"]
+    system.rm("odd/*")
+    assert system.find("odd") == []
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_failed_copy_keeps_local_file(one_node: ObjectCluster, tmp_path: Path) -> None:
+    object_hash = one_node.cluster.put(b"lost on its disk", name="lost")
+    one_node.file_of("a", object_hash).unlink()
+    target = tmp_path / "folder" / "target"
+    system = fsspec.filesystem("weft")
+    one_node.cluster.put(b"good", name="good")
+    system.get("good", str(target))
+    with pytest.raises(ObjectUnavailable):
+        system.get("lost", str(target))
+    assert target.read_bytes() == b"good"
+
+
+def test_shell_completion_offers_names_and_nodes(one_node: ObjectCluster) -> None:
+    one_node.cluster.put(b"to complete", name="complete/me")
+
+    def offered(words: str, count: int) -> list[str]:
+        environment = {
+            **os.environ,
+            "WEFT_SECRET": one_node.cluster.secret.decode(),
+            "WEFT_COORDINATOR": one_node.url,
+            "_WEFT_COMPLETE": "bash_complete",
+            "COMP_WORDS": words,
+            "COMP_CWORD": str(count),
+        }
+        completed = subprocess.run(
+            [sys.executable, "-m", "weft.cli"], env=environment, capture_output=True, text=True, timeout=DEADLINE_S
+        )
+        return [line.partition(",")[2] for line in completed.stdout.splitlines()]
+
+    assert offered("weft get comp", 2) == ["complete/me"]
+    assert offered("weft node drain ", 3) == ["a"]
+    assert offered("weft sta", 1) == ["status"]
+
+
+@pytest.mark.usefixtures("weft_addresses")
+def test_paths_work_as_data_libraries_write_them(one_node: ObjectCluster) -> None:
+    system = fsspec.filesystem("weft")
+    # DuckDB makes a folder, checks that it is empty, and joins paths with a slash of its own.
+    system.mkdir("weft://parts/")
+    assert system.ls("weft://parts/") == []
+    system.pipe("weft://parts//k=1/data.csv", b"a\n")
+    with fsspec.open("weft:///parts/k=1/data.csv", "a") as text:
+        text.write("b\n")
+    assert system.cat_file(str(Path("weft://parts/./k=1/data.csv"))) == b"a\nb\n"
+    assert one_node.cluster.get("weft://parts/k=1/data.csv") == b"a\nb\n"
+    with pytest.raises(weft.errors.InvalidField):
+        system.open("weft://parts/../x", "wb")
+
+
+def test_get_of_a_file_name_explains_names(one_node: ObjectCluster, tmp_path: Path) -> None:
+    (tmp_path / "a.npy").write_bytes(b"content")
+    one_node.cluster.put(tmp_path / "a.npy")
+    with pytest.raises(weft.errors.ObjectNotFound, match="weft put FILE --name NAME"):
+        one_node.cluster.get("a.npy")

@@ -1,0 +1,1 @@
+"""Regions: attaching, mapping, eviction and `fork`."""

@@ -1,0 +1,1 @@
+"""`weft run`: its library, the gate, and swap."""

@@ -1,0 +1,145 @@
+"""Forks under `weft run`: killed parents, advice, many children, and what the pager's threads may touch meanwhile."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.process.conftest import PROGRAMS, Pool, lines_of_program
+from tests.process.run.test_preload import CAN_CHECK_ACCESS, CHECKED, WHOLE_S, start
+from tests.process.run.test_preload import pytestmark as pytestmark
+from tests.waiting import wait_until
+from weft.cli.run.unservable_programs import needs_gate
+
+can_check = pytest.mark.skipif(not CAN_CHECK_ACCESS, reason="this CPU has no memory protection keys")
+
+ANNOUNCED = ("env", f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}")
+"""Precedes a program whose forks the kernel is not to report, as for an ordinary user."""
+WORKERS = """
+import multiprocessing
+def work(text):
+    worker = multiprocessing.get_context("fork").Process(target=print, args=(text,))
+    worker.start()
+    worker.join()
+work("before")
+import numpy
+data = numpy.ones(64 << 20, "u1")
+work("after")
+"""
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("families")
+    library = "void while_loading(void); __attribute__((constructor)) static void begin(void) { while_loading(); }"
+    subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", folder / "library"], input=library.encode(), check=True)
+    flags = ["-O1", "-Wall", "-Werror", "-pthread", "-rdynamic"]
+    subprocess.run(["cc", *flags, PROGRAMS / "families.c", "-ldl", "-o", folder / "families"], check=True)
+    return str(folder / "families")
+
+
+def output_of(pool: Pool, *command: str) -> list[str]:
+    job = start(pool, *command)
+    assert job.wait(WHOLE_S) == 0, job.lines
+    return lines_of_program(job)
+
+
+@pytest.mark.parametrize("what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file", "c-library"])
+def test_program_sees_what_it_would_natively(pool, program, what):
+    assert output_of(pool, *CHECKED, program, what, str(Path(program).with_name("library"))) == ["right"]
+
+
+@pytest.mark.parametrize("what", ["signals", "paged-stack", "early-paged-stack", "paged-forker"])
+def test_thread_may_fault_inside_the_library(pool, program, what):
+    assert output_of(pool, program, what) == ["right"]
+
+
+@pytest.mark.parametrize(("what", "runs"), [("killed", 1), ("killed-at-once", 12)])
+def test_child_of_a_killed_parent_gets_sigbus_in_a_split_mapping(pool, program, what, runs):
+    lines = output_of(pool, "sh", "-c", f"for run in $(seq {runs}); do ({program} {what} &) | cat; done")
+    assert [line for line in lines if not line.startswith("weft: families was killed")] == ["bus"] * runs
+
+
+def test_child_gets_sigbus_when_weft_run_is_killed_with_its_parent(pool, program, tmp_path):
+    output = tmp_path / "output"
+    job = start(pool, "sh", "-c", f"exec {program} supervisor-killed >{output} 2>&1")
+    assert job.wait(WHOLE_S) == -signal.SIGKILL
+    wait_until(output.read_text)
+    assert output.read_text() == "bus\n"
+
+
+def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
+    lines = output_of(pool, program, "raw-clone")
+    # The gate ends paging instead, with one warning.
+    warnings = [line for line in lines if needs_gate() and "it uses `clone`" in line]
+    assert (len(warnings), [line for line in lines if line not in warnings]) == (int(needs_gate()), ["right"])
+
+
+def test_memory_that_is_taken_over_during_a_fork_has_one_pager_in_the_child(pool, program):
+    pool.lend("large", 512)
+    job = start(pool, program, "late-event", before=("--remote", "400MiB"))
+    assert (job.wait(WHOLE_S), job.lines[-1]) == (0, "right"), job.lines
+
+
+def test_failed_forks_leave_no_threads_behind(pool, program):
+    assert output_of(pool, *ANNOUNCED, program, "failed-forks") == ["right"]
+
+
+def test_fork_is_refused_where_the_child_could_not_reach_the_pager(pool, program):
+    lines = output_of(pool, *ANNOUNCED, program, "other-network")
+    if "no namespace" in lines:
+        pytest.skip("this user may not create namespaces")
+    assert "from another network namespace" in lines[0]
+    assert (lines.count("refused"), lines.count("bus"), lines[-1]) == (1, 0, "right")
+
+
+@pytest.mark.skipif(needs_gate(), reason="the gate keeps the records of all threads resident")
+def test_child_is_killed_if_the_c_library_has_touched_an_evicted_page(pool, program):
+    job = start(pool, *ANNOUNCED, program, "unknown-thread")
+    assert job.wait(WHOLE_S) == 1, job.lines
+    assert "the C library has touched its evicted memory" in lines_of_program(job)[0]
+
+
+def test_children_are_not_limited_by_the_soft_limit_of_files(pool, program):
+    assert output_of(pool, "sh", "-c", f"ulimit -Sn 128; exec {program} many 60")[-1:] == ["right"]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_hundreds_of_children_are_served(pool, program):
+    job = start(pool, "sh", "-c", f"ulimit -Sn 1024; exec {program} many 300")
+    assert (job.wait(360), "right" in job.lines, "refused" in job.lines) == (0, True, False), job.lines
+
+
+def test_fork_is_refused_at_the_hard_limit_of_files(pool, program):
+    warning, *rest = output_of(pool, "sh", "-c", f"ulimit -n 128; exec {program} many 60")
+    assert ("cannot fork" in warning, "`ulimit -Hn`" in warning, rest) == (True, True, ["refused", "right"])
+
+
+def test_workers_start_after_numpy_was_imported(pool):
+    assert output_of(pool, *CHECKED, sys.executable, "-uc", WORKERS) == ["before", "after"]
+
+
+@can_check
+def test_access_check_stops_a_pager_thread_that_touches_paged_memory(pool, program):
+    assert start(pool, *CHECKED, program, "traced-errors").wait(WHOLE_S) == 128 + signal.SIGSEGV
+
+
+@pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_lost_memory_is_reported_once_and_delays_no_exit(pool, program, restarts):
+    job = start(pool, "sh", "-c", f"{{ {program} leave; echo parent exited; }} | cat")
+    job.line_with("filled", WHOLE_S)
+    for name in ("a", "b"):
+        pool.nodes[name].child.kill()
+        if restarts:
+            pool.lend(name)
+    job.say("")
+    job.line_with("parent exited", WHOLE_S)
+    job.say("")
+    job.line_with("bus", WHOLE_S)
+    lost = [line for line in job.lines if "page lost" in line]
+    assert 1 <= len(lost) <= 4, lost[:5]
+    assert not any("region" in line for line in lost), lost

@@ -1,0 +1,141 @@
+"""`weft run` without privileges: signals, threads and transfers behave as they do natively."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.process.conftest import PROGRAMS, Pool, lines_of_program
+from tests.process.run.test_preload import WHOLE_S
+from tests.process.run.test_preload import pytestmark as of_preload
+from weft.cli.demo.cluster import COORDINATOR
+from weft.cli.run.control_group import new_group
+from weft.dataplane import report_machine
+
+pytestmark = [
+    *of_preload,
+    pytest.mark.skipif(bool(cause := report_machine()["gate_error"]), reason=f"there is no gate here: {cause}"),
+]
+
+WITHOUT_PRIVILEGES = f"privileges,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}"
+REMEDY = "vm.unprivileged_userfaultfd=1"
+# Runs each case, and prints its name, its output and its status.
+EACH = 'for name in "$@"; do echo "case $name"; timeout -s KILL 100 "$0" $name; echo "status $?"; done'
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory):
+    path = tmp_path_factory.mktemp("gate") / "cases"
+    flags = ["-O1", "-Wall", "-Werror", "-fexceptions", "-pthread"]
+    subprocess.run(["cc", *flags, *sorted((PROGRAMS / "gate").glob("*.c")), "-lm", "-o", path], check=True)
+    return str(path)
+
+
+def natively(*command: str) -> list[str]:
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=WHOLE_S).stdout.splitlines()
+
+
+def start(pool: Pool, *command: str, mode: str = "on", hidden: str = "", local: str = "16MiB"):
+    settings = {"WEFT_HIDE_KERNEL_FEATURES": f"{hidden},{WITHOUT_PRIVILEGES}", "WEFT_RUN_GATE": mode}
+    run = ["run", "--library", "--local", local, "--remote", "400MiB", "--"]
+    return pool.crew.start("gated", "-m", "weft.cli", *run, *command, environment=settings | {COORDINATOR: pool.url})
+
+
+def output_of(pool: Pool, *command: str, **settings: str) -> list[str]:
+    job = start(pool, *command, **settings)
+    assert job.wait(8 * WHOLE_S) == 0, job.lines
+    return lines_of_program(job)
+
+
+@pytest.fixture(autouse=True)
+def room(pool):
+    pool.lend("large", 512)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    ("mode", "hidden"),
+    [("stress", ""), *(pytest.param(*each, marks=pytest.mark.long) for each in [("on", ""), ("stress", "after-6.1")])],
+)
+def test_cases_give_their_native_output(pool, program, mode, hidden):
+    names = [name for name in natively(program) if not name.startswith("reported_")]
+    native = natively("sh", "-c", EACH, program, *names)
+    assert native.count("status 0") == len(names) > 20
+    assert output_of(pool, "sh", "-c", EACH, program, *names, mode=mode, hidden=hidden) == native
+
+
+def test_calls_race_with_ordinary_eviction(pool, program):
+    command = ["sh", "-c", EACH, program, "reads_race_with_eviction", "paging_begins_during_a_call"]
+    native = natively(*command)
+    assert native.count("status 0") == 2
+    assert output_of(pool, *command) == native
+
+
+@pytest.mark.parametrize(
+    ("case", "cause"),
+    [
+        ("reported_unknown_ioctl", "ioctl 0x8946 on socket:"),
+        ("reported_in_forked_child", "ioctl 0x8946"),
+        ("reported_raw_clone", "`clone`"),
+    ],
+)
+def test_what_cannot_be_pinned_brings_all_memory_back(pool, program, case, cause):
+    lines = output_of(pool, program, case)
+    (warning,) = [line for line in lines if line.startswith("weft:")]
+    assert all(words in warning for words in ("stays local", cause, REMEDY)), warning
+    assert [line for line in lines if line != warning] == natively(program, case)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a cgroup")
+def test_unknown_ioctl_stops_a_program_whose_memory_does_not_fit(pool, program):
+    group = new_group(f"weft-test-{os.getpid()}")
+    group.make(96 << 20)
+    try:
+        script = f'echo $$ > {group.folder}/cgroup.procs && exec "$0" reported_too_large'
+        job = start(pool, "sh", "-c", script, program)
+        assert job.wait(WHOLE_S) == 125, job.lines
+    finally:
+        group.end()
+    (message,) = lines_of_program(job)
+    assert all(words in message for words in ("is stopped", "do not fit", "ioctl 0x8946", REMEDY)), message
+
+
+def test_efault_with_readable_buffers_is_reported_once(pool, program):
+    warning, *lines = output_of(pool, program, "reported_fault")
+    assert "the system call uname has failed with EFAULT" in warning
+    assert lines == natively(program, "reported_fault")
+
+
+def test_refused_calls_fail_with_an_error_and_a_remedy(pool, program):
+    ring, ring_result, other, other_result = output_of(pool, program, "reported_refusals")
+    assert ("io_uring_setup" in ring, "process_vm_readv" in other, REMEDY in ring) == (True, True, True)
+    assert (ring_result.split()[-1], other_result.split()[-1]) == ("-38", "-1")
+
+
+def test_loaded_library_may_start_a_thread_past_the_wrapper(pool):
+    start_thread = "c = ctypes.CDLL('libc.so.6'); c.pthread_create(ctypes.byref(ctypes.c_long()), None, c.pause, None)"
+    code = f"import ctypes; {start_thread}; data = b'x' * (128 << 20); print(data.count(b'x') >> 20)"
+    assert output_of(pool, sys.executable, "-c", code, local="64MiB") == ["128"]
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "cause"),
+    [
+        ("syscall(SYS_arch_prctl, ARCH_SET_GS, environ)", "GS register"),
+        ('((int (*)())dlsym(RTLD_DEFAULT, "thrd_create"))(&(long){0}, pause, 0)', "it has a thread"),
+    ],
+)
+def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path, obstacle, cause):
+    headers = ("asm/prctl.h", "dlfcn.h", "stdlib.h", "string.h", "sys/syscall.h", "unistd.h")
+    code = f"int main(void) {{ return {obstacle} || !memset(malloc(64 << 20), 1, 64 << 20); }}"
+    flags = ["-std=gnu11", "-D_GNU_SOURCE", *(f"-include{header}" for header in headers)]
+    subprocess.run(["cc", *flags, "-xc", "-", "-o", tmp_path / "program"], input=code.encode(), check=True)
+    (warning,) = output_of(pool, str(tmp_path / "program"))
+    assert all(words in warning for words in ("stays local", cause, REMEDY)), warning
+
+
+def test_kernel_without_dispatch_is_refused_with_a_remedy(pool):
+    job = start(pool, "true", hidden="dispatch")
+    assert job.wait(WHOLE_S) == 1
+    assert all(words in job.last_line for words in ("Linux 5.11", "Ask an administrator", REMEDY)), job.lines

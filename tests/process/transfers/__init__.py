@@ -1,0 +1,1 @@
+"""Transfers between endpoints, and the choice of their transport."""
