@@ -7,8 +7,8 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from weft._native import UnpackBlock
 
+from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import BadArgument, NotSupported
 

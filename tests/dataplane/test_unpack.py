@@ -14,8 +14,8 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from weft._native import BounceConnection, UnpackBlock
 
+from weft._native import BounceConnection, UnpackBlock
 from weft.dataplane.endpoint import Advert, Endpoint
 from weft.model.errors import BadArgument, Closed, OutOfRange, TimedOut, Unreachable
 

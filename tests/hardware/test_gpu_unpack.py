@@ -5,10 +5,10 @@ from typing import Any
 
 import numpy as np
 import pytest
-from weft._native import UnpackBlock
 
 from tests.dataplane.test_unpack import SharedMemory
 from tests.process.deployment.test_environment_pages import block as documented_block
+from weft._native import UnpackBlock
 from weft.dataplane import gpu
 from weft.model.errors import NotSupported
 

@@ -13,6 +13,9 @@ from typing import Any, Final
 
 import click
 
+from weft.cli.failure import CommandFailed
+from weft.runtime.native_core import CoreMissingError, describe_missing_core
+
 __all__ = ["LazyGroup"]
 
 _LIKENESS: Final = 0.7
@@ -62,6 +65,8 @@ class LazyGroup(click.Group):
             gc.disable()  # Imports leave no garbage, and looking for it takes a fifth of their time.
             try:
                 self.add_command(_with_whole_summaries(getattr(import_module(module), attribute)), cmd_name)
+            except CoreMissingError:
+                self.add_command(_needs_core, cmd_name)
             finally:
                 gc.enable()
         return super().get_command(ctx, cmd_name)
@@ -79,6 +84,13 @@ class LazyGroup(click.Group):
             if len(args[0]) < _LETTERS_MIN or not near:
                 raise
             ctx.fail(f"{error.message} Did you mean {near[0]!r}?")
+
+
+@click.command(context_settings={"ignore_unknown_options": True, "allow_extra_args": True}, add_help_option=False)
+@click.pass_context
+def _needs_core(context: click.Context) -> None:
+    """Needs the Rust core: run `make build`."""
+    raise CommandFailed(describe_missing_core(f"`{context.command_path}`"))
 
 
 def _with_whole_summaries(command: click.Command) -> click.Command:

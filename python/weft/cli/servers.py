@@ -10,7 +10,9 @@ import sys
 
 import click
 
+from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
+from weft.runtime.native_core import describe_missing_core, has_core
 
 _PASS_EVERYTHING = {"ignore_unknown_options": True, "allow_extra_args": True, "allow_interspersed_args": False}
 
@@ -69,6 +71,8 @@ class _NodeCommand(LazyGroup):
 def node(context: click.Context) -> None:
     """Run this machine's node: it joins the cluster and lends memory."""
     if context.invoked_subcommand is None:
+        if not has_core():
+            raise CommandFailed(describe_missing_core("`weft node`"))
         exec_module("weft.agent", context.args)
 
 

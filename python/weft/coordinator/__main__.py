@@ -31,6 +31,7 @@ from weft.config import (
     CelestiaSettings,
     CoordinatorSettings,
     check_tokens,
+    is_encrypted,
     join_address,
     own_names,
     read_authorities,
@@ -64,6 +65,7 @@ from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
 from weft.receipts import Domain, SigningKey
 from weft.runtime.http import HttpxHttp
+from weft.runtime.native_core import describe_missing_core, has_core
 from weft.runtime.output import ignore_output_errors
 from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock, SystemRandom
@@ -112,6 +114,7 @@ def main(arguments: list[str] | None = None) -> int:
 async def _serve(
     settings: CoordinatorSettings, limits: Limits, listener: socket.socket, clock: SystemClock, log: Log
 ) -> None:
+    _check_core(settings, log)
     configured = read_layer_settings(os.environ)
     for variable, reason in unused_settings(os.environ).items():
         log.warning("a setting has no effect", variable=variable, reason=reason)
@@ -153,6 +156,17 @@ async def _serve(
         if lock is not None:
             lock.close()
         log.info("stopped")
+
+
+def _check_core(settings: CoordinatorSettings, log: Log) -> None:
+    """Raise `Misconfigured` if a setting needs the Rust core, and that is not built."""
+    if has_core():
+        return
+    if read_committee_settings(os.environ).peers:
+        raise Misconfigured(describe_missing_core("signing receipts (WEFT_PEERS)"), variable="WEFT_PEERS")
+    if is_encrypted(os.environ, settings.secret, settings.data_dir):
+        raise Misconfigured(describe_missing_core("an encrypted cluster"), variable="WEFT_ENCRYPTION")
+    log.info("the Rust core is not built, so HTTPS and signed receipts are unavailable; `make build` builds it")
 
 
 class _OpenedLog(NamedTuple):

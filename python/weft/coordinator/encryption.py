@@ -7,6 +7,7 @@ from typing import Final
 
 from weft.api.errors import ENCRYPTION_HEADER
 from weft.config import CoordinatorSettings, is_encrypted
+from weft.runtime.native_core import has_core
 from weft.serve.server import HttpServer
 from weft.telemetry import Log
 
@@ -29,6 +30,8 @@ class EncryptionNotice:
             if self._read() != self._is_on:
                 self._announce(is_on=not self._is_on)
                 self._log.info("encryption was turned " + ("on" if self._is_on else "off"))
+                if self._is_on and not has_core():
+                    self._log.error("clients cannot connect: HTTPS needs the Rust core; run `make build`, then restart")
 
     def _announce(self, *, is_on: bool) -> None:
         self._is_on = is_on

@@ -3,12 +3,16 @@
 import os
 import ssl
 
-from weft.receipts.coordinator_certificate import certificate_and_key
 from weft.runtime.memfd import create_memfd
+from weft.runtime.native_core import has_core
 
 
-def server_context(secret: bytes) -> ssl.SSLContext:
-    """A TLS 1.3 server that presents the certificate derived from the secret."""
+def server_context(secret: bytes) -> ssl.SSLContext | None:
+    """A TLS 1.3 server that presents the certificate derived from the secret; None without the Rust core."""
+    if not has_core():
+        return None
+    from weft.receipts.coordinator_certificate import certificate_and_key
+
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0

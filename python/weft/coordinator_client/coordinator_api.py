@@ -7,7 +7,7 @@ answers, that time is added.
 
 from collections.abc import Callable, Sequence
 from types import NoneType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import asdict, replace
 
@@ -40,8 +40,6 @@ from weft.api.regions import (
 from weft.coordinator_client.call import ApiCall, path_names
 from weft.coordinator_client.flow import Flow, Pause, now
 from weft.coordinator_client.retry import perform
-from weft.dataplane.rdma import RdmaRecord
-from weft.dataplane.transport_selection import RegisteredEndpoint
 from weft.model.array import ArrayDescription
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
@@ -57,6 +55,11 @@ from weft.model.errors import (
 from weft.model.object_name import FileAttributes
 from weft.model.region import reserve_ms_max
 from weft.model.sizes import format_sizes
+
+if TYPE_CHECKING:
+    # The HTTP client works without the Rust core, which the data plane imports.
+    from weft.dataplane.rdma import RdmaRecord
+    from weft.dataplane.transport_selection import RegisteredEndpoint
 
 T = TypeVar("T")
 
@@ -130,7 +133,7 @@ class CoordinatorApi:
         )
         return self._ask("register_endpoint", EndpointRegisteredBody, patience_s, node_id, body=body)
 
-    def publish_endpoint(self, node_id: str, host: str, port: int, rdma: RdmaRecord | None) -> Flow[None]:
+    def publish_endpoint(self, node_id: str, host: str, port: int, rdma: "RdmaRecord | None") -> Flow[None]:
         """Register a node's address, then its RDMA device if it has one. The last one registered is preferred."""
         yield from self.register_endpoint(node_id, host, port)
         if rdma is not None:
@@ -505,8 +508,11 @@ def addresses(endpoints: EndpointList, *, without: str | None = None) -> list[tu
     return [(node_id, one.host, one.port) for node_id, one in records.items() if node_id != without]
 
 
-def endpoint_records(endpoints: dict[str, EndpointInfo]) -> dict[str, RegisteredEndpoint]:
+def endpoint_records(endpoints: dict[str, EndpointInfo]) -> "dict[str, RegisteredEndpoint]":
     """The records of nodes with a TCP address, in the form that choosing a transport needs."""
+    from weft.dataplane.rdma import RdmaRecord
+    from weft.dataplane.transport_selection import RegisteredEndpoint
+
     records: dict[str, RegisteredEndpoint] = {}
     for node_id, one in endpoints.items():
         if one.tcp_addr is None or one.tcp_port is None:

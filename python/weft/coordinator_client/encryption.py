@@ -15,9 +15,9 @@ from urllib.parse import urlsplit
 from weft import config
 from weft.api.errors import ENCRYPTION_HEADER
 from weft.coordinator_client.interfaces import Request
-from weft.dataplane.encryption import coordinator_authority, require_encryption, requires_encryption
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
+from weft.runtime.native_core import describe_missing_core, has_core
 
 __all__ = ["ENCRYPTION_HEADER", "PROBE", "CoordinatorEncryption"]
 
@@ -45,7 +45,7 @@ class CoordinatorEncryption:
             self._prepare(request)
         # Another port of this machine may be a coordinator of another cluster, which needs no token.
         applies = self._is_own or (self._can_verify and not self._is_local)
-        if self._given is None and applies and requires_encryption(self._secret):
+        if self._given is None and applies and _requires_encryption(self._secret):
             self._is_on = True
         is_exposed = not self._is_https and (request.at is not None or not self._is_local)
         return self._is_on is None and is_exposed
@@ -63,6 +63,8 @@ class CoordinatorEncryption:
         if self._secret is None or not self._can_verify:
             context.verify_mode = ssl.CERT_NONE
         else:
+            from weft.dataplane.encryption import coordinator_authority
+
             context.load_verify_locations(cadata=coordinator_authority(self._secret))
         return context
 
@@ -73,11 +75,11 @@ class CoordinatorEncryption:
             return
         if said == "on":
             self._is_on = True
-            if not requires_encryption(self._secret):
-                require_encryption(self._secret, is_required=True)
+            if not _requires_encryption(self._secret):
+                _require_encryption(self._secret, is_required=True)
         elif self._is_on and said == "off" and is_verified and self._can_verify:
             self._is_on = False
-            require_encryption(self._secret, is_required=False)
+            _require_encryption(self._secret, is_required=False)
         elif self._is_on is None and (said == "off" or not is_verified):
             self._is_on = False
 
@@ -95,7 +97,7 @@ class CoordinatorEncryption:
             f"Bearer {http_token(secret)}",
         )
         if (is_on := config.is_encrypted(self._env, secret)) or self._given is not None:
-            require_encryption(secret, is_required=is_on)
+            _require_encryption(secret, is_required=is_on)
         self._is_prepared = True
 
     def _is_remembered(self) -> bool:
@@ -104,3 +106,21 @@ class CoordinatorEncryption:
             machine = config.read_machine(config.joined_directory(self._env))
             return machine is not None and machine.url == self._url
         return False
+
+
+def _requires_encryption(secret: bytes | None) -> bool:
+    """The data plane's setting. Without the Rust core, there is no data plane."""
+    if not has_core():
+        return False
+    from weft.dataplane.encryption import requires_encryption
+
+    return requires_encryption(secret)
+
+
+def _require_encryption(secret: bytes | None, *, is_required: bool) -> None:
+    if has_core():
+        from weft.dataplane.encryption import require_encryption
+
+        require_encryption(secret, is_required=is_required)
+    elif is_required:
+        raise Misconfigured(describe_missing_core("an encrypted cluster"), variable="WEFT_ENCRYPTION")

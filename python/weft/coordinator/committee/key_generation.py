@@ -28,7 +28,6 @@ from weft.model.errors import CommitteeNotFound, VoteRefused
 from weft.model.ids import ClusterId
 from weft.model.receipt import COMMITTEE_MEMBERS_MAX, Committee
 from weft.receipts.sealed_secrets import NONCE_BYTES, decrypt_from, encrypt_for
-from weft.receipts.threshold import KeyGeneration
 from weft.runtime.interfaces import Random
 
 SHARES_MAX: Final = 256
@@ -56,6 +55,8 @@ class KeySession:
     __slots__ = ("begun", "founder", "generation", "member")
 
     def __init__(self, begun: BeginKey, founder: bytes, member: int) -> None:
+        from weft.receipts.threshold import KeyGeneration
+
         self.begun = begun
         self.founder = founder
         self.member = member

@@ -14,7 +14,7 @@ import asyncio
 import struct
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from weft.config.committee import safe_threshold
 from weft.coordinator.committee.ballots import Ballots
@@ -44,9 +44,11 @@ from weft.coordinator.committee.vault import Vault
 from weft.core.receipt import COMMITTEES_KEPT_MAX, RECEIPTS_RUN_MAX
 from weft.model.errors import BadMessage, VoteRefused, WeftError
 from weft.model.receipt import Claim, Statement
-from weft.receipts.threshold import KeyShare, Nonces
 from weft.receipts.verification import tree_of
 from weft.runtime.interfaces import Clock, Random
+
+if TYPE_CHECKING:
+    from weft.receipts.threshold import KeyShare, Nonces
 
 _REPLIES_MAX: Final = 4_096
 """Answers kept for repeated requests. A busy committee sends a hundred a second, and repeats come within seconds."""
@@ -63,7 +65,7 @@ class LoadedShare(NamedTuple):
     """A share of a committee's key, decoded."""
 
     stored: StoredShare
-    key: KeyShare
+    key: "KeyShare"
 
 
 class Commitment(NamedTuple):
@@ -71,7 +73,7 @@ class Commitment(NamedTuple):
 
     statement: Statement | None
     loaded: LoadedShare
-    nonces: Nonces
+    nonces: "Nonces"
 
 
 class CommitteeMember:
@@ -140,6 +142,8 @@ class CommitteeMember:
             stored = load_share(self._vault, committee_digest)
             if len(self._shares) >= COMMITTEES_KEPT_MAX:
                 self._shares.clear()
+            from weft.receipts.threshold import KeyShare
+
             loaded = self._shares[committee_digest] = LoadedShare(stored, KeyShare.decode(stored.share))
         return loaded
 

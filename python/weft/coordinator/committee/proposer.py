@@ -40,7 +40,6 @@ from weft.core.committee_vote import (
 )
 from weft.model.errors import BadShare, CommitteeFailed, VoteRefused, WeftError
 from weft.model.receipt import Claim, Committee, Statement
-from weft.receipts.threshold import check_commitment, combine_shares
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log
 
@@ -234,6 +233,8 @@ class Proposer:
 
     def _is_valid(self, committee: Committee, number: int, commitment: bytes) -> bool:
         """Whether the others can sign with this commitment. They would all refuse an invalid one."""
+        from weft.receipts.threshold import check_commitment
+
         try:
             check_commitment(commitment)
         except BadShare as error:
@@ -249,6 +250,8 @@ class Proposer:
         shares: dict[int, bytes],
     ) -> bytes | None:
         """The signature, or None if a share is bad. Its author is remembered and left out from now on."""
+        from weft.receipts.threshold import combine_shares
+
         try:
             return combine_shares(committee.public_shares, commitments, shares, statement.message(sorted(commitments)))
         except BadShare as error:
