@@ -15,7 +15,8 @@ def test_obstacle_comes_with_its_remedy(monkeypatch: pytest.MonkeyPatch) -> None
 
 def test_guests_need_qemu(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda _program: None)
-    monkeypatch.setattr("os.geteuid", lambda: 0)
+    for check in ("find_guest_paging_obstacle", "find_guest_kernel_obstacle"):
+        monkeypatch.setattr(f"weft.cli.guest.options.{check}", lambda: None)
     guests = programs.check_guests()
     assert (guests.state, guests.found) == ("missing", "`qemu-system-x86_64` is not installed")
     assert "qemu-system-x86" in guests.remedy

@@ -20,8 +20,10 @@ from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.mount import mount as show_files
 from weft.client.mount import mount_source
 from weft.coordinator_client.coordinator_api import PATIENCE_S
-from weft.runtime.privileges import may_administer
+from weft.runtime.container import in_container, in_pod
+from weft.runtime.privileges import may_administer, may_setuid_programs_administer
 
+WITHOUT_MOUNT: Final = "fsspec reads cached datasets as `weftcache::URL`, and objects as `weft://NAME`"
 _LOOKED_S = 0.5
 _FUSE: Final = "/dev/fuse"
 
@@ -63,7 +65,7 @@ def mount(
         raise click.UsageError("--cache, --ttl and --immutable need --source")
     name, folder = what[0] if len(what) == 2 else None, Path(what[-1]).expanduser()
     if (obstacle := find_mount_obstacle()) is not None:
-        raise CommandFailed(f"`weft mount` does not work here: {obstacle}")
+        raise CommandFailed(f"`weft mount` does not work here: {obstacle}. Without a mount, {WITHOUT_MOUNT}")
     ready = detach() if background else None
     ended = threading.Event()
 
@@ -94,13 +96,22 @@ def mount(
 
 def find_mount_obstacle() -> str | None:
     """The first thing that `weft mount` lacks, with its remedy; None if there is none."""
-    if not os.access(_FUSE, os.R_OK | os.W_OK):
+    is_root = os.geteuid() == 0
+    may_mount = may_administer() if is_root else may_setuid_programs_administer()
+    if in_container() and not (may_mount and os.access(_FUSE, os.F_OK)):
+        if in_pod():
+            return "this pod has no permission to mount; run it as root with `securityContext.privileged: true`"
+        # All flags at once, because each attempt takes a new container.
         return (
-            f"{_FUSE} is missing or not accessible to this user; run `modprobe fuse`, and in a container pass the "
-            "device through"
+            f"FUSE mounts are not permitted; start the container with `{'' if is_root else '--user 0 '}--device "
+            f"{_FUSE} --cap-add SYS_ADMIN`, and on a host with AppArmor also `--security-opt apparmor=unconfined`"
         )
-    if os.geteuid() == 0 and not may_administer():
-        return "this container has no permission to mount; start it with `--privileged`"
-    if os.geteuid() != 0 and shutil.which("fusermount3") is None:
+    if not os.access(_FUSE, os.F_OK):
+        return f"{_FUSE} is missing; as root, run `modprobe fuse`"
+    if not os.access(_FUSE, os.R_OK | os.W_OK):
+        return f"{_FUSE} is not accessible to this user; as root, run `chmod 666 {_FUSE}`, which is its usual mode"
+    if is_root and not may_mount:
+        return "this process has no permission to mount; give it CAP_SYS_ADMIN"
+    if not is_root and shutil.which("fusermount3") is None:
         return "`fusermount3` is not installed; install the fuse3 package, or run as root"
     return None

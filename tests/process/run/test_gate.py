@@ -138,4 +138,4 @@ def test_process_that_cannot_enter_the_gate_is_not_paged(pool, tmp_path, obstacl
 def test_kernel_without_dispatch_is_refused_with_a_remedy(pool):
     job = start(pool, "true", hidden="dispatch")
     assert job.wait(WHOLE_S) == 1
-    assert all(words in job.last_line for words in ("Linux 5.11", "Ask an administrator", REMEDY)), job.lines
+    assert all(words in job.last_line for words in ("Linux 5.11", REMEDY)), job.lines

@@ -44,9 +44,21 @@ def doctor(coordinator: str | None, as_json: bool) -> None:
     if as_json:
         print_json({"ready": not blocked, "findings": findings})
     else:
+        click.echo(f"works here: {', '.join(working_features(findings))}\n")
         show(console(), findings)
         click.echo(f"\n{conclusion(findings)}")
     raise SystemExit(1 if blocked else 0)
+
+
+def working_features(findings: list[Finding]) -> list[str]:
+    """The features that this machine supports. The first ones need no privilege and no kernel feature."""
+    fine = [finding.name for finding in findings if finding.state == "ok"]
+    features = ["arrays", "shared values", "caches", "objects", "transfers"]
+    if any(name.startswith("ports ") for name in fine):
+        features.append("lending")
+    if "attach regions" in fine and "page size" in fine:
+        features += ["mapped regions", "start_pager"]
+    return features + [name for name in fine if name.startswith("weft ")]
 
 
 def conclusion(findings: list[Finding]) -> str:
@@ -142,9 +154,9 @@ def check_reachability(coordinator: str | None) -> list[Finding]:
 
 
 def show(out: Console, findings: list[Finding]) -> None:
-    """Print the findings: one line each, and more for what follows from it."""
+    """Print the findings, those without a problem first: one line each, and more for what follows from it."""
     width = max(len(finding.name) for finding in findings)
-    for finding in findings:
+    for finding in sorted(findings, key=lambda finding: list(_MARKS).index(finding.state)):
         out.print(
             f"{_MARKS[finding.state]}  {finding.name:<{width}}  {escape(finding.found)}",
             highlight=False,

@@ -10,6 +10,7 @@ from weft.cli.doctor.machine import read_text
 from weft.dataplane.gpu import compile_unpack
 from weft.dataplane.gpu_memory import check_gpu as open_gpu
 from weft.model.errors import WeftError
+from weft.runtime.container import in_container
 
 # KVM_GET_API_VERSION, linux/kvm.h: _IO(0xAE, 0x00). Every kernel since 2.6.22 answers 12.
 _KVM_GET_API_VERSION = 0xAE00
@@ -50,11 +51,12 @@ def check_kvm(root: Path) -> Finding:
     """Check whether /dev/kvm exists and answers."""
     device = root / "dev/kvm"
     if not device.exists():
+        flag = "start the container with `--device /dev/kvm`; if its host has none, " if in_container() else ""
         return missing(
             "KVM",
             "no /dev/kvm",
             meaning="VMs on this node use emulation; everything else works",
-            remedy="enable virtualization in the firmware, or nested virtualization if this machine is a VM",
+            remedy=f"{flag}enable virtualization in the firmware, or nested virtualization if this machine is a VM",
         )
     try:
         descriptor = os.open(device, os.O_RDWR | os.O_CLOEXEC)

@@ -5,7 +5,7 @@ from typing import Final
 
 from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.guest.options import find_guest_obstacle
-from weft.cli.mount import find_mount_obstacle
+from weft.cli.mount import WITHOUT_MOUNT, find_mount_obstacle
 from weft.cli.run.swap import find_swap_obstacle
 from weft.cli.run.unservable_programs import find_obstacle, needs_gate
 
@@ -23,7 +23,7 @@ def check_programs() -> list[Finding]:
             find_swap_obstacle(),
             "Java and static programs cannot use remote memory",
         ),
-        _finding("weft mount", find_mount_obstacle(), "regions and objects cannot be mounted as files"),
+        _finding("weft mount", find_mount_obstacle(), f"nothing can be mounted, but {WITHOUT_MOUNT}"),
     ]
 
 

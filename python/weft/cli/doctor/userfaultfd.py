@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 
 from weft.cli.doctor.finding import Finding, limited, missing, ok
-from weft.model.remedy import ALLOW_PAGE_FAULTS
+from weft.cli.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle, pages_by_signals
+from weft.runtime.container import in_container
 
 _NEWER_KERNEL = "use Linux 5.10 or newer, with its updates"
 _EVENTS = ("event_remap", "event_remove", "event_unmap")
@@ -11,33 +12,31 @@ _EVENTS = ("event_remap", "event_remove", "event_unmap")
 
 def check_userfaultfd(report: Mapping[str, str | int | bool]) -> list[Finding]:
     """Check what this process can do with remote memory."""
-    if not report.get("userfaultfd"):
+    obstacle = find_userfaultfd_obstacle(report)
+    if obstacle is None:
+        return [_check_privilege(report), _check_attaching(report), _check_eviction(report)]
+    found, _, remedy = obstacle.partition("; ")
+    if pages_by_signals(report):
+        meaning = "page faults are slower, and a system call such as read(2) into a non-resident page fails with EFAULT"
         return [
-            missing(
-                "userfaultfd",
-                str(report.get("userfaultfd_error") or "unknown reason"),
-                meaning="this machine cannot attach regions or start a pager; lending still works",
-                remedy=(
-                    f"{ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd (Linux 6.1) readable and writable by this user, or "
-                    "run with CAP_SYS_PTRACE; in a container also allow the userfaultfd system call"
-                ),
-                needed=True,
-            )
+            missing("userfaultfd", found, meaning=meaning, remedy=remedy),
+            ok("attach regions", "works here, with mprotect and a signal handler instead of userfaultfd", needed=True),
         ]
-    return [_check_privilege(report), _check_attaching(report), _check_eviction(report)]
+    meaning = "this machine cannot attach regions or start a pager"
+    if cause := report.get("signal_paging_error"):
+        meaning += f", because paging with signals is unavailable too: {cause}"
+    return [missing("userfaultfd", found, meaning=meaning, remedy=remedy, needed=True)]
 
 
 def _check_privilege(report: Mapping[str, str | int | bool]) -> Finding:
     if report.get("kernel_faults"):
         return ok("userfaultfd", "available for user-mode and kernel-mode faults", needed=True)
+    device = "" if in_container() else f"; or make {DEVICE} (Linux 6.1) readable and writable by this user"
     return limited(
         "userfaultfd",
         "available for user-mode faults only",
         meaning="a system call such as read(2) into a non-resident page fails with EFAULT; direct access works",
-        remedy=(
-            f"prefetch such ranges first; or {ALLOW_PAGE_FAULTS}; or make /dev/userfaultfd (Linux 6.1) readable and "
-            "writable by this user"
-        ),
+        remedy=f"prefetch such ranges first, or {advise_on_kernel_faults()}{device}",
     )
 
 

@@ -8,25 +8,26 @@ import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any, Final
+from typing import Any
 
 import click
 
 from weft.cli.failure import failures_as_sentences
+from weft.cli.paging_obstacles import DEVICE, advise_on_kernel_faults, find_userfaultfd_obstacle
 from weft.client import Cluster
 from weft.client import connect as connect_to
 from weft.client.guest.memory import GUEST_LOCAL_BYTES_MIN
 from weft.client.guest.qemu import PROGRAM as QEMU
 from weft.client.guest.regions import holder_of
 from weft.client.regions.lenders_elsewhere import describe_lack
-from weft.dataplane import find_guest_kernel_obstacle, measure_memory
+from weft.dataplane import find_guest_kernel_obstacle, measure_memory, report_machine
 from weft.model.errors import BadArgument
 from weft.model.sizes import parse_size
+from weft.runtime.container import in_container, in_pod
 
 local_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--local", metavar="SIZE", help="The VM's local memory limit; by default half of the free memory."
 )
-_USERFAULTFD: Final = "/dev/userfaultfd"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
 
@@ -66,14 +67,30 @@ def ended_by_signals(end: Callable[[], None], *numbers: signal.Signals) -> Itera
             signal.signal(number, handler)
 
 
+def find_guest_paging_obstacle() -> str | None:
+    """What keeps this process from handling a VM's page faults, which occur in kernel mode; None if nothing does."""
+    report = report_machine()
+    if report.get("kernel_faults"):
+        return None
+    if os.access(DEVICE, os.F_OK) and not os.access(DEVICE, os.R_OK | os.W_OK):
+        remedy = (
+            "start the container with `--user 0`"
+            if in_container()
+            else f"as root, run `setfacl -m u:$USER:rw {DEVICE}`"
+        )
+        return f"this user has no access to {DEVICE}; {remedy}"
+    if in_container() and not in_pod() and not os.access(DEVICE, os.F_OK):
+        user = "" if os.geteuid() == 0 else "--user 0 "
+        return f"{DEVICE} is missing; start the container with `{user}--device {DEVICE}` (Linux 6.1 or newer)"
+    return (
+        find_userfaultfd_obstacle(report) or f"userfaultfd handles only user-mode faults; {advise_on_kernel_faults()}"
+    )
+
+
 def find_guest_obstacle() -> str | None:
     """The first thing that `weft guest` lacks, with its remedy; None if there is none."""
-    if (obstacle := find_guest_kernel_obstacle()) is not None:
+    if (obstacle := find_guest_paging_obstacle() or find_guest_kernel_obstacle()) is not None:
         return obstacle
-    if os.geteuid() != 0 and not os.access(_USERFAULTFD, os.F_OK):
-        return f"{_USERFAULTFD} is missing; use Linux 6.1 or newer, and in a container pass the device through"
-    if os.geteuid() != 0 and not os.access(_USERFAULTFD, os.R_OK | os.W_OK):
-        return f"this user has no access to {_USERFAULTFD}; as root, run `setfacl -m u:$USER:rw {_USERFAULTFD}`"
     if shutil.which(QEMU) is None:
         return f"`{QEMU}` is not installed; install qemu-system-x86 or qemu-system-arm (Firecracker does not need it)"
     return None

@@ -8,7 +8,13 @@ import click
 
 from weft.cli.connection import coordinator_option
 from weft.cli.failure import CommandFailed
-from weft.cli.guest.options import connect_as, ended_by_signals, local_bytes_of, local_option
+from weft.cli.guest.options import (
+    connect_as,
+    ended_by_signals,
+    find_guest_paging_obstacle,
+    local_bytes_of,
+    local_option,
+)
 from weft.cli.region import replicas_option
 from weft.client.guest.qemu_guest import QemuGuest
 from weft.dataplane import find_guest_kernel_obstacle
@@ -42,6 +48,8 @@ def qemu(
         raise click.UsageError("--again resumes a guest and --copy-of clones one; choose one")
     if again and name is None:
         raise click.UsageError("--again needs the --name of the guest to resume")
+    if (obstacle := find_guest_paging_obstacle()) is not None:
+        raise CommandFailed(f"`weft guest` does not work here: {obstacle}")
     # A clone's pages are never write-protected.
     if copy_of is None and (obstacle := find_guest_kernel_obstacle()) is not None:
         raise CommandFailed(obstacle)

@@ -18,12 +18,13 @@ from weft.cli.run.job_sizes import JobSizes
 from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
-from weft.cli.run.unservable_programs import find_obstacle, needs_gate
+from weft.cli.run.unservable_programs import find_obstacle, find_obstacle_in_file, needs_gate
 from weft.client import connect
 from weft.client.regions.lenders_elsewhere import describe_lack
-from weft.dataplane import measure_memory
+from weft.dataplane import measure_memory, report_machine
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
+from weft.runtime.container import in_container
 
 _ALONE: Final = (
     "weft: no cluster found, so memory over --local is only compressed; start one with `weft up`, or pass `--remote "
@@ -133,13 +134,17 @@ def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int)
 
 def _choose(program: Path, way: str | None) -> tuple[str, str]:
     """How the program gets its memory, and why. Raises CommandFailed if there is no way here."""
-    no_library = find_obstacle(program) if way != "swap" else "--swap was given"
+    no_library = (find_obstacle_in_file(program) or find_obstacle(program)) if way != "swap" else "--swap was given"
     if no_library is None:
         gate = ", and intercepting its system calls, because this user may not handle page faults in them"
         return "library", f"using the LD_PRELOAD library for {program}{gate if needs_gate() else ''}"
     no_swap = find_swap_obstacle() if way != "library" else None
     if way == "library" or (no_swap is not None and way is None):
-        also = f", and {no_swap}" if no_swap is not None else ""
+        # Swap mode needs `--privileged`, which is too much to ask of a container that only lacks userfaultfd.
+        is_flag_enough = (
+            in_container() and not report_machine().get("userfaultfd") and not find_obstacle_in_file(program)
+        )
+        also = "" if no_swap is None or is_flag_enough else f", and {no_swap}"
         raise CommandFailed(f"`weft run` does not work here: {no_library}{also}")
     if no_swap is not None:
         raise CommandFailed(f"`weft run --swap` does not work here: {no_swap}")

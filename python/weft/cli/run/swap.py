@@ -22,7 +22,8 @@ from weft.cli.run.sizes import Sizes
 from weft.cli.run.swap_keeper import OUTGROWN, READY
 from weft.cli.run.zswap import is_zswap_enabled
 from weft.model.errors import NotSupported
-from weft.runtime.privileges import may_administer
+from weft.runtime.container import in_container
+from weft.runtime.privileges import may_administer, may_setuid_programs_administer
 
 _DEVICES: Final = (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop"))
 """Each with the kernel module that makes it."""
@@ -30,6 +31,8 @@ _DEVICES: Final = (("/dev/fuse", "fuse"), ("/dev/loop-control", "loop"))
 
 def find_swap_obstacle() -> str | None:
     """The first thing that `weft run --swap` lacks, with its remedy; None if there is none."""
+    if os.geteuid() != 0 and in_container() and not may_setuid_programs_administer():
+        return "this container has no permission to add swap areas; start it with `--user 0 --privileged`"
     if os.geteuid() != 0:
         return f"swapping to other machines requires root: `sudo {shutil.which('weft') or 'weft'} run …`"
     if not may_administer():

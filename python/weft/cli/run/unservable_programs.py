@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import BinaryIO, Final, Literal
 
 import weft
+from weft.cli.paging_obstacles import advise_on_kernel_faults, find_userfaultfd_obstacle
 from weft.dataplane import report_machine
-from weft.model.remedy import ALLOW_PAGE_FAULTS
 
 LIBRARY: Final = Path(weft.__file__).parent / "libweft_preload.so"
 SHELL: Final = Path("/bin/sh")
@@ -39,15 +39,12 @@ _OWN_HEAPS: Final = {"java": "Java", "node": "Node.js"}
 def find_obstacle(program: Path) -> str | None:
     """What keeps the library from serving the program, with the remedy; None if nothing does."""
     report = report_machine()
-    if not report.get("userfaultfd"):
-        return (
-            f"this user has no permission to handle page faults. Ask an administrator to run `{ALLOW_PAGE_FAULTS}`. "
-            "A container needs `--device /dev/userfaultfd`, or a seccomp profile that allows the userfaultfd call"
-        )
+    if (obstacle := find_userfaultfd_obstacle(report)) is not None:
+        return obstacle
     if not report.get("kernel_faults") and (cause := report.get("gate_error")):
         return (
             "this user has no permission to handle page faults in system calls, and Weft cannot intercept the calls "
-            f"instead: {cause}. Ask an administrator to run `{ALLOW_PAGE_FAULTS}`"
+            f"instead: {cause}; {advise_on_kernel_faults()}"
         )
     if cause := report.get("eviction_error"):
         return f"{cause}; use Linux 5.10 or newer, with its updates"
