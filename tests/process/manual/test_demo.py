@@ -1,6 +1,7 @@
 """The demos as processes: each prints its steps, ends by itself, and leaves nothing behind."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -9,9 +10,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from tests.process.conftest import DEADLINE_S
 from tests.waiting import wait_until
+from weft.cli.demo import command, story
+from weft.dataplane import MachineMemory
 
 pytestmark = pytest.mark.process
 
@@ -79,6 +83,17 @@ def test_region_demo_completes_and_cleans_up(tmp_path: Path, temporary: Path) ->
         "extent_lost",
     )
     check_demo(str(file), "--size", "12MiB", temporary=temporary, prints=parts)
+
+
+def test_demo_finishes_with_little_memory_and_no_paging(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(command, "measure_memory", lambda: MachineMemory(total_bytes=1 << 29, available_bytes=1 << 29))
+    monkeypatch.setattr(story, "report_machine", lambda: {"userfaultfd": False, "signal_paging_error": "forbidden"})
+
+    done = CliRunner().invoke(command.demo)
+
+    assert done.exit_code == 0, done.output
+    assert "using --size 32MiB" in done.stdout
+    assert re.search(r"visible\n\nskipping mapped regions and `weft run`: .+\n\nall processes", done.stdout)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

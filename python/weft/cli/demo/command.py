@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 
 from weft.cli.demo.corpus import Corpus
@@ -18,6 +19,9 @@ from weft.model.sizes import format_size, parse_size
 
 # The region, the writer's copy until it is flushed, and the reader's copy are in memory at the same time.
 _COPIES = 3
+# In a small container, the default size shrinks to leave this much for the demo's processes, and one copy to spare.
+_PROCESSES_BYTES = 384 << 20
+_SIZE_BYTES_MIN = 12 << 20
 
 
 class _DemoGroup(click.Group):
@@ -48,8 +52,13 @@ def memory(file: Path | None, size: str) -> None:
     """
     with failures_as_sentences():
         size_bytes = parse_size(size)
-        corpus = Corpus.of_file(file, size_bytes) if file is not None else Corpus.of_python(size_bytes)
         available_bytes = measure_memory().available_bytes
+        fitting_bytes = max(_SIZE_BYTES_MIN, (available_bytes - _PROCESSES_BYTES) // (_COPIES + 1) >> 20 << 20)
+        is_default = click.get_current_context().get_parameter_source("size") is ParameterSource.DEFAULT
+        if is_default and fitting_bytes < size_bytes:
+            size_bytes = fitting_bytes
+            click.echo(f"using --size {size_bytes >> 20}MiB, because only {format_size(available_bytes)} are free")
+        corpus = Corpus.of_file(file, size_bytes) if file is not None else Corpus.of_python(size_bytes)
         needed_bytes = _COPIES * corpus.size_bytes
         if needed_bytes > available_bytes:
             raise CommandFailed(

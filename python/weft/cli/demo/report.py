@@ -29,6 +29,11 @@ def progress_bar(console: Console) -> Progress:
     )
 
 
+def show_skipped(console: Console, steps: str, obstacle: str) -> None:
+    """Print, in one line, which steps cannot run on this machine and why."""
+    console.print(f"\nskipping {steps}: {obstacle}", soft_wrap=True, markup=False)
+
+
 def show_reading(console: Console, reading: Reading, region_pages: int) -> None:
     """Print the reader's measurements and the byte histogram."""
     table = Table(title="Read through the mapping by another process", title_justify="left")

@@ -6,7 +6,9 @@
 4. Sort them in another process, in a region twice as large as its local memory.
 5. Kill one lender. A child touches one of its pages, prints the reason, and is ended by a signal.
 6. Restart the lender with its name and port. Reading its lost pages raises an error instead of returning zeros.
-7. If asked to, run a program that knows nothing of Weft in more memory than it is given (see `unchanged`).
+7. Run a program that knows nothing of Weft in more memory than it is given (see `unchanged`).
+
+Steps that this machine does not support are skipped, with the reason.
 """
 
 import secrets
@@ -22,12 +24,13 @@ from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, DemoNode, start_coo
 from weft.cli.demo.corpus import Corpus, fingerprint
 from weft.cli.demo.crew import Crew, describe_status
 from weft.cli.demo.reader import Reading, ReadSoFar
-from weft.cli.demo.report import progress_bar, show_reading
+from weft.cli.demo.report import progress_bar, show_reading, show_skipped
 from weft.cli.demo.sorter import Step
 from weft.cli.demo.unchanged import REMOTE_BYTES, run_unchanged
 from weft.cli.failure import CommandFailed
+from weft.cli.paging_obstacles import find_mapping_obstacle, pages_by_signals
 from weft.client import Attachment, Cluster, LayoutInfo, connect
-from weft.dataplane import leave_tls
+from weft.dataplane import leave_tls, report_machine
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.constants import PAGE_BYTES
 from weft.model.errors import PageUnavailable
@@ -64,11 +67,18 @@ def run(console: Console, corpus: Corpus) -> None:
             # The demo's nodes have no certificates, even if the user's own cluster has.
             leave_tls()
             show_array(console, crew, cluster, url, max(corpus.size_bytes, REMOTE_BYTES))
-            _put(console, cluster, corpus)
-            _read(console, crew, url, corpus)
-            _sort(console, crew, cluster, url)
-            _lose_a_lender(console, crew, cluster, url, nodes["grace"], lend_bytes)
-            run_unchanged(console, crew, url, corpus)
+            report = report_machine()
+            if (obstacle := find_mapping_obstacle(report)) is not None:
+                show_skipped(console, "mapped regions and `weft run`", obstacle)
+            else:
+                _put(console, cluster, corpus)
+                _read(console, crew, url, corpus)
+                if not pages_by_signals(report) and (cause := report.get("eviction_error")):
+                    show_skipped(console, "the sort in limited memory", str(cause))
+                else:
+                    _sort(console, crew, cluster, url)
+                _lose_a_lender(console, crew, cluster, url, nodes["grace"], lend_bytes)
+                run_unchanged(console, crew, url, corpus)
     console.print("\nall processes have exited, and all temporary files are deleted")
     console.print(
         "next: `weft up` starts a cluster and prints the join command for other machines; "

@@ -9,6 +9,7 @@ from rich.console import Console
 from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.demo.corpus import Corpus
 from weft.cli.demo.crew import Crew, describe_status
+from weft.cli.demo.report import show_skipped
 from weft.cli.failure import CommandFailed
 from weft.cli.run.unservable_programs import find_obstacle
 from weft.model.sizes import format_size
@@ -28,7 +29,7 @@ _PROGRAM_S = 60.0
 def run_unchanged(console: Console, crew: Crew, url: str, corpus: Corpus) -> None:
     """Sort lines with GNU sort, in ordinary memory and by `weft run`, and compare the results."""
     if (obstacle := find_obstacle(Path("/bin/sh"))) is not None:
-        console.print(f"\nskipping `weft run`, which is unavailable: {obstacle}")
+        show_skipped(console, "`weft run`", obstacle)
         return
     lines = crew.folder / "lines"
     _write_lines(lines, corpus)
