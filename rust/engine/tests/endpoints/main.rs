@@ -10,6 +10,7 @@ mod control_messages;
 mod extents;
 mod faults;
 mod hostile;
+mod mapped_buffers;
 mod memory;
 mod pace;
 mod rdma;

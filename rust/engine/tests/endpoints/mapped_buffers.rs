@@ -1,7 +1,5 @@
 //! Memory that neighbours can map: it reads like any other, and is unmapped when the right to it ends.
 
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +7,8 @@ use std::time::Duration;
 use weft_engine::{Direction, Endpoint, Status};
 use weft_sys::memory::{Mapping, Span};
 use weft_wire::Advert;
-use world::*;
+
+use crate::world::*;
 
 /// Mappable memory of the owner, with content, and an advert for all of it.
 fn allocated(endpoint: &Endpoint, length: usize, lasts: Duration) -> (Arc<Mapping>, u64, Arc<Advert>) {

@@ -1,18 +1,13 @@
 //! Faults of RDMA, on devices that fail on request: the bytes are correct whichever transport carried them, the change
 //! is logged, and everything created is destroyed in order.
 
-#[path = "asking/mod.rs"]
-mod asking;
-mod fake;
-#[path = "../../transport/tests/world/mod.rs"]
-mod world;
-
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use asking::{Borrower, header, reading, reading_ranges, region_lane, writing};
-use fake::{Fake, Fault};
+use crate::asking::{Borrower, header, reading, reading_ranges, region_lane, writing};
+use crate::fake::{Fake, Fault};
+use crate::world::*;
 use proptest::prelude::*;
 use weft_sys::memory::{Mapping, Span};
 use weft_transport::{
@@ -23,7 +18,6 @@ use weft_verbs::ffi::c_structures::*;
 use weft_verbs::ffi::{Access, Bounds, CompletionQueue, MemoryRegion, QueuePair, Verb, Work};
 use weft_verbs::{EndpointRecord, Lender, Rail, RdmaDialer, VerbsError};
 use weft_wire::{Flags, Grant, Header, Kind, Mode, Range, Rights};
-use world::*;
 
 /// A lender and a borrower, each with a device of its own.
 struct Pair {
