@@ -131,12 +131,12 @@ fn random_cancellation_keeps_order_and_uniqueness(pair: Pair) {
             match draw(8) {
                 0..3 if sends.len() < SENDS => {
                     let span = Span::of_const(&data[sends.len()]);
-                    sends.push(pair.other.send(&pair.to_owner, round, span, soon()).unwrap());
+                    sends.push(pair.other.send(&pair.to_owner, round, span, late()).unwrap());
                 }
                 0..5 if waiting < 6 => {
                     rooms.push(vec![0; size]);
                     let room = Span::of(rooms.last_mut().unwrap());
-                    receives.push(pair.owner.receive(&pair.to_other, round, room, soon()).unwrap());
+                    receives.push(pair.owner.receive(&pair.to_other, round, room, late()).unwrap());
                 }
                 5 if !receives.is_empty() => pair.owner.cancel(&receives[draw(receives.len())]),
                 6 if !sends.is_empty() && draw(4) == 0 => pair.other.cancel(&sends[draw(sends.len())]),
@@ -217,22 +217,24 @@ fn cancelled_receive_size_is_ignored(pair: Pair) {
 }
 
 fn too_many_receives_are_refused(pair: Pair) {
+    // The peer learns of each receive, and of each cancellation, in a round trip of its own.
+    let ended = |transfer: &Transfer| transfer.wait(late());
     let (mut rooms, mut last) = (vec![[0u8]; POSTED_MAX], [0u8]);
     let receives: Vec<_> = (0..)
         .zip(&mut rooms)
-        .map(|(tag, room)| pair.owner.receive(&pair.to_other, tag, Span::of(room), soon()).unwrap())
+        .map(|(tag, room)| pair.owner.receive(&pair.to_other, tag, Span::of(room), late()).unwrap())
         .collect();
-    let post = |tag, room: &mut [u8]| pair.owner.receive(&pair.to_other, tag, Span::of(room), soon());
+    let post = |tag, room: &mut [u8]| pair.owner.receive(&pair.to_other, tag, Span::of(room), late());
     assert_eq!(post(0, &mut last).unwrap_err().code, "busy");
     let data = [7u8];
-    let send = |tag| pair.other.send(&pair.to_owner, tag, Span::of_const(&data), soon()).unwrap();
+    let send = |tag| pair.other.send(&pair.to_owner, tag, Span::of_const(&data), late()).unwrap();
     assert_eq!(ended(&send(POSTED_MAX as u64 - 1)), Status::Done(1));
     assert_eq!(ended(&receives[POSTED_MAX - 1]), Status::Done(1));
     // There is room for one more, and for all once they were cancelled.
     let next = post(POSTED_MAX as u64, &mut last).unwrap();
     assert_eq!((ended(&send(POSTED_MAX as u64)), ended(&next)), (Status::Done(1), Status::Done(1)));
     receives.iter().for_each(|receive| pair.owner.cancel(receive));
-    receives.iter().for_each(|receive| assert!(ended(receive).is_terminal()));
+    receives.iter().for_each(|receive| assert!(matches!(ended(receive), Status::Cancelled | Status::Done(1))));
     let again = post(0, &mut last).unwrap();
     assert_eq!((ended(&send(0)), ended(&again)), (Status::Done(1), Status::Done(1)));
 }
@@ -292,14 +294,16 @@ fn notification_follows_earlier_writes(pair: Pair) {
 
 fn full_notification_queue_causes_back_pressure(pair: Pair) {
     let told: Vec<_> = (0..1500u32)
-        .map(|index| pair.other.notify(&pair.to_owner, b"n", &index.to_le_bytes(), soon()).unwrap())
+        .map(|index| pair.other.notify(&pair.to_owner, b"n", &index.to_le_bytes(), late()).unwrap())
         .collect();
-    until(|| told[1023].has_ended());
+    assert!(told[..NOTICES_MAX].iter().all(|transfer| ended(transfer) == Status::Done(4)));
     std::thread::sleep(Duration::from_millis(50));
     assert!(!told[1024].has_ended(), "more were taken than there was room for");
     let mut next = 0u32;
     while next < 1500 {
-        for notice in pair.owner.notices(soon()) {
+        let notices = pair.owner.notices(soon());
+        assert!(!notices.is_empty(), "only {next} notifications came");
+        for notice in notices {
             assert_eq!(notice.bytes, next.to_le_bytes());
             next += 1;
         }
@@ -310,13 +314,13 @@ fn full_notification_queue_causes_back_pressure(pair: Pair) {
 /// Fills the owner's notification queue.
 fn fill(pair: &Pair) {
     let told: Vec<_> =
-        (0..NOTICES_MAX).map(|_| pair.other.notify(&pair.to_owner, b"n", b"", soon()).unwrap()).collect();
+        (0..NOTICES_MAX).map(|_| pair.other.notify(&pair.to_owner, b"n", b"", late()).unwrap()).collect();
     assert!(told.iter().all(|transfer| ended(transfer) == Status::Done(0)));
 }
 
 fn waiting_notifications_do_not_block_sends(pair: Pair) {
     fill(&pair);
-    let waiting = [b"1", b"2"].map(|name| pair.other.notify(&pair.to_owner, name, name, soon()).unwrap());
+    let waiting = [b"1", b"2"].map(|name| pair.other.notify(&pair.to_owner, name, name, late()).unwrap());
     for round in 0..20u8 {
         let (data, mut there, mut back) = ([round], [0u8], [0u8]);
         let receives = [

@@ -308,12 +308,12 @@ fn blocking_vector_may_exceed_open_adverts() {
         let span = Span::of_const(&memory);
         let registration = pair.owner.register(span).unwrap();
         let advert = |index: usize| {
-            Arc::new(pair.owner.advertise(registration, index as u64, 1, false, Duration::from_secs(60)).unwrap())
+            Arc::new(pair.owner.advertise(registration, index as u64, 1, false, Duration::from_secs(600)).unwrap())
         };
         let mut room = vec![0u8; ADVERTS];
         let parts: Vec<Part> =
             room.chunks_mut(1).enumerate().map(|(index, byte)| part(&advert(index), 0, byte)).collect();
-        assert_eq!(pair.other.move_now(&pair.to_owner, Direction::Read, &parts, soon()).unwrap(), ADVERTS as u64);
+        assert_eq!(pair.other.move_now(&pair.to_owner, Direction::Read, &parts, late()).unwrap(), ADVERTS as u64);
         assert!(room == memory);
     }
 }

@@ -47,6 +47,11 @@ pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
+/// The deadline of a transfer that is queued behind many others. On a busy machine, a round trip takes ten milliseconds.
+pub fn late() -> Instant {
+    Instant::now() + Duration::from_secs(300)
+}
+
 pub fn now_ms() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
     u64::try_from(since.as_millis()).expect("before the year 500 million")
