@@ -99,9 +99,11 @@ class SharedPool:
             try:
                 yield pool
             finally:
+                added = [node.child for name, node in pool.nodes.items() if name not in self._nodes]
                 for child in crew._children[started:]:
-                    child.end()
-                if pool.nodes != self._nodes or not self._is_clean(pool):
+                    if child not in added:
+                        child.end()
+                if not self._restore(pool):
                     self.close()
         del crew._children[started:]
 
@@ -122,13 +124,16 @@ class SharedPool:
             self.close()
             raise
 
-    def _is_clean(self, pool: Pool) -> bool:
-        """Remove the regions that a test left, and return whether the pool is as it was before the test."""
+    def _restore(self, pool: Pool) -> bool:
+        """Remove the regions and lenders that a test added, and return whether the pool is as it was before."""
         if any(node.child.process.poll() is not None for node in self._nodes.values()):
             return False
         try:
             for region in pool.cluster.regions():
                 region.delete(force=True)
+            for name in pool.nodes.keys() - self._nodes.keys():
+                pool.nodes[name].child.end()
+                pool.command("node", "remove", name, "--force")
             listed = pool.cluster.capacity()
             members = pool.cluster.describe().members
         except WeftError:
