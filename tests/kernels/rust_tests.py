@@ -41,7 +41,7 @@ def has_passed(program: str) -> bool:
     has_skipped = False
     with subprocess.Popen(
         command,
-        env=os.environ | {"CI": "1"},
+        env=os.environ | {"PAGING_REQUIRED": "1"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -49,7 +49,7 @@ def has_passed(program: str) -> bool:
     ) as process:
         for line in process.stdout or ():
             print(line, end="", flush=True)
-            has_skipped |= "skipped: " in line
+            has_skipped |= "skipped: " in line and "not applicable: " not in line
     return process.returncode == 0 and not has_skipped
 
 

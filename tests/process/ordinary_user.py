@@ -55,9 +55,9 @@ def reveal(folders: list[Path]) -> list[str]:
     closed = {parent for folder in folders for parent in folder.parents if not parent.stat().st_mode & stat.S_IXOTH}
     hidden = [shlex.quote(str(folder)) for folder in folders if closed & set(folder.parents)]
     return [
-        *(f"mkdir /mnt/{index} && mount --bind {folder} /mnt/{index}" for index, folder in enumerate(hidden)),
+        *(f"mkdir /mnt/{index} && mount --rbind {folder} /mnt/{index}" for index, folder in enumerate(hidden)),
         *(f"mkdir -p {name} && mount -t tmpfs -o mode=755 open {name}" for name in sorted(map(_quoted, closed))),
-        *(f"mkdir -p {folder} && mount --bind /mnt/{index} {folder}" for index, folder in enumerate(hidden)),
+        *(f"mkdir -p {folder} && mount --rbind /mnt/{index} {folder}" for index, folder in enumerate(hidden)),
     ]
 
 

@@ -28,7 +28,7 @@ fn compile_and_run(compiler: &str, standard: &str, source: &str) {
     assert!(built.join("libweft.so").exists(), "libweft.so was not built in {}", built.display());
     let program = built.join(format!("weft-{}", source.replace('.', "-")));
     if compiler == "c++" && Command::new(compiler).arg("--version").output().is_err() {
-        return eprintln!("skipped: there is no compiler for C++");
+        return weft_sys::skipped_tests::skip("there is no compiler for C++");
     }
     let compiled = Command::new(compiler)
         .args(["-O1", "-Wall", "-Wextra", "-Werror", standard, "-pthread", "-I"])

@@ -457,7 +457,7 @@ fn killed_lender_yields_correct_bytes_then_error() {
 fn other_users_can_read_granted_extents() {
     let _turn = alone();
     if weft_sys::neighbour::user() != 0 {
-        println!("skipped: only root can become another user");
+        weft_sys::skipped_tests::skip("only root can become another user");
         return;
     }
     let lending = Lending::start("another");

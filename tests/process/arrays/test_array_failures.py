@@ -1,7 +1,6 @@
 """Named arrays while lenders, writers and the coordinator fail."""
 
 import _thread
-import os
 import signal
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import pytest
 from msgspec import structs
 
 import weft
+from tests.prerequisites import needs_namespaces
 from tests.process import array_run
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, stop, stopped
 from tests.process.ordinary_user import as_ordinary_user
@@ -240,7 +240,7 @@ def test_repair_stops_when_the_array_is_unsealed(pool: Pool) -> None:
     assert x[0] == 7
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
+@needs_namespaces
 def test_ordinary_user_copies_from_mappings_without_losing_replicas() -> None:
     """Its system calls fail on pages that are not local, which is no lender's fault."""
     command = [*as_ordinary_user(may_serve_faults=False), sys.executable, str(PROGRAMS / "unprivileged_arrays.py")]

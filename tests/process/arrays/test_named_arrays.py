@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-import dask.array
 import numpy as np
 import pytest
 
@@ -153,6 +152,8 @@ def test_handle_outlives_the_block_of_its_cluster(pool: Pool) -> None:
 
 
 def test_dask_stores_one_source_into_two_arrays(pool: Pool) -> None:
+    import dask.array  # `make test` imports this file without Dask.
+
     """dask issue 2837. Equal tokens of the targets would merge their tasks."""
     targets = [pool.cluster.array(name, ROWS.shape, "f4") for name in "ab"]
     dask.array.store([dask.array.from_array(ROWS)] * 2, targets, lock=False)

@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import fsspec
-import pandas as pd
-import pyarrow.dataset
 import pytest
 from fsspec.tests import abstract
 
@@ -297,6 +295,9 @@ def test_open_file_continues_in_a_forked_child(pool: Pool, file: Path) -> None:
 
 
 def test_libraries_read_through_it_and_cannot_write(pool: Pool, tmp_path: Path) -> None:
+    import pandas as pd  # `make test` imports this file without these packages.
+    import pyarrow.dataset
+
     frame = pd.DataFrame({"year": [1, 1, 2], "price": [0.5, 1.5, 2.5]})
     frame.to_parquet(tmp_path / "sales", partition_cols=["year"])
     url, options = f"weftcache::file://{tmp_path}/sales", {"weftcache": {"url": pool.url, "secret": pool.secret}}

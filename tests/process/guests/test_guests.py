@@ -16,6 +16,7 @@ from typing import Final
 import pytest
 
 import weft
+from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, state_of
 from tests.process.deployment.test_environment_pages import block
 from tests.process.lenders.test_replicas import holders
@@ -35,7 +36,6 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 needs_qemu = pytest.mark.skipif(
     (obstacle := find_guest_obstacle()) is not None, reason=f"no guests of QEMU here: {obstacle}"
 )
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may serve the faults of another program")
 # An emulated machine boots in three seconds, and in fifteen if others use the processors.
 BOOTED_S = 3 * DEADLINE_S
 MEMORY_MIB, FILES = 128, 30
@@ -165,7 +165,7 @@ def test_guest_and_its_memory_end_together(pool: Pool) -> None:
     )
 
 
-@needs_root
+@needs_kernel_faults
 def test_memory_of_a_guest_goes_to_other_machines(pool: Pool) -> None:
     store = ("--objects", str(pool.crew.folder / "far"), "--drain-ms", "0")
     lender = ("-m", "weft.agent", "--name", "far", "--lend", "96MiB", *store, *pool.crew.ports.flags())
@@ -211,7 +211,7 @@ class Vmm:
         return self.process.line_with(" ", DEADLINE_S)
 
 
-@needs_root
+@needs_kernel_faults
 def test_memory_of_firecrackers_guest_leaves_and_returns(pool: Pool) -> None:
     vmm = Vmm(pool, "shared")
     assert vmm.do("write 5") == "all written"
@@ -236,7 +236,7 @@ def test_memory_of_firecrackers_guest_leaves_and_returns(pool: Pool) -> None:
     assert [copy.do(f"check {seed}") for seed, copy in enumerate(copies, start=7)] == 2 * ["0 pages are wrong"]
 
 
-@needs_root
+@needs_kernel_faults
 def test_memory_that_a_copy_gives_back_stays_in_the_common_file(tmp_path: Path) -> None:
     library, size = tmp_path / "hand_over.so", 64 * 4096
     library.write_bytes(qemu_library())
@@ -261,7 +261,7 @@ def test_memory_that_a_copy_gives_back_stays_in_the_common_file(tmp_path: Path) 
         assert file.path.read_bytes() == b"\7" * size
 
 
-@needs_root
+@needs_kernel_faults
 def test_memory_is_freed_however_often_the_manager_is_told_to_end(pool: Pool) -> None:
     socket = str(pool.crew.folder / "waiting.sock")
     manager = start(pool, "serve", "waiting", "--size", "24MiB", "--local", "16MiB", "--socket", socket)
@@ -277,7 +277,7 @@ def test_memory_is_freed_however_often_the_manager_is_told_to_end(pool: Pool) ->
     assert pool.cluster.regions() == []
 
 
-@needs_root
+@needs_kernel_faults
 @pytest.mark.parametrize(
     ("lie", "answer"),
     [

@@ -1,14 +1,13 @@
 """The benchmarks still run: every module is imported, and the main programs run at a tiny size. No time is judged."""
 
 import json
-import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, Pool
 from tests.process.servers import environment
 
@@ -93,7 +92,7 @@ def test_array_growth_benchmark_measures_both_sizes() -> None:
     assert run("-c", program, WEFT_BENCH_ROUNDS="1").splitlines()[-1] == "{(1, 1)}"
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("ip"), reason="network namespaces need root and iproute2")
+@needs_namespaces
 def test_many_threads_benchmark_measures_faults_beside_a_stopped_lender(tmp_path: Path) -> None:
     floor = ["cc", "-O2", "-pthread", "-shared", "-fPIC", "benches/floor/threads.c", "-o", tmp_path / "threads.so"]
     subprocess.run(floor, cwd=ROOT, check=True)

@@ -18,6 +18,7 @@ import pytest
 import yaml
 
 import weft
+from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import MIB, Pool
 from tests.process.machines import DEADLINE_S, machines, shell
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS
@@ -143,7 +144,7 @@ def test_documented_snippets_run(tmp_path: Path) -> None:
                 assert output.returncode == 0, f"{name}: {output.stderr}"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may serve the faults of another program")
+@needs_kernel_faults
 def test_documented_firecracker_commands_work(pool: Pool, tmp_path: Path) -> None:
     [(load, serve)] = [block for block in commands_of(GUESTS) if block[-1][2] == "serve"]
     snapshot, socket = tmp_path / "snapshot.mem", pool.crew.folder / "web-1.sock"

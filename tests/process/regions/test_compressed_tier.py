@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, Pool, lines_of_program
 from tests.process.ordinary_user import HOME, as_ordinary_user
 from tests.waiting import wait_until
@@ -24,7 +25,7 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
 ]
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="forks and namespaces need root")
+
 
 RUN = (sys.executable, "-m", "weft.cli", "run", "--local", "16MiB")
 WHOLE_S = 4 * DEADLINE_S
@@ -64,7 +65,7 @@ def run_after(before: list[str], arguments: tuple[str, ...], **variables: str) -
     )
 
 
-@needs_root
+@needs_namespaces
 def test_program_of_twice_its_local_memory_runs_without_a_cluster_or_root() -> None:
     # The objects take 50 MiB, with the interpreter. The program prints how much it has here.
     done = run_alone("--local", "24MiB", "--", sys.executable, str(PROGRAMS / "objects.py"), "160000", "30")
@@ -73,7 +74,7 @@ def test_program_of_twice_its_local_memory_runs_without_a_cluster_or_root() -> N
     assert "no cluster found" in done.stderr
 
 
-@needs_root
+@needs_namespaces
 @pytest.mark.skipif(Path("/proc/sys/vm/unprivileged_userfaultfd").read_text() != "0\n", reason="every user may here")
 def test_user_who_can_neither_serve_faults_nor_use_the_gate_is_told_the_line() -> None:
     done = run_alone("--", "echo", "started", may_serve_faults=False, WEFT_HIDE_KERNEL_FEATURES="dispatch")
@@ -101,14 +102,14 @@ def test_idle_program_gives_back_what_it_has_freed(pool: Pool) -> None:
     wait_until(lambda: int(status.read_text().partition("RssAnon:")[2].split()[0]) < 18 << 10, deadline_s=DEADLINE_S)
 
 
-@needs_root
+@needs_namespaces
 def test_user_can_fork_while_reserved_memory_is_unused() -> None:
     reserve = "import mmap, os, time; kept = mmap.mmap(-1, 1 << 28, mmap.MAP_PRIVATE); time.sleep(0.3); os.fork()"
     done = run_alone("--local", "64MiB", "--", sys.executable, "-c", reserve)
     assert done.returncode == 0, done.stderr
 
 
-@needs_root
+@needs_namespaces
 @pytest.mark.parametrize(
     ("arguments", "variables"),
     [(("--remote", "64MiB"), {}), ((), {"WEFT_COORDINATOR": "http://127.0.0.1:8081"})],
@@ -127,7 +128,7 @@ def test_program_that_does_not_fit_goes_on_and_is_told(pool: Pool) -> None:
     assert child.process.poll() is None
 
 
-@needs_root
+@needs_namespaces
 def test_program_that_fills_its_control_group_ends_and_does_not_hang() -> None:
     group = new_group(f"weft-test-{os.getpid()}")
     group.folder.mkdir()
@@ -145,13 +146,13 @@ def test_program_that_fills_its_control_group_ends_and_does_not_hang() -> None:
 
 
 @pytest.mark.long
-@needs_root
+@needs_namespaces
 def test_children_drops_and_pipes_find_their_content_without_a_cluster(churn: str) -> None:
     done = run_after([], ("--remote", "0", "--", churn, "28", "300", "1"))
     assert (done.returncode, done.stdout) == (0, "0 wrong words\n"), done.stderr
 
 
-@needs_root
+@needs_namespaces
 def test_children_drops_and_pipes_find_their_content_at_lenders(pool: Pool, churn: str) -> None:
     child = pool.run_module(*RUN[2:], "--remote", "120MiB", "--", churn, "40", "200", "2", "random")
     assert (child.wait(WHOLE_S), lines_of_program(child)[-1]) == (0, "0 wrong words"), child.lines

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.prerequisites import CAN_CREATE_NAMESPACES
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool
-from weft.cli.run.unservable_programs import find_obstacle
+from weft.cli.run.unservable_programs import find_obstacle, needs_gate
 
 pytestmark = pytest.mark.process
 
@@ -18,8 +19,8 @@ _HIDE = 'mount --bind /dev/null /dev/userfaultfd && exec setpriv --bounding-set=
 
 
 def test_unprivileged_process_gets_right_results_or_the_remedy(pool: Pool) -> None:
-    if os.geteuid() != 0 or not shutil.which("setpriv") or not shutil.which("unshare"):
-        pytest.skip("needs root, unshare and setpriv to take the privilege away from a process")
+    if not CAN_CREATE_NAMESPACES or not shutil.which("setpriv"):
+        pytest.skip("needs namespaces and setpriv to take the privilege away from a process")
     program = str(PROGRAMS / "unprivileged.py")
     done = subprocess.run(
         ["unshare", "-m", "bash", "-c", _HIDE, "bash", sys.executable, "-W", "error", program],
@@ -36,6 +37,7 @@ def test_unprivileged_process_gets_right_results_or_the_remedy(pool: Pool) -> No
     assert failure.count("vm.unprivileged_userfaultfd=1") == 1
 
 
-@pytest.mark.skipif(not os.environ.get("CI"), reason="only CI must be able to page")
+@pytest.mark.skipif(not os.environ.get("PAGING_REQUIRED"), reason="only CI must be able to page")
 def test_ci_skips_no_test_for_lack_of_userfaultfd():
     assert find_obstacle(Path("/bin/sh")) is None
+    assert not needs_gate(), "the tests that need faults in system calls would skip"

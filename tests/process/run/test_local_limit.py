@@ -1,6 +1,5 @@
 """`weft run --local` is a limit, also for forked children, and its advice holds."""
 
-import os
 import re
 import signal
 import subprocess
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.prerequisites import needs_namespaces
 from tests.process.conftest import DEADLINE_S, PROGRAMS, lines_of_program
 from tests.waiting import wait_until
 from weft.cli.run.program import descendants
@@ -20,9 +20,6 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif((obstacle := find_obstacle(Path("/bin/sh"))) is not None, reason=f"not here: {obstacle}"),
 ]
-needs_root = pytest.mark.skipif(
-    os.geteuid() != 0, reason="needs root to drop capabilities, enter namespaces or inspect other processes"
-)
 
 
 @pytest.fixture(scope="module")
@@ -62,7 +59,7 @@ def test_limit_holds_without_a_warning(large_pool, spender, habit):
     assert int(peak_mib) <= 1.1 * 48 + 64
 
 
-@needs_root
+@needs_namespaces
 def test_unprivileged_program_with_many_threads_may_fork_until_it_evicts(large_pool, spender):
     job = ("setpriv", "--bounding-set=-all", "--inh-caps=-all", spender, "forks-before-burst", "192")
     [peak_mib] = run(large_pool, "--local", "48MiB", "--remote", "600MiB", "--", *job)
@@ -79,7 +76,7 @@ def anonymous_mib(ancestor):
     return kib >> 10
 
 
-@needs_root
+@needs_namespaces
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("children", [1, 4])
@@ -97,7 +94,7 @@ def test_limit_holds_for_parent_and_children_together(pool, children):
     assert 900 <= peak_mib <= 1.1 * 1024 + 64 + 16 * (children - 1)
 
 
-@needs_root
+@needs_namespaces
 def test_several_children_evict_shared_pages_and_store_them_once(pool):
     pool.lend("large", 896)
     job = (sys.executable, str(PROGRAMS / "rewrites_beside_children.py"), "192", "6")
@@ -105,7 +102,7 @@ def test_several_children_evict_shared_pages_and_store_them_once(pool):
     assert run(pool, "--local", "128MiB", "--remote", "832MiB", "--", *job) == []
 
 
-@needs_root
+@needs_namespaces
 def test_copies_on_write_that_exceed_the_limit_are_reported(pool, spender, tmp_path):
     pool.lend("large", 1280)
     job = ("env", f"UNTIL={tmp_path / 'reported'}", spender, "children-copy", "192")
@@ -128,7 +125,7 @@ def extents_on(pool, node):
     return sum(replica.node_id == node for extent in extents for replica in extent.replicas)
 
 
-@needs_root
+@needs_namespaces
 def test_limit_holds_for_a_child_while_a_lender_is_drained(large_pool, spender, tmp_path):
     """The drained lender refuses writes from when it releases an extent until the program has the next layout."""
     until = tmp_path / "drained"
@@ -153,7 +150,7 @@ def test_limit_holds_for_a_child_while_a_lender_is_drained(large_pool, spender, 
     assert int(peak_mib) <= 1.1 * 48 + 64
 
 
-@needs_root
+@needs_namespaces
 @pytest.mark.parametrize("habit", ["child-unshares", "thread-forks"])
 def test_child_may_rely_on_having_one_thread(pool, spender, habit):
     if habit == "child-unshares" and subprocess.run([spender, habit, "1"], capture_output=True, check=False).returncode:
@@ -161,13 +158,13 @@ def test_child_may_rely_on_having_one_thread(pool, spender, habit):
     assert len(run(pool, "--local", "16MiB", "--remote", "100MiB", "--", spender, habit, "32")) == 1
 
 
-@needs_root
+@needs_namespaces
 def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
     lines = run(pool, "--local", "16MiB", "--remote", "104MiB", "--", spender, "child-writes", "96")
     assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
 
 
-@needs_root
+@needs_namespaces
 def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spender):
     # `weft run` looks for unpaged memory every 2 s. It must not report the same child again.
     job = f"LINGER_S=3 {spender} parent-exits 96 | cat"

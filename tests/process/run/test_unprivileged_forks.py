@@ -1,11 +1,11 @@
 """`fork` under `weft run` for an ordinary user, with and without access to /dev/userfaultfd."""
 
-import os
 import shutil
 import sys
 
 import pytest
 
+from tests.prerequisites import needs_namespaces
 from tests.process.conftest import PROGRAMS
 from tests.process.native_and_paged import run_both
 from tests.process.run.test_preload import pytestmark as of_preload
@@ -14,7 +14,7 @@ from tests.process.run.test_random_forks import differences, lines_by_process
 pytestmark = [
     *of_preload,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user"),
+    needs_namespaces,
     pytest.mark.parametrize("may_serve_faults", [True, False], ids=["device", "gate"]),
 ]
 

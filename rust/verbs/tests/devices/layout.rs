@@ -13,7 +13,7 @@ const HEADER: &str = "/usr/include/infiniband/verbs.h";
 #[test]
 fn layout_matches_the_headers() {
     if !Path::new(HEADER).exists() {
-        println!("skipped: {HEADER} is not here; on Debian: apt-get install libibverbs-dev");
+        weft_sys::skipped_tests::skip(format!("{HEADER} is not here; on Debian: apt-get install libibverbs-dev"));
         return;
     }
     let mut program = "#include <infiniband/verbs.h>\n#include <stddef.h>\n".to_owned();
