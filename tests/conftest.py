@@ -13,6 +13,7 @@ from tests.availability.lab import Lab
 from tests.dataplane.gpus import VARIABLE, Driver, build_double
 from tests.journal_servers import NatsCluster, NatsServer, PostgresServer
 from tests.markers import settings_of
+from tests.short_suite import is_short, may_have_short_tests
 from weft.cli.demo.cluster import OWN_SETTINGS
 from weft.dataplane import gpu_memory
 
@@ -22,6 +23,7 @@ OUTPUT_SETTINGS = ("COLUMNS", "FORCE_COLOR", "LINES", "NO_COLOR", "TTY_COMPATIBL
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="store current results as the expected ones")
+    parser.addoption("--suite", choices=("short", "rest"), help="only the tests of `make test`, or only the others")
 
 
 def pytest_sessionstart() -> None:
@@ -35,8 +37,16 @@ def pytest_sessionstart() -> None:
     os.environ["WEFT_DISCOVERY"] = "off"
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the files that start processes first. They take longest, and a long file at the end leaves CPUs idle."""
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return True if config.getoption("suite") == "short" and not may_have_short_tests(collection_path) else None
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item], config: pytest.Config) -> None:
+    if suite := config.getoption("suite"):
+        others = {item for item in items if is_short(item) != (suite == "short")}
+        config.hook.pytest_deselected(items=list(others))
+        items[:] = [item for item in items if item not in others]
+    # The files that start processes run first. They take longest, and a long file at the end leaves CPUs idle.
     items.sort(key=lambda item: "process" not in item.path.parts)
 
 

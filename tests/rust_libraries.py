@@ -1,4 +1,4 @@
-"""Libraries that `make test` builds with the Rust tests, before any Python test. Tests build nothing themselves."""
+"""Libraries that `make test-all` builds before the Python tests that use them. Tests build nothing themselves."""
 
 import os
 from collections.abc import Sequence

@@ -1,24 +1,35 @@
 # The checks and test suites. The Makefile at the root includes this file.
 
-.PHONY: lint quick test coverage test-arrays test-datasets test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload
 
-# What `make check`, `make test` and the benchmarks need besides Weft.
-$(BUILD)/tools: $(BUILD)/venv | $(BUILD)/installed
+CARGO_TEST := $(PYTHON) -m tests.cargo_test
+PYTEST := $(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),3)
+
+# What `make check` and `make test` need besides Weft.
+SHORT_TOOLS := anyio asyncpg fsspec hypothesis jsonschema ml_dtypes mypy nats-py pytest pytest-timeout pytest-xdist PyYAML ruff
+
+$(BUILD)/short-tools: $(BUILD)/venv tests/tests.mk | $(BUILD)/installed
 	@echo "weft: installing the tools for tests"
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt $(SHORT_TOOLS)
+	@touch $@
+
+# What the other suites and the benchmarks need.
+$(BUILD)/tools: $(BUILD)/venv | $(BUILD)/short-tools
+	@echo "weft: installing the libraries for all tests"
 	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$(cut -d= -f1 constraints.txt)
 	@touch $@
 
 # Installs Debian's packages (2) for the tests of (3), unless a command (1) finds them. Without them, these tests skip.
+# The target is created only on success, so the next run tries again.
 define NEED
-mkdir -p $(BUILD); { $(1); } >/dev/null 2>&1 || { \
-  if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
-    echo "weft: installing $(2) for the tests of $(3)"; \
-    { apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $(2); } \
-      >$@.log 2>&1 || echo "weft: that failed ($@.log); these tests skip"; \
-  else echo "weft: the tests of $(3) skip (on Debian: apt-get install $(2))"; fi; }; touch $@
+mkdir -p $(BUILD); if { $(1); } >/dev/null 2>&1; then touch $@; \
+elif [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
+  echo "weft: installing $(2) for the tests of $(3)"; \
+  tests/install_packages.sh $(2) >$@.log 2>&1 && touch $@ || echo "weft: that failed ($@.log); these tests skip"; \
+else echo "weft: the tests of $(3) skip (on Debian: apt-get install $(2))"; fi
 endef
 
 $(BUILD)/engines:
@@ -42,9 +53,13 @@ $(BUILD)/capture:
 $(BUILD)/allocators:
 	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
 
-lint: build $(BUILD)/tools
+# Runs Cargo's command (1) with arguments (3) if its component (2) is installed. Rust's container image has neither.
+WITH_COMPONENT = if cargo $(1) --version >/dev/null 2>&1; then cargo $(1) $(3); \
+  else echo "weft: skipping cargo $(1), which is not installed (rustup component add $(2))"; fi
+
+lint: build $(BUILD)/short-tools
 	@echo "weft: checking format, lint and types"
-	@cargo fmt --all --check
+	@$(call WITH_COMPONENT,fmt,rustfmt,--all --check)
 	@$(VENV)/bin/ruff format --quiet --check python tests benches examples
 	@$(VENV)/bin/ruff check --quiet python tests benches examples
 	@$(PYTHON) -m mypy
@@ -52,10 +67,10 @@ lint: build $(BUILD)/tools
 QUICK := tests/model tests/core tests/api tests/serve tests/coordinator tests/client
 
 quick: lint  ## format, lint, types, and the tests of the rules, the coordinator and the client that start no process
-	@$(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),auto) -m 'not long and not process' $(QUICK)
+	@$(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),auto) --suite short $(QUICK)
 
 check: lint  ## format, lint, types, import rules
-	@cargo clippy --quiet --workspace --all-targets -- -D warnings
+	@$(call WITH_COMPONENT,clippy,clippy,--quiet --workspace --all-targets -- -D warnings)
 	@$(PYTHON) -m pytest -q tests/house
 
 # The GPU's text is compiled by the tests, which needs no GPU. Without the compiler they skip and say so.
@@ -63,18 +78,41 @@ $(BUILD)/gpu: constraints-gpu.txt $(BUILD)/tools
 	@$(PYTHON) $(INSTALL) --no-deps --requirement constraints-gpu.txt && touch $@ || echo "weft: the compiler for the GPU's text is not to be had; its tests skip"
 
 OLDER := WEFT_HIDE_KERNEL_FEATURES=after-5.10
+WITHOUT_USERFAULTFD := WEFT_HIDE_KERNEL_FEATURES=userfaultfd PAGING_REQUIRED=
+# The tests of a file share their fixtures. `check` runs tests/house.
+BY_FILE := --dist loadfile --no-loadscope-reorder --ignore tests/house
+# These Rust unit tests are simulations that take seconds each, so only test-all runs them.
+SLOW_UNIT_TESTS := far_too_many_runs the_closest_runs size_comes_near each_of_300_threads clustered_faults_are_read_around \
+  keeping_dirty_blocks prefetchers_on_recorded_traces
+BUILD_RELEASE_LIBRARY := cargo build --quiet --release --package weft-preload
 
-test: check $(BUILD)/engines $(BUILD)/gpu $(BUILD)/browser $(BUILD)/terminal $(BUILD)/bus $(BUILD)/guests $(BUILD)/allocators $(BUILD)/capture  ## what CI runs: the checks, the Rust and Python tests, and a part of them with the lowest versions
-	@echo "weft: Rust tests"
-	@cargo test --quiet $(TESTED_CRATES) --no-run
-	@timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) || { status=$$?; \
-	  test $$status != 124 || echo "weft: a Rust test did not end; each has deadlines, so this is a defect"; exit $$status; }
+test: check  ## the checks, the unit tests, and one test on a real cluster for each feature; installs no system package
+	@echo "weft: Rust unit tests"
+	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(addprefix --skip ,$(SLOW_UNIT_TESTS))
 	@echo "weft: Python tests"
-	@$(PYTHON) -m pytest --numprocesses $(or $(WORKERS),3) --dist loadfile --no-loadscope-reorder --ignore tests/house  # `check` ran these.
+	@$(PYTEST) --suite short $(BY_FILE) --durations 10
+
+test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators capture)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
+	@echo "weft: the other Rust tests"
+	@cargo test --quiet $(TESTED_CRATES) --no-run  # Python tests use the examples and libraries that this builds.
+	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(SLOW_UNIT_TESTS)
+	@$(CARGO_TEST) $(TESTED_CRATES) --test '*'
+	@$(CARGO_TEST) $(TESTED_CRATES) --doc
+	@echo "weft: the other Python tests"
+	@# These often wait, so the release library is built meanwhile. If that fails, test-release reports why.
+	@nice -n 19 $(BUILD_RELEASE_LIBRARY) --jobs 1 >/dev/null 2>&1 & trap "kill $$! 2>/dev/null || true" EXIT; \
+	  $(PYTEST) --suite rest $(BY_FILE) --durations 30; wait
 	@echo "weft: paging as on Linux 5.10"
-	@$(OLDER) timeout --kill-after=10 600 cargo test --quiet $(TESTED_CRATES) $(addprefix --test ,flush lost_pages pinned_writes address_space)
-	@$(OLDER) $(PYTHON) -m pytest -q --numprocesses $(or $(WORKERS),3) $(addprefix tests/process/,run/test_forked_children.py run/test_random_forks.py regions/test_far_memory.py)
-	@$(MAKE) --no-print-directory test-lowest
+	@$(OLDER) $(CARGO_TEST) $(TESTED_CRATES) $(addprefix --test ,flush lost_pages pinned_writes address_space)
+	@$(OLDER) $(PYTEST) $(addprefix tests/process/,run/test_forked_children.py run/test_random_forks.py regions/test_far_memory.py)
+	@echo "weft: paging without userfaultfd"
+	@$(WITHOUT_USERFAULTFD) $(CARGO_TEST) --package weft-pager --tests
+	@$(MAKE) --no-print-directory test-release test-lowest
+
+test-release: build $(BUILD)/short-tools  ## weft run with the release library, for an ordinary user, with the gate and eviction by copying; as root
+	@echo "weft: weft run with the release library"
+	@$(BUILD_RELEASE_LIBRARY)
+	@$(PYTHON) -m tests.release_library $(CARGO_TARGET_DIR)/release/libweft_preload.so
 
 coverage: build $(BUILD)/tools  ## how much of the Python code the tests in one process run; browse .build/coverage/index.html
 	@$(PYTHON) $(INSTALL) coverage
@@ -108,7 +146,7 @@ PROGRAMS := ffmpeg g++ gawk git nodejs perl php-cli postgresql python3-sklearn r
 $(BUILD)/programs: tests/suites/sweep/programs.toml | $(BUILD)/installed
 	@mkdir -p $(BUILD)
 	@echo "weft: installing the programs that are tested"
-	@apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends $(PROGRAMS) dpkg-dev \
+	@tests/install_packages.sh $(PROGRAMS) dpkg-dev \
 	  $$($(PYTHON) -m tests.suites.sweep --packages) >$(BUILD)/programs.log 2>&1 || { tail $(BUILD)/programs.log; exit 1; }
 	@touch $@
 
@@ -165,7 +203,7 @@ test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, j
 
 $(BUILD)/sources:
 	@$(call NEED,command -v sshfs && command -v socat && command -v rclone && test -x /usr/lib/openssh/sftp-server,sshfs socat rclone openssh-sftp-server,the dataset cache)
-	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/seaweedfs --channel conda-forge seaweedfs || { rm $@; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/seaweedfs --channel conda-forge seaweedfs || { rm -f $@; exit 1; }
 
 WITH_SOURCES := PATH="$$PATH:$(CURDIR)/$(BUILD)/seaweedfs/bin"
 
@@ -186,7 +224,7 @@ test-hosts: build $(BUILD)/tools $(BUILD)/hosts  ## the manual's commands for uf
 
 $(BUILD)/deployment:
 	@$(call NEED,command -v debootstrap,debootstrap,the container image)
-	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/kubernetes --channel conda-forge kubernetes-server kubernetes-client etcd || { rm $@; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/kubernetes --channel conda-forge kubernetes-server kubernetes-client etcd || { rm -f $@; exit 1; }
 
 test-deployment: wheel $(BUILD)/tools $(BUILD)/hosts $(BUILD)/deployment  ## the manual's commands for the container image and for Kubernetes; as root, needs micromamba
 	@PATH="$$PATH:$(CURDIR)/$(BUILD)/kubernetes/bin" $(PYTHON) -m pytest -q -m long tests/process/deployment/test_deployment.py

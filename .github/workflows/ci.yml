@@ -27,8 +27,7 @@ jobs:
           persist-credentials: false
       - name: Install Python and the network tools
         run: |
-          apt-get update -qq
-          apt-get install -qq -y --no-install-recommends python3-venv python3-dev iproute2 fuse3
+          tests/install_packages.sh python3-venv python3-dev iproute2 fuse3
           rustup component add clippy rustfmt
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
