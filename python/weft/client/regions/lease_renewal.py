@@ -7,13 +7,15 @@ import logging
 import time
 import weakref
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.leased_memory import FollowedMemory
 from weft.client.regions.region_transports import Lender
 from weft.dataplane import RegionMemory
 from weft.model.errors import AttachmentNotFound, WeftError
+
+T = TypeVar("T")
 
 LEASE_RENEW_MS: Final = 600_000
 """How often a program renews an attachment's lease. The lease lasts an hour, so five renewals may be lost."""
@@ -72,18 +74,24 @@ def flush_with_failover(
     has another address meanwhile, flush again there.
 
     Only the coordinator knows both. Without `fails_over` it is not asked.
+    """
+    if not fails_over:
+        return memory.flush(timeout_ms=timeout_ms)
+    return with_failover(memory, lease, lambda: memory.flush(timeout_ms=timeout_ms))
 
-    What if extents move during the flush? The thread that follows the layout may take the new one before this thread
+
+def with_failover(memory: FollowedMemory, lease: Lease, transfer: Callable[[], T]) -> T:
+    """Run a transfer, and repeat it after a failure that a new grant, address or layout can fix.
+
+    What if extents move meanwhile? The thread that follows the layout may take the new one before this thread
     learns of the refusal. Nothing refuses any more then, and the failure was that of the earlier layout.
     """
     is_renewed = False
     while True:
         generation, addresses = lease.layout_generation(), lease.address_generation()
         try:
-            return memory.flush(timeout_ms=timeout_ms)
+            return transfer()
         except WeftError as failure:
-            if not fails_over:
-                raise
             try:
                 if failure.code == "grant_expired" and not is_renewed:
                     # This program was stopped for longer than its lease.
