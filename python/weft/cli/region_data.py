@@ -10,8 +10,9 @@ from weft.cli.connection import with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
 from weft.cli.region import region, replicas_option
-from weft.client import Attachment, Cluster, Region
+from weft.client import Cluster, Region
 from weft.client.objects.file_target import Write, own_descriptor, stream_into_path
+from weft.client.regions.unmapped_attachment import attach_unmapped
 from weft.model.array import ArrayDescription
 from weft.model.sizes import format_size
 from weft.runtime.progress import progress_bar
@@ -33,13 +34,13 @@ def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
         raise CommandFailed(f"{file} is empty, and a region needs at least one byte")
     with file.open("rb") as source:
 
-        def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
+        def read(_offset: int, part_bytes: int) -> bytes:
             data = source.read(part_bytes)
             if len(data) < part_bytes:
                 raise CommandFailed(f"{file} was truncated while being read")
-            memory.write(offset, data)
+            return data
 
-        _make(cluster, name, size_bytes, replicas, fill, _saved_array(file, size_bytes))
+        _make(cluster, name, size_bytes, replicas, read, _saved_array(file, size_bytes))
     click.echo(f"region {name} holds the {format_size(size_bytes)} of {file}, and is sealed")
 
 
@@ -50,12 +51,12 @@ def load_region(file: Path, name: str, replicas: int, cluster: Cluster) -> None:
 def save_region(name: str, file: Path, cluster: Cluster) -> None:
     """Write a sealed region to a file (created atomically), a device or a pipe."""
     source = cluster.region(name)
-    with source.attach("read") as memory, progress_bar(f"saving {name}", source.size_bytes) as advance:
+    with attach_unmapped(cluster, source.name) as content, progress_bar(f"saving {name}", source.size_bytes) as advance:
 
         def produce(write: Write) -> None:
             for offset in range(0, source.size_bytes, _PART_BYTES):
                 part_bytes = min(_PART_BYTES, source.size_bytes - offset)
-                write(memory.read(offset, part_bytes))
+                write(content.read(offset, part_bytes))
                 advance(offset + part_bytes)
 
         stream_into_path(produce, file)
@@ -71,12 +72,8 @@ def save_region(name: str, file: Path, cluster: Cluster) -> None:
 def copy_region(source: str, name: str, replicas: int, cluster: Cluster) -> None:
     """Copy a sealed region to a new sealed region."""
     original = cluster.region(source)
-    with original.attach("read") as content:
-
-        def fill(memory: Attachment, offset: int, part_bytes: int) -> None:
-            memory.write(offset, content.read(offset, part_bytes))
-
-        _make(cluster, name, original.size_bytes, replicas, fill, original.info.array)
+    with attach_unmapped(cluster, original.name) as content:
+        _make(cluster, name, original.size_bytes, replicas, content.read, original.info.array)
     click.echo(f"region {name} holds the {format_size(original.size_bytes)} of {source}, and is sealed")
 
 
@@ -99,7 +96,7 @@ def _make(
     name: str,
     size_bytes: int,
     replicas: int,
-    fill: Callable[[Attachment, int, int], None],
+    read: Callable[[int, int], bytes | memoryview],
     array: ArrayDescription | None = None,
 ) -> Region:
     """Create, fill and seal a region. Deletes it if that fails, so that no half-filled region stays."""
@@ -109,10 +106,13 @@ def _make(
         cluster.ask(cluster.coordinator.plan_array(name, size_bytes, array, replicas, temporary=False))
     made = cluster.region(name, size=size_bytes, replicas=replicas)
     try:
-        with made.attach("exclusive") as memory, progress_bar(f"filling {name}", size_bytes) as advance:
+        with (
+            attach_unmapped(cluster, name, writes=True) as content,
+            progress_bar(f"filling {name}", size_bytes) as advance,
+        ):
             for offset in range(0, size_bytes, _PART_BYTES):
                 part_bytes = min(_PART_BYTES, size_bytes - offset)
-                fill(memory, offset, part_bytes)
+                content.write(offset, read(offset, part_bytes))
                 advance(offset + part_bytes)
         return made.seal()
     except BaseException:

@@ -23,6 +23,7 @@ mod pager_over_own_memory;
 mod peer;
 mod private_pages;
 mod rdma;
+mod region_pages;
 mod report;
 mod server;
 mod threshold;
@@ -63,6 +64,7 @@ mod _native {
         peer::{Advert, Peer},
         private_pages::PrivatePages,
         rdma::{rdma_address, rdma_report, use_rdma},
+        region_pages::RegionPages,
         report::{limits, machine_report, measure_memory, measure_stalls, wire_vectors},
         server::Server,
         threshold::{KeyGeneration, KeyShare, Nonces, check_commitment, combine_shares},
