@@ -8,7 +8,11 @@ PYTHON := $(VENV)/bin/python
 BUILD := .build
 # Python compiles each module at its first import; pip would compile all of them, which takes longer than fetching them.
 INSTALL := -m pip install --quiet --disable-pip-version-check --no-compile
-MATURIN := PATH="$(CURDIR)/$(VENV)/bin:$$PATH" VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(VENV)/bin/maturin
+# Cargo and maturin must configure PyO3 alike, or each would compile the bindings again.
+PYO3 := PYO3_CONFIG_FILE="$(CURDIR)/packaging/pyo3-config.txt" PYO3_BUILD_EXTENSION_MODULE=1
+wheels: PYO3 :=
+CHECK_TOOLCHAIN := sh packaging/check_toolchain.sh
+MATURIN = $(PYO3) PATH="$(CURDIR)/$(VENV)/bin:$$PATH" VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(VENV)/bin/maturin
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 # With these, maturin refuses .venv, pip installs elsewhere or not at all, and cargo puts its results into another folder.
 unexport CONDA_PREFIX PIP_USER PIP_TARGET PIP_PREFIX PYTHONPATH CARGO_BUILD_TARGET
@@ -24,13 +28,13 @@ PREFIX := /usr/local
 PRELOAD := python/weft/libweft_preload.so
 LIBWEFT := $(CARGO_TARGET_DIR)/release/libweft.so
 
-.PHONY: help build wheel wheels libweft install nixl demo bench-datasets bench bench-peers bench-caches bench-jobs scale format clean
+.PHONY: help build wheel wheels libweft install nixl demo coordinator bench-datasets bench bench-peers bench-caches bench-jobs scale format clean
 
 # Prints the heading (1), and the targets whose names match (2), with the comments that follow `##`.
 GROUP = printf '\n%s\n' '$(1)'; grep -hE '^($(2)):.*\#\#' $(MAKEFILE_LIST) | sed -E 's/^([^:]+):.*\#\# */  make \1\t/' | expand -t 26
 
 help:
-	@$(call GROUP,Start here,demo|test)
+	@$(call GROUP,Start here,demo|coordinator|test)
 	@$(call GROUP,Build and install,build|wheels?|lib[a-z_.]+|install|nixl|clean)
 	@$(call GROUP,After an edit,quick|check|format|coverage)
 	@$(call GROUP,Long checks,sim|chaos|test-[a-z]+)
@@ -49,26 +53,39 @@ FORCE $(PYTHON) $(VENV)/pyvenv.cfg:
 $(BUILD)/venv: constraints.txt $(BUILD)/CURDIR $(PYTHON) $(VENV)/pyvenv.cfg
 	@echo "weft: making .venv"
 	@python3 -c 'import sys; sys.exit("weft needs Python 3.11 or newer, this is " + sys.version.split()[0] if sys.version_info < (3, 11) else 0)'
-	@command -v cargo >/dev/null || { echo "weft needs a Rust toolchain: install rustup or your system's cargo"; exit 1; }
-	@command -v cc >/dev/null || { echo "weft needs a C compiler: install gcc or clang"; exit 1; }
 	@grep -qsF "$(CURDIR)/$(VENV)" $(VENV)/bin/activate && $(PYTHON) -c 'import pip' 2>/dev/null || \
 	  python3 -m venv --clear $(VENV) || { echo "weft: python3 -m venv failed; on Debian: apt-get install python3-venv"; exit 1; }
-	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin
 	@touch $@
 
-# pip installs what Weft imports while maturin builds the core. The second maturin builds nothing: it writes the
-# core's types to _native.pyi, and installs Weft.
-$(BUILD)/installed: $(BUILD)/venv $(BUILD)/PROFILE pyproject.toml Cargo.toml Cargo.lock .cargo/config.toml $(shell find rust -type f)
-	@test $(words $(CARGO_TARGET_DIR)) = 1 || { echo "weft: jemalloc cannot be built in a path with spaces; export CARGO_TARGET_DIR=/a/path/without"; exit 1; }
-	@echo "weft: building the Rust core (a few minutes the first time)"
-	@$(PYTHON) $(INSTALL) --constraint constraints.txt $$($(PYTHON) -c \
-	    'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"])') & packages=$$!; \
-	  $(MATURIN) develop --profile $(PROFILE) --skip-install >$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }; \
-	  wait $$packages
-	@cargo build --profile $(PROFILE) --package weft-preload >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
-	@install -m 755 $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libweft_preload.so $(PRELOAD)
-	@$(MATURIN) develop --profile $(PROFILE) --generate-stubs >>$(BUILD)/build.log 2>&1 || { cat $(BUILD)/build.log; exit 1; }
+DEPENDENCIES := $$($(PYTHON) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"])')
+
+# Weft without its Rust core. maturin later replaces the two files that this writes.
+$(BUILD)/python: $(BUILD)/venv pyproject.toml
+	@echo "weft: installing the Python packages"
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt $(DEPENDENCIES)
+	@echo "$(CURDIR)/python" >"$$($(PYTHON) -c 'import sysconfig; print(sysconfig.get_path("purelib"))')/weft_memory.pth"
+	@test -e $(VENV)/bin/weft || printf '#!/bin/sh\nexec "%s" -P -m weft.cli "$$@"\n' "$(CURDIR)/$(PYTHON)" >$(VENV)/bin/weft
+	@chmod +x $(VENV)/bin/weft
 	@touch $@
+
+# `core` is Weft without the library of `weft run`, and `installed` is all of it. One Cargo call builds both libraries, so
+# that jemalloc compiles in parallel with the Rust crates, while pip installs the packages. maturin then compiles
+# nothing: it writes the core's types to _native.pyi, and installs Weft.
+WITH_PRELOAD = $(filter installed,$(@F))
+CRATES = --package weft-native --features weft-native/extension-module $(if $(WITH_PRELOAD),--package weft-preload)
+
+$(BUILD)/core $(BUILD)/installed: $(BUILD)/venv $(BUILD)/PROFILE pyproject.toml Cargo.toml Cargo.lock .cargo/config.toml packaging/pyo3-config.txt $(shell find rust -type f)
+	@$(CHECK_TOOLCHAIN)
+	@test -z "$(WITH_PRELOAD)" || test $(words $(CARGO_TARGET_DIR)) = 1 || { echo "weft: jemalloc cannot be built in a path with spaces; export CARGO_TARGET_DIR=/a/path/without"; exit 1; }
+	@echo "weft: building the Rust core$(if $(WITH_PRELOAD), and the library of weft run) (a few minutes the first time)"
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin $(DEPENDENCIES) & packages=$$!; \
+	  total=$$(cargo tree --quiet --edges normal,build --prefix none $(CRATES) | cut -d' ' -f1,2 | sort -u | grep -c .); \
+	  $(PYO3) cargo build --verbose --color never --profile $(PROFILE) $(CRATES) 2>&1 | tee $(BUILD)/build.log | \
+	    $(PYTHON) packaging/build_progress.py $$total || { grep -vE '^ +(Compiling|Dirty|Fresh|Running) ' $(BUILD)/build.log; exit 1; }; \
+	  wait $$packages
+	@$(if $(WITH_PRELOAD),install -m 755 $(CARGO_TARGET_DIR)/$(PROFILE:dev=debug)/libweft_preload.so,rm -f $(BUILD)/installed) $(PRELOAD)
+	@$(MATURIN) develop --profile $(PROFILE) --generate-stubs >$(BUILD)/install.log 2>&1 || { cat $(BUILD)/install.log; exit 1; }
+	@touch $(BUILD)/python $(BUILD)/core $@
 
 wheel: build  ## makes dist/weft_memory-*.whl, to install on machines without Rust
 	@$(MATURIN) build --generate-stubs --release --out dist >$(BUILD)/wheel.log 2>&1 || { cat $(BUILD)/wheel.log; exit 1; }
@@ -76,7 +93,8 @@ wheel: build  ## makes dist/weft_memory-*.whl, to install on machines without Ru
 
 # zig has the C library of every age and machine, so one computer builds for all.
 wheels: $(BUILD)/venv  ## makes dist/*.whl for every Linux since 2018, on x86-64 and on ARM64; needs rustup
-	@$(PYTHON) $(INSTALL) cargo-zigbuild==0.24.1 ziglang==0.17.1
+	@$(CHECK_TOOLCHAIN)
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt maturin cargo-zigbuild==0.24.1 ziglang==0.17.1
 	@test ! -e $(PRELOAD) || cp $(PRELOAD) $(BUILD)/
 	@for machine in aarch64 x86_64; do \
 	  target=$$machine-unknown-linux-gnu; echo "weft: building for $$machine"; \
@@ -89,6 +107,7 @@ wheels: $(BUILD)/venv  ## makes dist/*.whl for every Linux since 2018, on x86-64
 	@ls -t dist/*manylinux_2_28*.whl | head -n 2
 
 libweft:  ## builds the library for C, target/release/libweft.so; its header is rust/capi/include/weft.h
+	@$(CHECK_TOOLCHAIN)
 	@cargo build --quiet --release --package weft-capi
 	@echo $(CARGO_TARGET_DIR)/release/libweft.so
 
@@ -146,8 +165,13 @@ $(BUILD)/floor/%: benches/floor/%.c benches/floor/floor.h
 	@mkdir -p $(BUILD)/floor
 	@cc -O2 -Wall -Wextra -Werror -pthread $< -o $@
 
-demo: build  ## starts a cluster on this machine, pages real files through it, kills a lender, and runs sort under weft run
+# Without userfaultfd, `weft run` cannot work, so its library is not built.
+demo: $(BUILD)/venv  ## starts a cluster on this machine, pages real files through it, kills a lender, and runs sort under weft run
+	@$(MAKE) --silent $(BUILD)/$$($(PYTHON) packaging/has_userfaultfd.py && echo installed || echo core)
 	@$(VENV)/bin/weft demo $(FILE)
+
+coordinator: $(BUILD)/python  ## starts the coordinator on port 8080; needs only Python; OPTIONS="--port 8000" passes flags
+	@exec $(PYTHON) -P -m weft.coordinator $(OPTIONS)
 
 # Building and installing also work without the folder `tests`.
 -include tests/tests.mk
@@ -197,4 +221,4 @@ format: $(BUILD)/tools  ## formats everything
 	@$(VENV)/bin/ruff check --fix python tests benches examples
 
 clean:  ## removes what was built
-	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so python/weft/_native.pyi
+	@rm -rf $(BUILD) $(VENV) target python/weft/_native.abi3.so python/weft/_native.pyi $(PRELOAD)

@@ -1,6 +1,7 @@
 """What keeps the first build short, and the targets easy to find."""
 
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.house.makefiles import MAKEFILES
+from weft.dataplane import report_machine
 
 ROOT = Path(__file__).parents[2]
 
@@ -57,3 +59,41 @@ def test_help_lists_every_documented_target_once() -> None:
     documented = re.findall(r"^([\w.-]+):.*##", MAKEFILES, re.MULTILINE)
     shown = subprocess.run(["make", "help"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     assert sorted(re.findall(r"^  make (\S+)", shown, re.MULTILINE)) == sorted(documented)
+
+
+@pytest.mark.parametrize(
+    ("version", "tools", "advice"),
+    [
+        ("", "cc", "https://sh.rustup.rs"),
+        ("1.63.0", "cargo rustc cc", "https://sh.rustup.rs"),
+        ("1.9.0", "cargo rustc rustup cc", "rustup toolchain install stable"),
+        ("1.200.0", "cargo rustc dnf", "dnf install gcc"),
+        ("1.200.0-nightly", "cargo rustc cc", None),
+    ],
+)
+def test_missing_toolchain_prints_its_install_command(
+    version: str, tools: str, advice: str | None, tmp_path: Path
+) -> None:
+    for name in ("sed", "sort", "id"):
+        (tmp_path / name).symlink_to(str(shutil.which(name)))
+    for name in tools.split():
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {name} {version}\n")
+        (tmp_path / name).chmod(0o755)
+    command, variables = ["/bin/sh", "packaging/check_toolchain.sh"], {"PATH": str(tmp_path), "HOME": str(tmp_path)}
+    done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
+    assert done.returncode == (1 if advice else 0)
+    assert advice in done.stderr if advice else not done.stderr
+
+
+def test_targets_build_only_what_they_need() -> None:
+    def commands(target: str) -> str:
+        return subprocess.check_output(["make", "--dry-run", "--always-make", target], cwd=ROOT, text=True)
+
+    assert not re.search(r"\b(cargo|maturin|check_toolchain)\b", commands("coordinator"))
+    assert "--package weft-preload" not in commands(".build/core")
+    assert "--package weft-preload" in commands("build")
+
+
+def test_demo_predicts_whether_the_core_gets_a_userfaultfd() -> None:
+    predicted = subprocess.run([sys.executable, ROOT / "packaging" / "has_userfaultfd.py"]).returncode == 0
+    assert predicted == report_machine()["userfaultfd"]
