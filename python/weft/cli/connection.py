@@ -13,6 +13,7 @@ from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.client import Client, Cluster
 from weft.client import connect as connect_to
 from weft.model.errors import ClusterNotFound, NodeNotFound
+from weft.model.region import REGION_REPLICAS_MAX
 
 coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--coordinator",
@@ -21,6 +22,13 @@ coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.o
 )
 json_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--json", "as_json", is_flag=True, help="Print machine-readable JSON."
+)
+replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
+    "--replicas",
+    type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
+    default=1,
+    show_default=True,
+    help="Store each page on this many machines.",
 )
 
 # Long enough for a coordinator that is just starting, and short enough for a person who waits.

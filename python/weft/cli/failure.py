@@ -6,7 +6,6 @@ from contextlib import contextmanager
 
 import click
 
-from weft import config
 from weft.model.errors import Misconfigured, RegionNotFound, Unreachable, WeftError
 
 
@@ -34,6 +33,8 @@ def failures_as_sentences() -> Iterator[None]:
 
 def _coordinator_elsewhere(error: WeftError) -> str | None:
     """What to do if another machine's coordinator, which this one has joined, does not answer."""
+    from weft import config  # Not at the top: `weft node` and `weft coordinator` would load it just before their exec.
+
     url = error.facts.get("url")
     if not isinstance(error, Unreachable) or not error.message.startswith("cannot reach the coordinator"):
         return None

@@ -5,9 +5,8 @@ from contextlib import contextmanager
 
 import click
 
-from weft.cli.connection import with_cluster
+from weft.cli.connection import replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
-from weft.cli.region import replicas_option
 from weft.client import Cluster
 from weft.client.objects.file_target import own_descriptor
 from weft.model.errors import RegionExists, WeftError

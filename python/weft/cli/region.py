@@ -1,33 +1,23 @@
 """`weft region`: list, show, create, seal and delete regions. `cli.region_data` moves their content."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Any
 
 import click
 from rich.table import Table
 
-from weft.cli.connection import end_without_nodes, json_option, with_cluster
+from weft.cli.connection import end_without_nodes, json_option, replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.lazy_group import LazyGroup
 from weft.cli.output import console, format_count, new_table, print_json
 from weft.cli.state_words import region_state, region_title
 from weft.client import AttachmentInfo, Cluster, ExtentInfo, RegionInfo
 from weft.model.errors import RegionInUse
-from weft.model.region import REGION_REPLICAS_MAX
 from weft.model.sizes import format_size
 
 _BAR = 20
 # `weft region show` names every machine of a region.
 _NAMED_MAX = 4
-
-replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
-    "--replicas",
-    type=click.IntRange(min=1, max=REGION_REPLICAS_MAX),
-    default=1,
-    show_default=True,
-    help="Store each page on this many machines.",
-)
 
 
 @click.group(

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from weft.cli.connection import with_cluster
+from weft.cli.connection import replicas_option, with_cluster
 from weft.cli.failure import CommandFailed
 from weft.cli.paths import FilePath
-from weft.cli.region import region, replicas_option
+from weft.cli.region import region
 from weft.client import Cluster, Region
 from weft.client.objects.file_target import Write, own_descriptor, stream_into_path
 from weft.client.regions.unmapped_attachment import attach_unmapped

@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from weft.cli.connection import coordinator_option
+from weft.cli.connection import coordinator_option, replicas_option
 from weft.cli.failure import CommandFailed
 from weft.cli.guest.options import (
     connect_as,
@@ -15,7 +15,6 @@ from weft.cli.guest.options import (
     local_bytes_of,
     local_option,
 )
-from weft.cli.region import replicas_option
 from weft.client.guest.qemu_guest import QemuGuest
 from weft.dataplane import find_guest_kernel_obstacle
 

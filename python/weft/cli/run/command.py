@@ -10,10 +10,9 @@ from typing import Final
 import click
 
 from weft import config
-from weft.cli.connection import PATIENCE_S, coordinator_option
+from weft.cli.connection import PATIENCE_S, coordinator_option, replicas_option
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.description import read_job
-from weft.cli.region import replicas_option
 from weft.cli.run.job_sizes import JobSizes
 from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
