@@ -16,8 +16,8 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 
 use libc::size_t;
+use weft_sys::loaded_objects::{self, base_of};
 
-use crate::loaded_objects::{self, base_of};
 use crate::other_allocator::{self, Calloc, Malloc};
 use crate::{function, next_function, own_heap, threads};
 

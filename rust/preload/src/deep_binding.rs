@@ -9,7 +9,8 @@ use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-use crate::loaded_objects::{self, Object};
+use weft_sys::loaded_objects::{self, Object};
+
 use crate::{library_search, next_function, other_allocator};
 
 /// The functions that must come from this library, unless the program has another allocator.

@@ -12,9 +12,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
 use weft_sys::io_rings::IoRings;
+use weft_sys::loaded_objects;
 use weft_sys::{call_pins, memory_left_for_others};
 
-use crate::{gate_stress, loaded_objects, obstacles, reserved_range, set_errno, threads};
+use crate::{gate_stress, obstacles, reserved_range, set_errno, threads};
 
 /// With these, the C library starts threads past `pthread_create`.
 const THREAD_STARTERS: [&[u8]; 7] =

@@ -26,7 +26,6 @@ mod gate;
 mod gate_stress;
 mod growth;
 mod library_search;
-mod loaded_objects;
 mod locale_calls;
 mod mapping_calls;
 mod memory_file_calls;

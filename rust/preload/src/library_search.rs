@@ -7,7 +7,7 @@ use std::ffi::{CStr, CString, OsStr, c_char, c_uint, c_void};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use crate::loaded_objects::handle_of;
+use weft_sys::loaded_objects::handle_of;
 
 /// `Dl_serinfo`, which its entries follow.
 #[repr(C)]

@@ -12,8 +12,8 @@ use std::ffi::{CStr, c_int, c_void};
 use std::sync::OnceLock;
 
 use libc::size_t;
+use weft_sys::loaded_objects::{self, base_of};
 
-use crate::loaded_objects::{self, base_of};
 use crate::{own_heap, threads};
 
 /// An object that has `malloc` and one of these is an allocator, and not a tracer that wraps the C library's.

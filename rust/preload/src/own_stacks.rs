@@ -7,9 +7,10 @@
 use std::ffi::c_void;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicUsize, Ordering};
 
+use weft_sys::loaded_objects;
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{loaded_objects, own_mappings};
+use crate::own_mappings;
 
 /// What the pager's threads need.
 const OWN_BYTES: usize = 1 << 20;

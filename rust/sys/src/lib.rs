@@ -19,6 +19,7 @@ pub mod hidden_features;
 pub mod io_rings;
 pub mod lent_memory;
 mod link_local;
+pub mod loaded_objects;
 pub mod lock;
 pub mod lost_memory;
 pub mod memory;

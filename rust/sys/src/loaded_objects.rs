@@ -6,7 +6,8 @@ use std::ptr::null_mut;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use libc::{Elf64_Rela, Elf64_Sym, dl_phdr_info, size_t};
-use weft_sys::memory::kernel_page_bytes;
+
+use crate::memory::kernel_page_bytes;
 
 // <elf.h>
 const DT_STRTAB: i64 = 5;
@@ -34,7 +35,9 @@ struct Dynamic {
 
 /// An object, for the duration of [`for_each`].
 pub struct Object {
+    /// The address that it is loaded at.
     pub base: usize,
+    /// The end of its last segment.
     pub end: usize,
     /// The size of its thread-local data, with padding.
     pub thread_local_bytes: usize,
@@ -46,10 +49,13 @@ pub struct Object {
 
 /// A slot that holds the address of a symbol.
 pub struct Import<'a> {
+    /// The symbol's name.
     pub name: &'a CStr,
+    /// Its entry in the global offset table.
     pub slot: *mut usize,
     /// Whether the object defines the symbol too.
     pub is_defined: bool,
+    /// Whether the symbol is a function.
     pub is_function: bool,
 }
 
