@@ -1,7 +1,7 @@
 """The suite `threads`: page faults of 1 to 64 threads, at round trips of up to 2 ms.
 
 Random faults are compared with a minimal event loop (`floor/threads.c`), concurrent scans with a single scan, and
-faults beside a stopped lender with the same faults while it runs.
+faults beside a stopped lender with the same faults while it runs. Paging by signals is compared with userfaultfd.
 """
 
 import subprocess
@@ -26,7 +26,8 @@ def run() -> list[Row]:
     """Prints and returns the measured rows; none where this machine allows no namespaces."""
     heading(f"many threads ({REGION_MIB} MiB; floor of scans: one scan; floor of a stopped lender: all three running)")
     with if_available("all of it"):
-        return [*(row for round_trip_ms in _ROUND_TRIPS_MS for row in _rows(round_trip_ms)), *stopped_rows(0.5)]
+        rows = [row for round_trip_ms in _ROUND_TRIPS_MS for row in _rows(round_trip_ms)]
+        return [*rows, *stopped_rows(0.5), *signal_rows(0.5)]
     return []
 
 
@@ -35,8 +36,8 @@ def _cluster(round_trip_ms: float, count: int) -> Iterator[Callable[..., Sample]
     """Lenders that hold the region, behind a link. Yields a function that runs a job on the other machine."""
     with network.link(round_trip_ms / 2), lenders(REGION_MIB + 64, count) as environment:
 
-        def job(*arguments: object) -> Sample:
-            return measured(network.on(network.BORROWER, *_PROGRAM, *map(str, arguments)), environment)
+        def job(*arguments: object, **settings: str) -> Sample:
+            return measured(network.on(network.BORROWER, *_PROGRAM, *map(str, arguments)), environment | settings)
 
         job("fill")
         yield job
@@ -58,6 +59,16 @@ def stopped_rows(round_trip_ms: float) -> list[Row]:
         row = Row(f"{round_trip_ms:g} ms, a lender stopped", "1/s", "≥ 0.80")
         running, stopped = (partial(job, "beside_stopped", _MANY[0], pid) for pid in (0, _process_of("lender0")))
         return in_turn({"rate": row}, running, stopped)
+
+
+def signal_rows(round_trip_ms: float) -> Iterator[Row]:
+    """Random faults and a scan without userfaultfd. The floor is the same job with it."""
+    jobs = ("faults", 1, "1/s"), ("faults", _MANY[0], "1/s"), ("scans", 1, "MB/s")
+    with _cluster(round_trip_ms, 1) as job:
+        for name, threads, unit in jobs:
+            row = Row(f"{round_trip_ms:g} ms, signals, {name} of {threads}", unit, "≥ 0.80" if name == "faults" else "")
+            floor = partial(job, name, threads)
+            yield from in_turn({"rate": row}, floor, partial(floor, WEFT_HIDE_KERNEL_FEATURES="userfaultfd"))
 
 
 def _process_of(lender: str) -> int:

@@ -283,7 +283,7 @@ def start_pager(
     `base` is an mmap, an array or an address. The node must be in the cluster already (POST /cluster or POST /nodes).
     This call registers its endpoint: the first free port of the range, at `host` or the address that reaches the
     coordinator. Raises NodeNotFound or ClusterNotFound when the node is missing, Unreachable without a coordinator, and
-    NoPrivilege without the right to userfaultfd. After an error nothing is left running.
+    NotSupported if this kernel cannot page it. After an error nothing is left running.
     """
     if not 0 <= node_id < total_nodes:
         raise BadArgument(f"there is no node {node_id}: {total_nodes} nodes are numbered from 0")

@@ -17,7 +17,8 @@ _SHORT_WRITE: Final = re.compile(r"\d+ requested and \d+ written")
 """What NumPy makes of EFAULT."""
 _BAD_ADDRESS: Final = (
     "weft: without access to /dev/userfaultfd, a system call fails on pages of a region that are not local. Call "
-    f"prefetch() on the range first, or pass a copy; or run once: {ALLOW_PAGE_FAULTS}"
+    "prefetch() on the range first, or pass a copy. A container needs `--device /dev/userfaultfd`; elsewhere, "
+    f"run once: {ALLOW_PAGE_FAULTS}"
 )
 
 

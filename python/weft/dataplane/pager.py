@@ -65,8 +65,8 @@ class Pager:
         `lender`.
 
         The range must consist of whole pages that stay mapped until `stop`. Pages that were already touched keep their
-        content. Raises NoPrivilege when this process may not use userfaultfd, and BadArgument for a range that cannot
-        be claimed. The pager owns the lender from here on, even if claiming fails.
+        content. Raises BadArgument for a range that cannot be claimed, and NotSupported if this kernel cannot
+        page it. The pager owns the lender from here on, even if claiming fails.
         """
         try:
             window = Window.claim_memory(

@@ -97,8 +97,7 @@ class RegionMemory(Closeable):
         With `inline_faults`, a `read` mapping's pages are fetched in the thread that touches them.
 
         Nothing is fetched yet. With `greet`, every lender is connected and every extent opened first, and their errors
-        are raised; without it, the first fault finds them. Raises the native core's errors, in particular NoPrivilege:
-        this process may not use userfaultfd.
+        are raised; without it, the first fault finds them. Raises the native core's errors.
         """
         window = Window.attach_region(
             region=region,

@@ -130,7 +130,7 @@ int uccl_engine_get_notifs(uccl_engine_t *engine, notify_msg_t *messages, int co
  *
  * Each machine maps the same number of bytes and starts a pager over them, under a number of its own. The first touch of
  * a page without an owner claims it, and it starts as zeros. A page of another node is fetched from there when it is
- * touched. Linux 5.10, and the right to use userfaultfd (`weft doctor`). */
+ * touched. Linux 5.10. Without userfaultfd, it installs a SIGSEGV handler. */
 typedef struct weft_pager weft_pager_t;
 #define WEFT_PAGE_UNOWNED (-1)
 

@@ -16,7 +16,7 @@ pub use weft_paging::statistics::Snapshot as PagerStats;
 /// The memory must be whole anonymous pages that stay mapped while the pager runs. Peers read it.
 ///
 /// # Errors
-/// The coordinator does not answer or know the node, there is no secret, or this user may not use userfaultfd.
+/// The coordinator does not answer or know the node, there is no secret, or this kernel cannot page the memory.
 #[expect(clippy::not_unsafe_ptr_arg_deref, reason = "the pager API's programs call it without `unsafe`")]
 pub fn start_pager(
     base: *mut u8,

@@ -103,12 +103,10 @@ impl ArrayMemory {
         if self.is_own() {
             // What the array held need not be sent to a lender. The place is free only afterwards, so that no new array
             // loses its content.
-            let length =
-                self.places.lock_unpoisoned().length_at(offset).and_then(|length| usize::try_from(length).ok());
-            let start = usize::try_from(offset).expect("within the span");
-            if let Some(part) = length.and_then(|length| self.span.part(start, length)) {
+            let length = self.places.lock_unpoisoned().length_at(offset);
+            if let Some(length) = length {
                 // If it fails, the pages leave as any others.
-                let _ = part.discard();
+                let _ = self.pager.discard(offset, length);
             }
         }
         self.places.lock_unpoisoned().give_back(offset);

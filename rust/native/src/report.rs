@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use weft_pager::EvictionMethod;
+use weft_sys::memory::{Mapping, PAGE_BYTES};
 use weft_sys::pagemap::Pagemap;
+use weft_sys::protection::Backing;
 use weft_sys::reclaim;
 use weft_sys::uffd::{Features, Uffd};
 use weft_wire::{Advert, ClientHello, Grant, Header, Item, Kind, Mode, Rights};
@@ -79,7 +81,7 @@ pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 /// `userfaultfd` says whether one can be opened at all, and `userfaultfd_error` why not; `kernel_faults` whether system
 /// calls on missing pages wait for them, and `gate_error` why they cannot be intercepted instead; `pagemap_scan` whether written pages can be listed.
 /// Each userfaultfd feature is listed by its name. `moves_pages` says whether written pages are evicted by moving or by copying them,
-/// and `eviction_error` why neither works.
+/// and `eviction_error` why neither works. `signal_paging_error` says why paging without userfaultfd does not work.
 #[pyfunction]
 pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let report = PyDict::new(py);
@@ -90,6 +92,8 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     report.set_item("userfaultfd_error", supported.as_ref().err().map_or_else(String::new, ToString::to_string))?;
     report.set_item("kernel_faults", Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()))?;
     report.set_item("gate_error", weft_sys::call_pins::probe().err().unwrap_or_default())?;
+    let backing = Mapping::missing(PAGE_BYTES, true).and_then(|page| Backing::replace(page.span(), &[page.span()]));
+    report.set_item("signal_paging_error", backing.err().map_or_else(String::new, |error| error.to_string()))?;
     let features = supported.unwrap_or(Features::NONE);
     for (name, feature) in [
         ("event_remap", Features::EVENT_REMAP),

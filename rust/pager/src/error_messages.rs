@@ -4,6 +4,10 @@
 use std::fmt;
 use std::io;
 
+/// The remedy for all that needs a userfaultfd.
+pub(crate) const ALLOW_USERFAULTFD: &str =
+    "enable userfaultfd, in a container with `--device /dev/userfaultfd` (see `weft doctor`)";
+
 /// Why a home node did not return or accept bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FetchError {
@@ -152,9 +156,24 @@ impl PagerError {
 
     /// This process may not open a userfaultfd.
     pub(crate) fn no_userfaultfd() -> Self {
-        let detail = "this process has no permission to use userfaultfd: run it as root or with CAP_SYS_PTRACE, make \
-             /dev/userfaultfd readable and writable by it, or set vm.unprivileged_userfaultfd to 1";
-        Self::NoPrivilege { detail: detail.to_owned() }
+        Self::NoPrivilege { detail: format!("this process has no permission to use userfaultfd; {ALLOW_USERFAULTFD}") }
+    }
+
+    /// The program's own memory cannot be paged by signals.
+    pub(crate) fn unprotectable(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::InvalidInput => Self::BadArgument {
+                detail: "the memory must be mapped and anonymous, writable, and not served by another pager; a pager cannot \
+                         serve a file mapping".to_owned(),
+            },
+            io::ErrorKind::Unsupported => Self::NotSupported {
+                detail: format!(
+                    "this kernel restricts writes to /proc/self/mem, which paging private memory without userfaultfd needs; \
+                     pass a MAP_SHARED mapping, or {ALLOW_USERFAULTFD}"
+                ),
+            },
+            _ => Self::System { what: "register the window", error },
+        }
     }
 
     pub(crate) fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {

@@ -10,21 +10,31 @@ const FOR_MOVING: Features =
 /// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped. That is a race, so no probe can find it.
 const MOVES_WITH_SWAP_SINCE: (u32, u32) = (6, 14);
 
-/// How pages are evicted. Neither method loses a write, by a thread or through a pin.
+/// How pages are evicted. No method loses a thread's write. Decisions 29 and 35 give the limits for writes through pins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionMethod {
     /// `UFFDIO_MOVE` takes the pages themselves, and the kernel tracks writes.
     Move,
     /// Pages are copied and then reclaimed, and checksums find writes.
     Copy,
+    /// Without userfaultfd: pages lose their permissions, and are then copied and freed. Checksums find writes.
+    Protect,
 }
 
 impl EvictionMethod {
     /// The fastest one that is safe here and now. [`weft_sys::reclaim::probe`] tells whether copying works.
     pub fn of_this_machine() -> Self {
+        if Uffd::is_unavailable() {
+            return Self::Protect;
+        }
         let can_move = Uffd::supported().is_ok_and(|features| features.has(FOR_MOVING))
             && Pagemap::open().is_ok_and(|pagemap| pagemap.can_scan());
         if can_move && moves_safely(&swap::kernel_release(), swap::is_on()) { Self::Move } else { Self::Copy }
+    }
+
+    /// Whether pages are copied out, and only checksums show which were written.
+    pub(crate) fn copies(self) -> bool {
+        self != Self::Move
     }
 }
 

@@ -42,7 +42,7 @@ fn dropped_page_is_fetched_again() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Private, &options()) else { return };
     write_byte(&pager, 8, 99);
-    page_of(&pager, 8).discard().expect("discard");
+    discard(&pager, page_of(&pager, 8));
     assert_eq!(touch(&pager, 8), 8);
     assert_eq!(pager.counters().events.get(), 1);
 }
@@ -54,7 +54,7 @@ fn dropped_claimed_page_is_zero_and_local() {
     let made = Pager::claim("guest", memory.span(), Arc::clone(&directory), None, &options());
     let Some(pager) = available(made) else { return };
     write_byte(&pager, 2, 5);
-    page_of(&pager, 2).discard().expect("discard");
+    discard(&pager, page_of(&pager, 2));
     assert_eq!((touch(&pager, 2), directory.get_owner(2)), (0, Owner::Local));
 }
 
@@ -70,7 +70,7 @@ fn dropped_page_ignores_copy_in_flight() {
         home.await_asked(1);
         pager.write(3 * PAGE as u64, &[77; PAGE], soon()).expect("write");
         pager.flush(soon()).expect("flush");
-        page_of(&pager, 3).discard().expect("discard");
+        discard(&pager, page_of(&pager, 3));
         home.stall(false);
         prefetch.join().expect("no panic").expect("prefetch");
     });
@@ -79,6 +79,7 @@ fn dropped_page_ignores_copy_in_flight() {
 
 #[test]
 fn moved_pages_keep_content_and_still_fault() {
+    let Some(()) = userfaultfd() else { return };
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Private, &options()) else { return };
     write_byte(&pager, 10, 200);
@@ -95,6 +96,7 @@ fn moved_pages_keep_content_and_still_fault() {
 
 #[test]
 fn writes_to_moved_pages_are_flushed() {
+    let Some(()) = userfaultfd() else { return };
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
     write_byte(&pager, 8, 50);
@@ -107,6 +109,7 @@ fn writes_to_moved_pages_are_flushed() {
 
 #[test]
 fn window_works_after_partial_unmap() {
+    let Some(()) = userfaultfd() else { return };
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Read, &options()) else { return };
     unmap(page_of(&pager, 20));
@@ -128,6 +131,7 @@ fn map_at(span: Span) -> bool {
 
 #[test]
 fn memory_mapped_in_place_of_window_pages_keeps_its_content() {
+    let Some(()) = userfaultfd() else { return };
     for mode in [RegionMode::Exclusive, RegionMode::Read] {
         let home = Home::written(8192);
         let local = LocalBudget::Bytes(LOCAL_BYTES_MIN);
@@ -161,7 +165,7 @@ fn concurrent_drop_and_touch_read_correct_pages() {
         scope.spawn(|| {
             for round in 0..400u64 {
                 let first = round * 37 % 250;
-                pager.span().part(first as usize * PAGE, 6 * PAGE).expect("inside").discard().expect("discard");
+                discard(&pager, pager.span().part(first as usize * PAGE, 6 * PAGE).expect("inside"));
             }
             done.store(true, Ordering::Relaxed);
         });
@@ -189,6 +193,7 @@ fn address_space_changes_under_eviction() {
     const UNMAPPED: u64 = 5120;
     const LOCKED: u64 = 5632;
     const EACH: usize = 256;
+    let Some(()) = userfaultfd() else { return };
     let home = Home::written(PAGES);
     let options = Options { local: LocalBudget::Bytes(LOCAL_BYTES_MIN), ..options() };
     let Some(pager) = window(&home, RegionMode::Exclusive, &options) else { return };
@@ -219,7 +224,7 @@ fn address_space_changes_under_eviction() {
             let before = evicted();
             (0..EACH).for_each(|page| moved.part(page * PAGE, 8).expect("inside").copy_from(&[round; 8]));
             let dropped = pager.span().part(DROPPED as usize * PAGE, EACH * PAGE).expect("inside");
-            dropped.discard().expect("discard");
+            discard(&pager, dropped);
             assert!((DROPPED..DROPPED + EACH as u64).all(|page| touch(&pager, page) == page));
             // SAFETY: the child only ends.
             unsafe {
@@ -286,10 +291,11 @@ fn drop_in_forked_child_does_nothing() {
 #[test]
 fn splitting_a_mapping_during_an_eviction_drops_no_page() {
     const PAGES: u64 = 64;
+    let Some(()) = userfaultfd() else { return };
     let Some(pager) = window(&Home::fresh(PAGES), RegionMode::Exclusive, &options()) else { return };
     let half = pager.span().part(PAGES as usize / 2 * PAGE, PAGES as usize / 2 * PAGE).expect("inside");
     for round in 1..=200_u8 {
-        pager.span().discard().expect("discard");
+        discard(&pager, pager.span());
         pager.write(0, &vec![round; PAGES as usize * PAGE], soon()).expect("write");
         std::thread::scope(|scope| {
             let evicting = scope.spawn(|| pager.forget(0, PAGES * PAGE as u64).expect("forget"));

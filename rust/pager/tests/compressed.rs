@@ -193,13 +193,14 @@ fn flush_has_every_write_from_before_it() {
 fn dropped_pages_are_forgotten_and_their_memory_is_freed() {
     let Some((pager, _)) = private(PAGES, 0) else { return };
     fill(&pager, PAGES, QUARTER);
-    pager.span().discard().expect("discard");
+    common::discard(&pager, pager.span());
     await_that(|| pager.compressed().bytes == 0 && pager.compressed().memory_bytes <= 32 * PAGE as u64);
     assert!((0..PAGES).all(|page| touch(&pager, page) == 0));
 }
 
 #[test]
 fn compressed_pages_follow_a_window_that_moves() {
+    let Some(()) = common::userfaultfd() else { return };
     let Some((pager, _)) = private(PAGES, 0) else { return };
     fill(&pager, PAGES, QUARTER);
     let (len, flags) = (pager.span().len(), libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED);
@@ -296,6 +297,7 @@ fn tier_makes_room_for_pages_in_use_that_do_not_compress() {
 #[test]
 fn pinned_page_is_not_compressed_and_its_writes_are_flushed() {
     const PINNED: u64 = 5;
+    let Some(()) = common::userfaultfd() else { return };
     let home = Home::fresh(PAGES);
     let Some(pager) = window(&home, RegionMode::Exclusive, &small()) else { return };
     fill(&pager, PAGES, 8);

@@ -150,8 +150,16 @@ fn pages_in_a_pipe_keep_their_content_when_they_leave() {
         let (mut reader, writer) = std::io::pipe().expect("a pipe");
         assert_eq!(touch(&pager, SPLICED), SPLICED + 1);
         let first = page_of(&pager, 0);
+        if !pager.serves_system_calls() {
+            // Nothing is evicted until the pipe has them.
+            pager.set_local(LocalBudget::Whole).expect("budget");
+            await_that(|| {
+                pager.prefetch(0, SPLICED * PAGE as u64, soon()).is_ok() && span_of(first, SPLICED).fault_in().is_ok()
+            });
+        }
         // The kernel fetches those that are missing.
         splice(span_of(first, SPLICED), &writer);
+        pager.set_local(small.local).expect("budget");
         for _ in 0..2 {
             assert!((SPLICED..PAGES).all(|page| touch(&pager, page) == page + 1));
         }
@@ -371,6 +379,7 @@ impl PageSink for RefusingSink {
 
 #[test]
 fn refused_pages_return_to_memory_that_cannot_take_moved_ones() {
+    let Some(()) = common::userfaultfd() else { return };
     // SAFETY: both only change what may be done with the range.
     let locks = |span: Span| unsafe { libc::mlock2(span.base().cast(), span.len(), libc::MLOCK_ONFAULT) };
     // SAFETY: as above.

@@ -97,6 +97,9 @@ fn flush_reaches_healthy_homes_when_one_is_gone() {
 fn writes_through_pins_are_flushed() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
+    if !pager.serves_system_calls() {
+        touch(&pager, 5);
+    }
     let Some(mut pinned) = weft_sys::skipped_tests::or_skip(Pinned::new(page_of(&pager, 5))) else { return };
     [5, 6].into_iter().for_each(|page| write_byte(&pager, page, 100));
     assert_eq!(pager.flush(soon()).expect("flush"), 2 * PAGE as u64);
@@ -123,7 +126,7 @@ fn dropped_dirty_page_is_not_flushed() {
     home.refuses_writes.store(true, Ordering::Relaxed);
     assert!(pager.flush(soon()).is_err());
     home.refuses_writes.store(false, Ordering::Relaxed);
-    page_of(&pager, 5).discard().expect("discard");
+    discard(&pager, page_of(&pager, 5));
     assert_eq!(pager.flush(soon()).expect("flush"), PAGE as u64);
     assert_eq!((home.first_byte(5), home.first_byte(6), touch(&pager, 5)), (5, 99, 5));
 }
@@ -290,7 +293,7 @@ proptest! {
                 }
                 Step::Drop(page, pages) => {
                     let span = pager.span().part(page as usize * PAGE, pages as usize * PAGE).expect("inside");
-                    span.discard().expect("discard");
+                    discard(&pager, span);
                     for each in page..page + pages {
                         (here[each as usize], dirty[each as usize]) = (there[each as usize], false);
                     }

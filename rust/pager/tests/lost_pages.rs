@@ -19,9 +19,13 @@ fn short() -> Options {
     Options { fault_deadline: DEADLINE, readahead: Readahead::None, ..options() }
 }
 
-/// Touches a page through a system call, which returns an error where the program's own touch would raise SIGBUS.
+/// Touches a page in a way that returns an error instead of raising SIGBUS: by a system call, if those are served.
 /// Returns whether the page was present.
-fn touch_by_system_call(pager: &Pager, page: u64) -> bool {
+fn try_touch(pager: &Pager, page: u64) -> bool {
+    if !pager.serves_system_calls() {
+        weft_sys::guarded_copy::enable();
+        return page_of(pager, page).try_copy_to(&mut [0; 8]).is_ok();
+    }
     let (read_end, write_end) = std::io::pipe().expect("pipe");
     let span = page_of(pager, page);
     // SAFETY: the page is mapped; the kernel returns EFAULT or EHWPOISON if it cannot be read.
@@ -33,7 +37,7 @@ fn touch_by_system_call(pager: &Pager, page: u64) -> bool {
 /// Touches each of these pages in a thread of its own. All of them must turn out to be lost.
 fn lose_at_once(pager: &Pager, pages: std::ops::Range<u64>) {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = pages.map(|page| scope.spawn(move || touch_by_system_call(pager, page))).collect();
+        let threads: Vec<_> = pages.map(|page| scope.spawn(move || try_touch(pager, page))).collect();
         assert!(threads.into_iter().all(|thread| !thread.join().expect("no panic")));
     });
 }
@@ -62,7 +66,7 @@ fn reading_a_lost_page_fails_until_recovery() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Read, &short()) else { return };
     home.stall(true);
-    assert!(!touch_by_system_call(&pager, 5));
+    assert!(!try_touch(&pager, 5));
     let at_once = || Instant::now() + Duration::from_millis(20);
     for result in [
         pager.prefetch(5 * PAGE as u64, 1, at_once()).map(drop),
@@ -83,7 +87,7 @@ fn whole_page_write_recovers_a_lost_page() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Exclusive, &short()) else { return };
     home.stall(true);
-    assert!(!touch_by_system_call(&pager, 5));
+    assert!(!try_touch(&pager, 5));
     let at_once = Instant::now() + Duration::from_millis(20);
     assert!(matches!(pager.write(5 * PAGE as u64 + 1, &[1], at_once), Err(PagerError::Unavailable(_))));
     home.stall(false);
@@ -157,7 +161,7 @@ fn faults_end_even_if_the_channel_misses_its_deadline() {
     home.stuck.store(false, Ordering::Relaxed);
     home.stall(false);
     assert_eq!(touch(&pager, 40), 40);
-    await_that(|| touch_by_system_call(&pager, 0));
+    await_that(|| try_touch(&pager, 0));
     pager.read(0, &mut [0; 8], soon()).expect("its home answers again, and was asked again");
 }
 
@@ -168,7 +172,7 @@ fn remote_page_without_source_is_lost() {
     directory.set_owner(2, Owner::Remote(1));
     let Some(pager) = available(Pager::claim("guest", memory.span(), directory, None, &short())) else { return };
     assert_eq!(touch(&pager, 1), 0);
-    assert!(!touch_by_system_call(&pager, 2));
+    assert!(!try_touch(&pager, 2));
 }
 
 #[test]
@@ -184,14 +188,14 @@ fn recovered_page_is_flushed() {
     let walking = Options { fault_deadline: DEADLINE, ..options() };
     let Some(pager) = window(&home, RegionMode::Exclusive, &walking) else { return };
     home.stall(true);
-    assert!(!touch_by_system_call(&pager, 5));
-    assert!(!touch_by_system_call(&pager, 6));
+    assert!(!try_touch(&pager, 5));
+    assert!(!try_touch(&pager, 6));
     home.stall(false);
     // The walk continues after them. Read-ahead, and the requests for lost pages, bring them back.
     for page in (0..4).chain(7..20) {
         assert_eq!(touch(&pager, page), page);
     }
-    await_that(|| [5, 6].into_iter().all(|page| touch_by_system_call(&pager, page)));
+    await_that(|| [5, 6].into_iter().all(|page| try_touch(&pager, page)));
     assert_eq!([5, 6].map(|page| touch(&pager, page)), [5, 0]);
     assert_eq!(pager.flush(soon()).expect("flush"), 0);
     [5, 6].into_iter().for_each(|page| write_byte(&pager, page, 250));
@@ -204,10 +208,10 @@ fn lost_page_is_fetched_again_after_recovery() {
     let home = Home::written(64);
     let Some(pager) = window(&home, RegionMode::Read, &short()) else { return };
     home.stall(true);
-    [5, 9].into_iter().for_each(|page| assert!(!touch_by_system_call(&pager, page)));
+    [5, 9].into_iter().for_each(|page| assert!(!try_touch(&pager, page)));
     home.stall(false);
     assert_eq!(touch(&pager, 40), 40);
-    await_that(|| touch_by_system_call(&pager, 5) && touch_by_system_call(&pager, 9));
+    await_that(|| try_touch(&pager, 5) && try_touch(&pager, 9));
 }
 
 #[test]
@@ -218,7 +222,7 @@ fn recovery_of_lost_pages_forgets_no_fault() {
     let Some(pager) = window(&home, RegionMode::Read, &Options { threads: 1, ..options() }) else { return };
     let pager = Arc::new(pager);
     home.refuses_reads.store(true, Ordering::Relaxed);
-    assert!(!touch_by_system_call(&pager, LOST));
+    assert!(!try_touch(&pager, LOST));
     home.refuses_reads.store(false, Ordering::Relaxed);
 
     // The last touch of this walk requests pages of the next stretch, whose node also has the lost page.

@@ -140,7 +140,7 @@ fn dropped_pages_show_the_region_again() {
     let Some(private) = Private::open(usize::MAX) else { return };
     (0..PAGES).for_each(|page| private.write(page, 1));
     let part = private.pager.span().part(0, 4096 * PAGE).expect("inside");
-    part.discard().expect("madvise");
+    common::discard(&private.pager, part);
     for page in 0..PAGES {
         assert_eq!(touch(&private.pager, page), if page < 4096 { page } else { 1 });
     }
@@ -243,7 +243,7 @@ fn pages_dropped_while_they_leave_show_the_region() {
             while evicted() == before && !evictor.is_finished() {
                 std::hint::spin_loop();
             }
-            span.discard().expect("discard");
+            common::discard(&private.pager, span);
         });
         await_that(|| private.pager.resident_bytes().expect("counted") == 0);
         assert!(pages.clone().all(|page| touch(&private.pager, page) == page), "round {round}");
@@ -330,7 +330,7 @@ fn changes_requested_while_they_are_dropped_do_not_return() {
         let prefetch = scope.spawn(|| private.pager.prefetch(0, 128 * PAGE as u64, soon()));
         // The request for the first half has begun. That for the second follows while its pages are dropped.
         await_that(|| gate.begun.load(Ordering::SeqCst) == 1);
-        private.pager.span().part(64 * PAGE, 64 * PAGE).expect("inside").discard().expect("discard");
+        common::discard(&private.pager, private.pager.span().part(64 * PAGE, 64 * PAGE).expect("inside"));
         prefetch.join().expect("no panic").expect("prefetch");
     });
     gate.is_armed.store(false, Ordering::SeqCst);

@@ -177,7 +177,7 @@ fn page_that_was_dropped_while_it_was_sent_is_sent_again() {
                 }
             });
             await_that(|| delay.has_begun.load(Ordering::SeqCst));
-            page_of(&pager, DROPPED).discard().expect("drop");
+            common::discard(&pager, page_of(&pager, DROPPED));
             assert_eq!(touch(&pager, DROPPED), DROPPED);
             delay.is_over.store(true, Ordering::SeqCst);
         });

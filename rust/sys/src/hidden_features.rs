@@ -31,6 +31,8 @@ pub enum Feature {
     KernelFaults,
     /// Syscall user dispatch (5.11).
     Dispatch,
+    /// All of userfaultfd.
+    Userfaultfd,
 }
 
 impl Feature {
@@ -48,7 +50,7 @@ impl Feature {
 }
 
 fn parse(names: &str) -> u16 {
-    use Feature::{Dispatch, Fork, KernelFaults, Move, Poison, Populate, Protect, Reclaim, Scan};
+    use Feature::{Dispatch, Fork, KernelFaults, Move, Poison, Populate, Protect, Reclaim, Scan, Userfaultfd};
     let features = names.split(',').flat_map(|name| match name.trim() {
         "move" => &[Move][..],
         "scan" => &[Scan],
@@ -59,6 +61,7 @@ fn parse(names: &str) -> u16 {
         "reclaim" => &[Reclaim],
         "privileges" => &[Fork, KernelFaults],
         "dispatch" => &[Dispatch],
+        "userfaultfd" => &[Userfaultfd],
         "after-6.1" => &[Move, Scan, Poison],
         "after-5.10" => &[Move, Scan, Poison, Protect, Populate],
         _ => &[],

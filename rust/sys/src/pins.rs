@@ -43,8 +43,13 @@ pub fn any() -> bool {
 }
 
 /// Whether this process has a long-lived pin.
-pub(crate) fn any_long_lived() -> bool {
-    HELD.load(Ordering::Acquire) > 0 || field("/proc/self/status", "VmPin:").is_some_and(|kilobytes| kilobytes > 0)
+pub fn any_long_lived() -> bool {
+    any_long_lived_in(&fs::read_to_string("/proc/self/status").unwrap_or_default())
+}
+
+/// The same, from the text of `/proc/self/status`.
+pub(crate) fn any_long_lived_in(status: &str) -> bool {
+    HELD.load(Ordering::Acquire) > 0 || field_of(status, "VmPin:").is_some_and(|kilobytes| kilobytes > 0)
 }
 
 /// As [`any`], and also for a buffer that was given to io_uring just now. That takes a system call for each descriptor.
@@ -58,7 +63,10 @@ pub fn any_or_in_ring() -> bool {
 
 /// A number in a file of `/proc`, if the kernel has it.
 fn field(path: &str, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
+    field_of(&fs::read_to_string(path).ok()?, name)
+}
+
+pub(crate) fn field_of(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
 }
 

@@ -39,6 +39,11 @@ impl Span {
         let _ = self.advise(libc::MADV_POPULATE_WRITE);
     }
 
+    /// Maps resident pages in one call, for the same reason. Before Linux 5.14 this does nothing.
+    pub fn map_ahead(self) {
+        let _ = self.populate();
+    }
+
     /// Marks the first page as dirty, atomically and without changing it. This never waits for a userfaultfd.
     ///
     /// # Errors

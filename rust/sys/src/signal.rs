@@ -24,7 +24,7 @@ pub fn on_missing_memory(provide: MissingMemory) -> io::Result<()> {
 }
 
 /// The signature that `SA_SIGINFO` asks for.
-type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut libc::c_void);
+pub(crate) type Handler = extern "C" fn(c_int, *mut libc::siginfo_t, *mut libc::c_void);
 
 /// What happens on SIGBUS now.
 pub(crate) fn bus_error_action() -> io::Result<libc::sigaction> {

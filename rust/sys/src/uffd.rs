@@ -294,7 +294,16 @@ impl Uffd {
         Ok(Features::hidden().lacking(Features(argument.features)))
     }
 
+    /// Whether the kernel lacks userfaultfd, or denies it to this process.
+    pub fn is_unavailable() -> bool {
+        Self::open_raw()
+            .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::EPERM | libc::EACCES | libc::ENOSYS)))
+    }
+
     fn open_raw() -> io::Result<(OwnedFd, bool)> {
+        if Feature::Userfaultfd.is_hidden() {
+            return Err(io::Error::from_raw_os_error(libc::ENOSYS));
+        }
         let flags = libc::O_CLOEXEC | libc::O_NONBLOCK;
         if Feature::KernelFaults.is_hidden() {
             return userfaultfd(flags | UFFD_USER_MODE_ONLY).map(|handle| (handle, false));

@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any, Final
 
 import numpy as np
@@ -59,12 +59,16 @@ def local_view(
 def paged_view(
     session: Session, region: Region, mode: Mode, dtype: np.dtype[Any], shape: tuple[int, ...], local: int | str | None
 ) -> NDArray[Any]:
-    """Like `local_view`, but a copy only if this process cannot page at all."""
+    """Like `local_view`, but a copy only if this process has no userfaultfd, or cannot page at all."""
     key, size_bytes = RegionKey.of(region.info), dtype.itemsize * math.prod(shape)
+    limit_bytes = None if local is None else parse_size(local)
+    if region.sealed and region.state == "ready" and not report_machine()["userfaultfd"]:
+        with suppress(ArrayTooLarge):
+            copy = local_copy(session, region, size_bytes, limit_bytes, "it is paged in by signals")
+            return _elements(copy, mode, dtype, shape)
     try:
         attachment = region.attach(mode, local=local)
     except (NoPrivilege, NotSupported) as failure:
-        limit_bytes = None if local is None else parse_size(local)
         copy = local_copy(session, region, size_bytes, limit_bytes, f"it cannot be paged in: {failure}")
         return _elements(copy, mode, dtype, shape)
     if RegionKey.of(region.info) != key:

@@ -16,6 +16,7 @@ from weft.client.regions.region import Region
 from weft.client.session import Session
 from weft.client.sharing.publishing import find_shared, open_shared
 from weft.client.sharing.stored_arrays import outline_of
+from weft.dataplane import report_machine
 from weft.model.errors import ArrayTooLarge, BadArgument
 from weft.model.sizes import format_size
 
@@ -77,8 +78,8 @@ class SharedValue:
 
     def _paged(self) -> Any:
         try:
-            return self.open(local=_SAVED_LOCAL_BYTES)
-        except ArrayTooLarge:  # This process has no userfaultfd.
+            return self.open(local=_SAVED_LOCAL_BYTES if report_machine()["userfaultfd"] else None)
+        except ArrayTooLarge:  # This process cannot page.
             return self.open(copy=True)
 
     def _arrays(self, outline: Any, label: str) -> BlockSource | Tensors:

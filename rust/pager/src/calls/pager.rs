@@ -8,11 +8,12 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use weft_paging::PAGE_BYTES;
-use weft_paging::directory::{Owner, PageDirectory};
+use weft_paging::directory::PageDirectory;
 use weft_paging::residency::blocks_of;
 use weft_paging::statistics::Snapshot;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
+use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::reserved_addresses::Reservation;
 
@@ -32,6 +33,7 @@ use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::page_source::{PageSink, PageSource};
 use crate::threads::spawn;
+use crate::window::backend::Backend;
 use crate::window::window_state::{Origin, WindowState};
 
 /// How long `Drop` waits for the threads to end: longer than it takes to give a fault up. `close` may allow more.
@@ -89,8 +91,7 @@ impl Pager {
     /// fetching them.
     ///
     /// # Errors
-    /// The process may not use userfaultfd, or the kernel lacks what the window needs. The error says what
-    /// would help.
+    /// The kernel lacks what the window needs. The error says what would help.
     pub fn region(
         name: &str,
         bytes: u64,
@@ -193,7 +194,7 @@ impl Pager {
             pager.watch_whole()?;
         }
         pager.start(options)?;
-        if options.inline_faults {
+        if options.inline_faults && matches!(pager.target.backend(), Backend::Userfaultfd { .. }) {
             pager.inline_faults = Mutex::new(Some(pager.serve_inline(options)?));
         }
         Ok(pager)
@@ -213,7 +214,7 @@ impl Pager {
         span.keep_small()
             .map_err(|error| refused("disable huge pages for the window", error, io::ErrorKind::OutOfMemory))?;
         for piece in self.target.addresses().pieces() {
-            let registered = self.target.register(span_at(piece.address, piece.len));
+            let registered = self.target.backend().register(span_at(piece.address, piece.len));
             registered.map_err(|error| refused("register the window", error, io::ErrorKind::InvalidInput))?;
         }
         // This comes last, so that children still inherit memory that was refused.
@@ -233,7 +234,9 @@ impl Pager {
 
     fn start(&mut self, options: &Options) -> Result<(), PagerError> {
         let threads = self.threads.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
-        threads.push(self.target.keeper().start(self.target.uffd())?);
+        if let Backend::Userfaultfd { uffd, .. } = self.target.backend() {
+            threads.push(self.target.keeper().start(uffd)?);
+        }
         self.target.dialers().start(threads)?;
         if self.target.causes_events() {
             let thread = self.target.collector().start(Arc::clone(self.target.uffd()), None)?;
@@ -337,7 +340,7 @@ impl Pager {
         let mut bytes = 0;
         for piece in self.target.addresses().pieces() {
             self.target
-                .pagemap()
+                .backend()
                 .resident(piece.address, piece.address + piece.len, |start, end| bytes += end - start)
                 .map_err(PagerError::system("scan the window for resident pages"))?;
         }
@@ -387,7 +390,7 @@ impl Pager {
     /// Whether a system call that meets a missing page of the window waits for it (`true`). Otherwise it fails with
     /// `EFAULT`, because this process may only handle faults of its own code.
     pub fn serves_system_calls(&self) -> bool {
-        self.target.uffd().kernel_faults() && self.inline_faults.lock_unpoisoned().is_none()
+        self.target.backend().serves_system_calls() && self.inline_faults.lock_unpoisoned().is_none()
     }
 
     /// Makes the window read-only, because writes from now on would not be sent home. Missing pages are still fetched
@@ -398,11 +401,8 @@ impl Pager {
     pub fn make_read_only(&self) -> Result<(), PagerError> {
         let window = self.target.addresses();
         self.target.note_read_only();
-        let pieces = window.pieces();
-        pieces
-            .iter()
-            .try_for_each(|piece| span_at(piece.address, piece.len).make_read_only())
-            .map_err(PagerError::system("make the window read-only"))
+        let parts = window.pieces().iter().map(|piece| span_at(piece.address, piece.len));
+        self.target.backend().make_read_only(parts).map_err(PagerError::system("make the window read-only"))
     }
 
     /// Ends the window's operations and threads, and takes the window out of use. The caller must make sure that no
@@ -455,6 +455,14 @@ impl Pager {
 
     /// Ends the registration. No thread can read a zero in place of a page's content, however late it comes.
     fn release(&self) -> io::Result<()> {
+        if let Backend::Signals(pages) = self.target.backend() {
+            let span = self.memory.span;
+            if self.memory.ours {
+                return pages.close(|| span.forbid());
+            }
+            let remote = self.missing_remote(span.base() as u64, 0, span.len() as u64)?;
+            return pages.close(|| EmptyFile::new()?.cover_parts(span, &remote).and_then(|()| span.allow_writing()));
+        }
         let pieces = self.target.addresses().pieces().to_vec();
         if self.memory.ours {
             // Ending the registration wakes the threads that still wait; they must meet a range without permissions.
@@ -472,30 +480,32 @@ impl Pager {
 
     /// In claimed memory, makes missing pages that other nodes own raise SIGBUS instead of reading as zeros.
     fn poison_remote(&self) -> io::Result<()> {
-        let Origin::Directory(directory, _) = self.target.origin() else { return Ok(()) };
+        let Origin::Directory(..) = self.target.origin() else { return Ok(()) };
         let mut window = self.target.addresses_mut();
         for piece in window.pieces().to_vec() {
-            let mut next = piece.address;
-            let mut missing = Vec::new();
-            let end = piece.address + piece.len;
-            self.target.pagemap().resident(piece.address, end, |start, end| {
-                missing.push((next, start));
-                next = end;
-            })?;
-            missing.push((next, end));
-            let mut remote = Vec::<Range<u64>>::new();
-            for address in missing.into_iter().flat_map(|(start, end)| (start..end).step_by(PAGE)) {
-                let page = (piece.offset + (address - piece.address)) / PAGE as u64;
-                match remote.last_mut() {
-                    _ if !matches!(directory.get_owner(page), Owner::Remote(_)) => {}
-                    Some(run) if run.end == address => run.end += PAGE_BYTES,
-                    _ => remote.push(address..address + PAGE_BYTES),
-                }
-            }
-            let parts: Vec<_> = remote.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect();
+            let parts = self.missing_remote(piece.address, piece.offset, piece.len)?;
             self.target.mark_parts_lost(&mut window, span_at(piece.address, piece.len), &parts)?;
         }
         Ok(())
+    }
+
+    /// The runs of such pages among the `len` bytes at `start`, which show the window from `offset` on.
+    fn missing_remote(&self, start: u64, offset: u64, len: u64) -> io::Result<Vec<Span>> {
+        let (mut next, mut missing) = (start, Vec::new());
+        self.target.backend().resident(start, start + len, |from, to| {
+            missing.push((next, from));
+            next = to;
+        })?;
+        missing.push((next, start + len));
+        let mut remote = Vec::<Range<u64>>::new();
+        for address in missing.into_iter().flat_map(|(start, end)| (start..end).step_by(PAGE)) {
+            match remote.last_mut() {
+                _ if self.target.is_local((offset + (address - start)) / PAGE_BYTES) => {}
+                Some(run) if run.end == address => run.end += PAGE_BYTES,
+                _ => remote.push(address..address + PAGE_BYTES),
+            }
+        }
+        Ok(remote.into_iter().map(|run| span_at(run.start, run.end - run.start)).collect())
     }
 }
 

@@ -15,6 +15,7 @@ use crate::calls::idle_channels::{DEPTH, Lane, unavailable};
 use crate::calls::pager::Pager;
 use crate::error_messages::PagerError;
 use crate::page_source::{PageRead, RUN_PAGES_MAX};
+use crate::window::backend::Backend;
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
 
@@ -34,6 +35,10 @@ impl Pager {
         self.check_range(offset, len)?;
         let len = len.min(self.fitting_bytes());
         self.fetch_range(offset, len, deadline)?;
+        if let Backend::Signals(pages) = self.target.backend() {
+            let (start, end) = (offset / PAGE_BYTES * PAGE_BYTES, (offset + len).next_multiple_of(PAGE_BYTES));
+            pages.reveal_resident(self.span().part(start as usize, (end - start) as usize).expect("checked above"));
+        }
         Ok(len)
     }
 
@@ -134,7 +139,7 @@ impl Pager {
             let mut next = page;
             let page_at = |at: u64| page + (at - address) / PAGE_BYTES;
             self.target
-                .pagemap()
+                .backend()
                 .resident(address, address + pages * PAGE_BYTES, |from, to| {
                     if next < page_at(from) {
                         runs.push((next, page_at(from)));

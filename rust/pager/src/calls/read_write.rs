@@ -96,6 +96,23 @@ impl Pager {
         Ok(())
     }
 
+    /// Drops the whole pages of `offset..offset + len` without writing them back, as `MADV_DONTNEED` does where there is a
+    /// userfaultfd.
+    ///
+    /// # Errors
+    /// The range is outside the window, or the program has locked or unmapped some of it.
+    pub fn discard(&self, offset: u64, len: u64) -> Result<(), PagerError> {
+        let _inside = self.gate.enter()?;
+        self.check_range(offset, len)?;
+        let (mut at, end) = (offset.next_multiple_of(PAGE_BYTES), (offset + len) / PAGE_BYTES * PAGE_BYTES);
+        while at < end {
+            let part = self.mapped(at, end - at)?;
+            self.target.discard(part).map_err(PagerError::system("drop pages"))?;
+            at += part.len() as u64;
+        }
+        Ok(())
+    }
+
     /// Writes whole pages. The data is first copied to the pager's own buffer: the caller's buffer may lie in a window
     /// itself, and a fault on it while the window is locked would deadlock.
     fn write_pages(&self, offset: u64, data: &[u8], landing: Span) -> Result<(), PagerError> {
@@ -107,7 +124,7 @@ impl Pager {
             if self.target.lost().first_in(page, page + 1).is_some() {
                 // Discarding removes the poison mark; the resulting event clears the record of the loss.
                 let mapped = self.mapped(page * PAGE_BYTES, PAGE_BYTES)?;
-                mapped.discard().map_err(PagerError::system("release a lost page"))?;
+                self.target.discard(mapped).map_err(PagerError::system("release a lost page"))?;
                 self.target.lost().remove(page, page + 1);
             }
             if !self.place_written(page, source)? {

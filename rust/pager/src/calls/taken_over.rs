@@ -74,7 +74,7 @@ impl Pager {
         for &span in &spans {
             span.keep_small()?;
             // From here on nothing becomes a page of zeros by itself, so what is here now was touched before.
-            self.target.register(span)?;
+            self.target.backend().register(span)?;
         }
         // A child that was forked before this call treats these parts as its own. Its event must be handled before they count as
         // watched, or two pagers would serve them there. Registering has waited for such a fork, so its event is pending.

@@ -42,7 +42,7 @@ impl ChildEvictor {
             _ if pages == 0 => 0,
             // The parent may not know of memory that was kept from this child (`MADV_DONTFORK`). Anything may be mapped there now.
             EvictionMethod::Move => self.pagemap.watched(address)?,
-            EvictionMethod::Copy => self.pagemap.resident_bits(address)?,
+            EvictionMethod::Copy | EvictionMethod::Protect => self.pagemap.resident_bits(address)?,
         };
         let pages = Pages { base: address, bits: pages & present };
         match action {

@@ -35,7 +35,7 @@ impl Entering {
         for index in bits_of(pages) {
             let address = target.addresses().address_of((first_of(block) + u64::from(index)) * PAGE_BYTES);
             if self.compressor.tries_next()
-                && address.is_some_and(|(address, _)| local.memory.read(address, &mut content).is_ok())
+                && address.is_some_and(|(address, _)| local.read(address, &mut content).is_ok())
             {
                 self.add(index, &content);
             }

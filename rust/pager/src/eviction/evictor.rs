@@ -302,7 +302,7 @@ impl Evictor {
                     // is evicted again. The other way round, a page would stay for ever.
                     let bits = pages & bits_between(page - first, page - first + u64::from(count));
                     let gone = self.target.share().remove(block, bits);
-                    if span_at(address, u64::from(count) * PAGE_BYTES).discard().is_err() {
+                    if self.target.backend().discard(span_at(address, u64::from(count) * PAGE_BYTES)).is_err() {
                         // The program has locked them.
                         self.target.share().add(block, bits);
                         later.push(block);

@@ -137,7 +137,9 @@ impl Evictor {
             self.compare(local, &mut victim, &tracked)?;
             let fits = self.tier_has_room(local, compressing);
             let takes_changes = round.sends || round.compresses_changes && fits;
-            let mut left = self.take_out(local, round.staging, &victim, takes_changes)?;
+            // The policy has forgotten the block, and the cause of a failure may pass.
+            let mut left =
+                self.take_out(local, round.staging, &victim, takes_changes).inspect_err(|_| round.later.push(block))?;
             let stayed = self.target.share().bits(block) & here;
             if stayed != 0 && self.target.children().has_shared() {
                 self.unshare(block, stayed);

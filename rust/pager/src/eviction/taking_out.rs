@@ -13,7 +13,9 @@ use crate::eviction_method::EvictionMethod;
 use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
+use crate::residency::protected_pages::ProtectedPages;
 use crate::residency::removal::{Pages, Source, Taken};
+use crate::window::backend::Backend;
 use crate::window::local_memory::LocalMemory;
 
 use crate::eviction::evictor::{Evictor, mapped};
@@ -99,6 +101,10 @@ impl Evictor {
         pages: u64,
         mut may_leave: impl FnMut(&Window) -> io::Result<u64>,
     ) -> io::Result<u64> {
+        if let Backend::Signals(memory) = self.target.backend() {
+            let taken = self.take_protected(memory, staging, place, block, pages);
+            return taken.or_else(|error| staging.free(1 << place).and(Err(error)));
+        }
         let window = self.target.settled(|| self.target.addresses());
         let parts = parts_of(&window, block, pages);
         // The kernel gives up pages only from writable memory.
@@ -116,6 +122,24 @@ impl Evictor {
             Err(error) if moved == 0 => staging.free(1 << place).and(Err(error)),
             _ => Ok(moved),
         }
+    }
+
+    /// The same without userfaultfd, where the window never moves and no event is read.
+    fn take_protected(
+        &self,
+        memory: &ProtectedPages,
+        staging: &Staging,
+        place: usize,
+        block: u32,
+        pages: u64,
+    ) -> io::Result<u64> {
+        let (target, window) = (&self.target, self.target.addresses_mut());
+        let Some(part) = parts_of(&window, block, pages & target.share().bits(block)).pop() else { return Ok(0) };
+        let mut in_flight = target.in_flight();
+        let taken = memory.take(part, staging.pages(place, 0, BLOCK_PAGES as u32))?;
+        in_flight.leave(first_of(block), taken, place);
+        target.share().remove(block, taken);
+        Ok(taken)
     }
 
     fn take_part(

@@ -138,7 +138,7 @@ impl WindowFaults {
 
 impl Served for WindowFaults {
     fn faults(&self) -> Option<BorrowedFd<'_>> {
-        (self.index == Some(0)).then(|| self.target.uffd().as_fd())
+        (self.index == Some(0)).then(|| self.target.backend().as_fd())
     }
 
     fn collect(&mut self, is_readable: bool, idle: Duration, faults: &mut Vec<Fault>) -> io::Result<()> {

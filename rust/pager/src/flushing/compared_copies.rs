@@ -35,7 +35,7 @@ impl ChangedPages {
                 let count = (span.len() - done).min(content.len()) / PAGE;
                 let read = where_possible(u64::MAX >> (64 - count), |index, count| {
                     let into = &mut content[index as usize * PAGE..][..count as usize * PAGE];
-                    local.memory.read(address + u64::from(index) * PAGE_BYTES, into).is_ok()
+                    local.read(address + u64::from(index) * PAGE_BYTES, into).is_ok()
                 });
                 for index in bits_of(read) {
                     changed.add_if_changed(local, first + u64::from(index), &content[index as usize * PAGE..][..PAGE]);

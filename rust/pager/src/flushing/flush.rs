@@ -197,10 +197,10 @@ impl Pager {
                 let offset = piece.offset + (start - piece.address);
                 dirty.insert(offset, offset + (end - start));
             };
-            let (pagemap, end) = (self.target.pagemap(), piece.address + piece.len);
+            let end = piece.address + piece.len;
             match self.target.tracks_writes() {
-                true => pagemap.written(piece.address, end, add),
-                false => pagemap.resident(piece.address, end, add),
+                true => self.target.pagemap().written(piece.address, end, add),
+                false => self.target.backend().resident(piece.address, end, add),
             }
             .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
@@ -251,10 +251,10 @@ impl Pager {
                 let offset = piece.offset + (start - piece.address);
                 unsent.insert(offset, offset + (end - start));
             };
-            let (pagemap, end) = (self.target.pagemap(), piece.address + piece.len);
+            let end = piece.address + piece.len;
             match self.target.tracks_writes() {
-                true => pagemap.take_written(piece.address, end, take),
-                false => pagemap.resident(piece.address, end, take),
+                true => self.target.pagemap().take_written(piece.address, end, take),
+                false => self.target.backend().resident(piece.address, end, take),
             }
             .map_err(PagerError::system("scan the window for dirty pages"))?;
         }
@@ -279,7 +279,7 @@ impl Pager {
                     here.push((piece.offset + (start - piece.address), piece.offset + (end - piece.address)));
                 };
                 self.target
-                    .pagemap()
+                    .backend()
                     .resident(address_of(from), address_of(to), keep)
                     .map_err(PagerError::system("scan the window for resident pages"))?;
             }
@@ -299,7 +299,7 @@ impl Pager {
             };
             let mut is_here = false;
             self.target
-                .pagemap()
+                .backend()
                 .resident(address, address + PAGE_BYTES, |_, _| is_here = true)
                 .map_err(PagerError::system("scan the window for resident pages"))?;
             let is_lost = self.target.lost().first_in(page, page + 1).is_some();
@@ -432,7 +432,7 @@ impl Pager {
             let start = span.base() as u64;
             let keep = |from: u64, to: u64| here.push((offset + (from - start), span_at(from, to - from)));
             self.target
-                .pagemap()
+                .backend()
                 .resident(start, start + span.len() as u64, keep)
                 .map_err(PagerError::system("scan the window for resident pages"))?;
         }

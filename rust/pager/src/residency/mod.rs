@@ -7,6 +7,7 @@ pub(crate) mod lender_checksums;
 mod moving_out;
 pub(crate) mod pages_in_transit;
 pub(crate) mod pinned_page_checksums;
+pub(crate) mod protected_pages;
 pub(crate) mod removal;
 mod ring_buffers;
 pub(crate) mod share_of_free_memory;

@@ -37,7 +37,8 @@ const PLACE_BYTES: usize = BLOCK_PAGES as usize * PAGE;
 /// Memory for pages that are leaving, in places of one block each.
 pub(crate) struct Staging {
     method: EvictionMethod,
-    remover: Box<dyn Remover>,
+    /// `None` where [protected pages](super::protected_pages) are taken out by their owner.
+    remover: Option<Box<dyn Remover>>,
     memory: Mapping,
     places: Mutex<Places>,
     /// The checksum of a page of zeros.
@@ -87,9 +88,10 @@ impl Staging {
         let memory = Mapping::missing(PLACES * PLACE_BYTES, true)?;
         memory.keep_from_children()?;
         memory.span().keep_small()?;
-        let remover: Box<dyn Remover> = match method {
-            EvictionMethod::Move => Box::new(Mover::new(memory.span())?),
-            EvictionMethod::Copy => Box::new(Copier::new()?),
+        let remover: Option<Box<dyn Remover>> = match method {
+            EvictionMethod::Move => Some(Box::new(Mover::new(memory.span())?)),
+            EvictionMethod::Copy => Some(Box::new(Copier::new()?)),
+            EvictionMethod::Protect => None,
         };
         let (empty, full) = (low_bits(PLACES as u32), Vec::with_capacity(LANDINGS_MAX));
         let places = Places { empty, spare: 0, full, landings: 0 };
@@ -196,7 +198,7 @@ impl Staging {
 
     /// See [`Remover::prepare`].
     pub fn prepare(&self, pages: Pages, pagemap: &Pagemap) {
-        self.remover.prepare(pages, pagemap);
+        self.remover.iter().for_each(|remover| remover.prepare(pages, pagemap));
     }
 
     /// See [`Remover::take`]. Pages that a system call [has pinned](weft_sys::call_pins) stay too.
@@ -205,12 +207,13 @@ impl Staging {
     /// As there.
     pub fn take(&self, pages: Pages, place: usize, source: Source<'_>) -> io::Result<Taken> {
         let (_eviction, pinned) = Eviction::begin(pages.base);
-        self.remover.take(pages.with(pages.bits & !pinned), self.pages(place, 0, BLOCK_PAGES as u32), source)
+        let remover = self.remover.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+        remover.take(pages.with(pages.bits & !pinned), self.pages(place, 0, BLOCK_PAGES as u32), source)
     }
 
     /// See [`Remover::takes_zeros`].
     pub fn takes_zeros(&self) -> bool {
-        self.remover.takes_zeros()
+        self.remover.as_ref().is_none_or(|remover| remover.takes_zeros())
     }
 }
 

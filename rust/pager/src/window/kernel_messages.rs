@@ -11,6 +11,7 @@ use weft_paging::faults::Fault;
 use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
+use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
 
 use crate::children::newborn::{Inheritance, Newborn};
@@ -18,6 +19,7 @@ use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
+use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
 
 /// Most messages that one system call reads.
@@ -46,11 +48,25 @@ impl WindowState {
     pub fn read_faults(&self, faults: &mut Vec<Fault>) -> io::Result<bool> {
         let mut window = self.addresses_mut();
         let (mut handled, _reading) = (Handled::new(faults), self.children().begin_reading());
-        while self.uffd().read::<MESSAGES_MAX>(|message| self.handle(&mut window, message, &mut handled))?
-            == MESSAGES_MAX
-        {}
+        let mut each = |message| self.handle(&mut window, message, &mut handled);
+        match self.backend() {
+            Backend::Userfaultfd { uffd, .. } => while uffd.read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {},
+            Backend::Signals(pages) => pages.read_faults(each),
+        }
         handled.outside.into_iter().for_each(|address| self.refuse(&mut window, address));
         Ok(handled.has_event)
+    }
+
+    /// Drops the content of whole pages, and handles the event that only a userfaultfd reports by itself.
+    ///
+    /// # Errors
+    /// The program has locked them.
+    pub fn discard(&self, span: Span) -> io::Result<()> {
+        let Backend::Signals(pages) = self.backend() else { return span.discard() };
+        let (mut window, start) = (self.addresses_mut(), span.base() as u64);
+        pages.discard(span)?;
+        self.handle_event(&mut window, Message::Remove { start, end: start + span.len() as u64 });
+        Ok(())
     }
 
     /// Handles messages that were [collected](crate::own_events) while `window` was locked.

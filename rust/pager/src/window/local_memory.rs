@@ -11,7 +11,6 @@ use weft_paging::eviction::{EvictionPolicy, FarthestFirst};
 use weft_paging::residency::{BLOCK_PAGES, Residency, blocks_of};
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_sys::memory::OwnMemory;
 use weft_sys::memory_left_for_others::{self};
 
 use crate::compressed::tier::Tier;
@@ -24,6 +23,7 @@ use crate::residency::lender_checksums::HomeChecksums;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::share_of_free_memory::{Share, fitting_limit, limit_of};
 use crate::residency::write_forecast::WriteForecast;
+use crate::window::backend::{Backend, PageReader};
 
 /// How often the free memory is looked at: at least once a second, and at most a hundred times.
 const LOOK_MIN: Duration = Duration::from_millis(10);
@@ -56,8 +56,7 @@ pub(crate) struct LocalMemory {
     pub outgrows_machine: bool,
     /// Whether pages need to be watched for writes.
     pub forecast: WriteForecast,
-    /// Reads pages of the window, which could raise a signal if they were touched.
-    pub memory: OwnMemory,
+    reader: PageReader,
     /// Threads whose faults must not wait for room, because the evictor waits for them: itself, and the one that
     /// flushes.
     exempt: [AtomicU32; 2],
@@ -78,7 +77,13 @@ impl LocalMemory {
     ///
     /// # Errors
     /// The kernel's.
-    pub fn new(pages: u64, limit: Option<u64>, options: &Options, method: Option<EvictionMethod>) -> io::Result<Self> {
+    pub fn new(
+        pages: u64,
+        limit: Option<u64>,
+        options: &Options,
+        method: Option<EvictionMethod>,
+        backend: &Backend,
+    ) -> io::Result<Self> {
         Ok(Self {
             budget: Arc::new(Budget::new(limit.unwrap_or(u64::MAX))),
             wanted: Mutex::new(options.local),
@@ -91,10 +96,15 @@ impl LocalMemory {
             staging: method.map(Staging::new).transpose()?.map(Arc::new),
             outgrows_machine: options.outgrows_machine,
             forecast: WriteForecast::default(),
-            memory: OwnMemory::open()?,
+            reader: backend.reader()?,
             exempt: [AtomicU32::new(0), AtomicU32::new(0)],
             evictor_waits: AtomicBool::new(false),
         })
+    }
+
+    /// Reads pages of the window, which could raise a signal if they were touched.
+    pub fn read(&self, address: u64, into: &mut [u8]) -> io::Result<()> {
+        (self.reader)(address, into)
     }
 
     /// Locks the compressed tier, if there is one. No other lock may be taken while it is held.
@@ -245,7 +255,7 @@ mod tests {
             await_held(80);
             pager.write(70 * PAGE_BYTES, &[2; 20 * PAGE], Instant::now() + Duration::from_secs(20)).expect("write");
             await_held(90);
-            pages(10, 90).discard().expect("discard");
+            pager.discard(10 * PAGE_BYTES, 90 * PAGE_BYTES).expect("discard");
             await_held(10);
         }
     }

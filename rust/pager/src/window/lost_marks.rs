@@ -112,7 +112,7 @@ impl WindowState {
         span.uncover()?;
         span.keep_small()?;
         self.keep_like_the_window(span)?;
-        self.register(span)?;
+        self.backend().register(span)?;
         if self.mode() == RegionMode::Read || self.is_read_only() {
             span.make_read_only()
         } else {

@@ -1,6 +1,7 @@
 //! The state that the threads of one window share, and the operations that keep it consistent with the address space.
 
 pub(crate) mod arrived_pages;
+pub(crate) mod backend;
 pub(crate) mod inbox;
 pub(crate) mod keeper;
 pub(crate) mod kernel_messages;

@@ -9,7 +9,6 @@
 //! * `in_flight`: which pages of the reads in flight are stale.
 //! * the compressed tier.
 
-use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -26,7 +25,7 @@ use weft_paging::written_ranges::RunSet;
 use weft_sys::lock::{MutexExt, RwLockExt};
 use weft_sys::memory::{Mapping, Span};
 use weft_sys::pagemap::Pagemap;
-use weft_sys::uffd::{Features, Uffd, Why};
+use weft_sys::uffd::{Uffd, Why};
 
 use crate::FetchError;
 use crate::announcer::{Announcer, Subject};
@@ -41,12 +40,13 @@ use crate::mapped_lender_memory::SharedParts;
 use crate::options::{LocalBudget, Options, RegionMode};
 use crate::own_events::EventCollector;
 use crate::page_hash::checksum;
-use crate::page_operations::{Installer, SameProcess};
+use crate::page_operations::{Installer, span_at};
 use crate::page_source::{PAGE, PageSource};
 use crate::refusing_lenders::RefusingLenders;
 use crate::residency::pinned_page_checksums::PinnedWrites;
 use crate::residency::share_of_free_memory::{Share, limit_of};
 use crate::setup::{check_options, open_uffd};
+use crate::window::backend::Backend;
 use crate::window::inbox::Inbox;
 use crate::window::keeper::Keeper;
 use crate::window::local_memory::LocalMemory;
@@ -97,10 +97,8 @@ pub(crate) struct WindowState {
 /// The window as the kernel has it.
 struct Kernel {
     window: RwLock<Window>,
-    uffd: Arc<Uffd>,
+    backend: Backend,
     keeper: Arc<Keeper>,
-    installer: SameProcess,
-    pagemap: Arc<Pagemap>,
     zeros: Mapping,
     collector: Arc<EventCollector>,
     /// `None` where pages can be poisoned.
@@ -150,23 +148,31 @@ impl WindowState {
         let limit = limit_of(span.len() as u64, options.local)?;
         let leaves = matches!(origin, Origin::Homes(_));
         let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
-        let uffd = Arc::new(open_uffd(mode, method, options)?);
-        let pagemap = Arc::new(Pagemap::open().map_err(PagerError::page_map)?);
+        // A program's heap must work in system calls, so signals cannot serve it.
+        let uses_signals = !matches!(subject, Subject::Program) && Uffd::is_unavailable();
+        let announcer = Arc::new(Announcer::new(subject));
+        let backend = if !uses_signals {
+            Backend::userfaultfd(open_uffd(mode, method, options)?)?
+        } else if leaves {
+            let parts: Vec<_> = window.pieces().iter().map(|piece| span_at(piece.address, piece.len)).collect();
+            Backend::signals(span, &parts, mode != RegionMode::Read, Arc::clone(&announcer))?
+        } else {
+            Backend::signals_in_place(span, Arc::clone(&announcer))?
+        };
         if method == Some(EvictionMethod::Copy) && limit.is_some() && matches!(options.local, LocalBudget::Bytes(_)) {
             weft_sys::reclaim::probe().map_err(PagerError::cannot_evict)?;
         }
-        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, method)) {
+        let local = match leaves.then(|| LocalMemory::new(pages, limit, options, method, &backend)) {
             // Copying needs its checksums, even if nothing is evicted.
             Some(Err(error))
-                if matches!(options.local, LocalBudget::Bytes(_)) || method == Some(EvictionMethod::Copy) =>
+                if matches!(options.local, LocalBudget::Bytes(_)) || method.is_some_and(EvictionMethod::copies) =>
             {
                 return Err(PagerError::System { what: "set up the staging area for evicted pages", error });
             }
             made => made.and_then(Result::ok),
         };
-        let covers = (!uffd.features().has(Features::POISON)).then(Covers::new).transpose();
+        let covers = (!backend.can_poison()).then(Covers::new).transpose();
         let dialers = Arc::<Dialers>::default();
-        let announcer = Arc::new(Announcer::new(subject));
         let children =
             Children::new(options, &dialers, &announcer, local.as_ref().map(|local| Arc::clone(&local.budget)));
         children.watch_until(span.len() as u64);
@@ -176,10 +182,8 @@ impl WindowState {
             origin,
             kernel: Kernel {
                 window: RwLock::new(window),
-                installer: SameProcess::new(Arc::clone(&uffd)),
-                uffd,
+                backend,
                 keeper: Arc::default(),
-                pagemap,
                 collector: Arc::default(),
                 covers: covers.map_err(PagerError::system("create a file for lost pages"))?,
                 zeros: Mapping::missing(WINDOW_PAGES_MAX as usize * PAGE, false)
@@ -232,17 +236,15 @@ impl WindowState {
         self.kernel.window.write_unpoisoned()
     }
 
-    /// Reports the window's faults and events.
-    pub fn uffd(&self) -> &Arc<Uffd> {
-        &self.kernel.uffd
+    /// Reports the window's faults, and changes its pages.
+    pub fn backend(&self) -> &Backend {
+        &self.kernel.backend
     }
 
-    /// Has the userfaultfd serve a range.
-    ///
-    /// # Errors
-    /// The kernel's.
-    pub fn register(&self, span: Span) -> io::Result<()> {
-        self.uffd().register(span, self.uffd().features().has(Features::WRITE_PROTECT))
+    /// The userfaultfd, for what only that backend does: events, forks, write tracking and covers.
+    pub fn uffd(&self) -> &Arc<Uffd> {
+        let Backend::Userfaultfd { uffd, .. } = self.backend() else { unreachable!("signals need no userfaultfd") };
+        uffd
     }
 
     /// Reads the messages while the pager itself changes the window.
@@ -267,12 +269,13 @@ impl WindowState {
 
     /// Changes the window's pages.
     pub fn installer(&self) -> &dyn Installer {
-        &self.kernel.installer
+        self.backend().installer()
     }
 
-    /// Tells which pages are present or written.
+    /// Tells which pages are present or written, for the same uses as [`uffd`](Self::uffd).
     pub fn pagemap(&self) -> &Arc<Pagemap> {
-        &self.kernel.pagemap
+        let Backend::Userfaultfd { pagemap, .. } = self.backend() else { unreachable!("signals need no page map") };
+        pagemap
     }
 
     /// `len` bytes of zeros, at most those of a run, for writes to pages without content.
@@ -342,7 +345,7 @@ impl WindowState {
 
     /// The local memory, if arriving pages get checksums: once some had to leave, or if nothing else shows writes.
     pub fn with_checksums(&self) -> Option<&LocalMemory> {
-        self.local().filter(|_| self.limit().is_some() || self.method() == Some(EvictionMethod::Copy))
+        self.local().filter(|_| self.limit().is_some() || self.method().is_some_and(EvictionMethod::copies))
     }
 
     /// Whether a writable window was made read-only.
@@ -458,7 +461,7 @@ impl WindowState {
     pub fn read_checksum(&self, local: &LocalMemory, page: u64) -> Option<u64> {
         let (address, _) = self.addresses().address_of(page * PAGE_BYTES)?;
         let mut content = [0; PAGE];
-        local.memory.read(address, &mut content).ok()?;
+        local.read(address, &mut content).ok()?;
         Some(checksum(&content))
     }
 

@@ -218,11 +218,21 @@ pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
-/// A window onto all of `home`; prints the reason and returns `None` if userfaultfd is not available.
+/// A window onto all of `home`; prints the reason and returns `None` if that is not possible here.
 pub fn window(home: &Arc<Home>, mode: RegionMode, options: &Options) -> Option<Pager> {
     let sink = (mode == RegionMode::Exclusive).then(|| Box::new(Sink(Arc::clone(home))) as Box<dyn PageSink>);
     let bytes = home.len() * PAGE as u64;
     available(Pager::region("r-test", bytes, mode, Arc::new(Source(Arc::clone(home))), sink, &[], options))
+}
+
+/// `None`, after printing the reason, where pages are served by signals. The program cannot remap, protect or pin them there.
+pub fn userfaultfd() -> Option<()> {
+    weft_sys::skipped_tests::or_skip(weft_sys::uffd::Uffd::supported()).map(drop)
+}
+
+/// Drops pages. With a userfaultfd, this is the `madvise` that a program would call.
+pub fn discard(pager: &Pager, pages: Span) {
+    pager.discard(pages.base() as u64 - pager.span().base() as u64, pages.len() as u64).expect("discard");
 }
 
 /// Prints the reason and returns `None` if windows are not possible here.
