@@ -205,6 +205,14 @@ def test_received_part_is_subtracted_once(store: Store) -> None:
         pass
 
 
+def test_unlimited_disk_reports_a_size_that_json_can_carry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    blocks = 1 << 51
+    monkeypatch.setattr(
+        os, "statvfs", lambda _: os.statvfs_result((4096, 4096, blocks, blocks, blocks, 0, 0, 0, 0, 255))
+    )
+    assert Store(tmp_path, spare_bytes=0).free_bytes == 2**53 - 1
+
+
 def test_store_leaves_spare_space_on_disk(tmp_path: Path) -> None:
     store = Store(tmp_path, spare_bytes=1 << 60)
     assert store.free_bytes == 0

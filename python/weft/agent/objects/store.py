@@ -30,7 +30,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Self
 
-from weft.model.constants import MIB
+from weft.model.constants import COUNT_MAX, MIB
 from weft.model.errors import (
     Misconfigured,
     ObjectCorrupt,
@@ -543,4 +543,5 @@ class RealDisk:
     def free_bytes(self, folder: Path) -> int:
         """The space that an ordinary user may still write."""
         seen = os.statvfs(folder)
-        return seen.f_bavail * seen.f_frsize
+        # A file system without a limit may report exabytes, which the coordinator would reject.
+        return min(seen.f_bavail * seen.f_frsize, COUNT_MAX)
