@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import signal
 import socket
 import time
@@ -23,7 +24,9 @@ LOCAL = "8MiB"
 def _own_mib() -> int:
     """Return the memory of this process alone, in MiB, without what it maps of a lender on this machine."""
     status = Path("/proc/self/status").read_text()
-    return int(status.split("RssAnon:")[1].split()[0]) // 1024
+    # Without userfaultfd, a region's pages are in a memfd.
+    windows = re.findall(r"memfd:weft-window.*?Rss: +(\d+)", Path("/proc/self/smaps").read_text(), re.DOTALL)
+    return sum(map(int, [status.split("RssAnon:")[1].split()[0], *windows])) // 1024
 
 
 def test_array_larger_than_local_memory_is_sorted(pool: Pool) -> None:

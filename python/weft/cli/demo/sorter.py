@@ -105,9 +105,9 @@ def _sum(values: "numpy.typing.NDArray[numpy.uint64]") -> int:
 
 
 def _own_bytes() -> int:
-    """The process's memory, without what it shares with others."""
+    """The process's memory, without mapped files. Without userfaultfd, a region's pages count as shared memory."""
     status = Path("/proc/self/status").read_text()
-    return int(status.partition("RssAnon:")[2].split()[0]) << 10
+    return sum(int(status.partition(name)[2].split()[0]) << 10 for name in ("RssAnon:", "RssShmem:") if name in status)
 
 
 if __name__ == "__main__":
