@@ -19,7 +19,7 @@ _ROOT = Path(__file__).parents[1]
 _TESTS = (
     "test_gate.py::test_cases_give_their_native_output[on-]",
     "test_gate.py::test_calls_race_with_ordinary_eviction",
-    "test_preload.py::test_program_finds_its_content_again[fork_after_threads]",
+    "test_preload.py::test_program_finds_its_content_again[fork]",
     "test_preload.py::test_program_finds_its_content_again[run_others]",
     "test_random_forks.py::test_processes_read_what_they_read_natively",
 )
