@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -65,6 +66,7 @@ def _interruptible() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_interruptible")
+@pytest.mark.skipif(shutil.which("mkswap") is None, reason="mkswap is not on the PATH")
 def test_interrupt_during_set_up_removes_swap_file(tmp_path: Path) -> None:
     path = tmp_path / "swap"
     modes = []

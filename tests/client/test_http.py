@@ -116,8 +116,11 @@ def test_cancelled_requests_keep_no_connection(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(http_module, "_CONNECTIONS_MAX", 2)
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while await reader.readuntil(b"\r\n\r\n"):
-            writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+        try:
+            while await reader.readuntil(b"\r\n\r\n"):
+                writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok")
+        finally:
+            writer.close()
 
     async def cancel_everywhere() -> None:
         server = await asyncio.start_server(answer, "127.0.0.1", 0)

@@ -192,7 +192,8 @@ async def test_report_names_batch_that_fallback_has_lost(lab: Lab) -> None:
 async def test_outage_of_earlier_version_is_finished(lab: Lab, tmp_path: Path) -> None:
     # Commit d762e2e was killed during an outage. `layers.json` has what its layers held.
     with tarfile.open(Path(__file__).parents[1] / "data" / "outage" / "d762e2e.tar.xz") as stored:
-        stored.extractall(tmp_path, filter="data")
+        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
+        stored.extractall(tmp_path)
     held = json.loads((tmp_path / "layers.json").read_text())
     # The journal's own thread does not run in virtual time.
     with ThreadPoolExecutor(1) as thread:

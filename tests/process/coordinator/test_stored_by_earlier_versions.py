@@ -32,7 +32,8 @@ def described(regions):
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
 def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
     with tarfile.open(archive) as stored:
-        stored.extractall(tmp_path, filter="data")
+        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
+        stored.extractall(tmp_path)
     answers = json.loads((tmp_path / "answers.json").read_text())
     with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
         for path in (tmp_path / "coordinator").iterdir():
