@@ -96,5 +96,7 @@ def process_with_file(user: int) -> Iterator[int]:
 )
 def test_copies_share_memory_only_with_those_of_the_same_user(user: int, is_shared: bool) -> None:
     with process_with_file(user) as other, MemoryFile.in_common("a-test", 4096, lambda: [other]) as file:
+        if not is_shared and not os.access(f"/proc/{other}/exe", os.F_OK):
+            pytest.skip("needs CAP_SYS_PTRACE to see the files of another user's process")
         inodes = {path.stat().st_ino for path in Path(f"/proc/{other}/fd").iterdir()}
         assert (file.path.stat().st_ino in inodes) == is_shared

@@ -4,6 +4,7 @@ import hashlib
 
 import pytest
 
+from tests.prerequisites import needs_kernel_faults
 from tests.process.conftest import DEADLINE_S, MIB, Pool, content_of
 from weft.dataplane.endpoint import Endpoint
 from weft.model.errors import Cancelled, StillExported
@@ -23,7 +24,7 @@ with Endpoint.listen(secret=b"tests", transport=sys.argv[3]) as endpoint:
 """
 
 
-@pytest.mark.parametrize("transport", ["tcp", "ipc"])
+@pytest.mark.parametrize("transport", ["tcp", pytest.param("ipc", marks=needs_kernel_faults)])
 def test_peer_reads_and_writes_attached_region(pool: Pool, transport: str) -> None:
     content = content_of(4 * MIB)
     region = pool.cluster.region("scratch", size=len(content))
