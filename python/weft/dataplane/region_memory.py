@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 GuestContent = Literal["zeros", "at_home", "common"]
 
+os.register_at_fork(before=Window.prepare_fork)
+
 
 class RegionMemory(Closeable):
     """One mapped window of a region.

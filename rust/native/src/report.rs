@@ -81,7 +81,7 @@ pub fn wire_vectors(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 /// `userfaultfd` says whether one can be opened at all, and `userfaultfd_error` why not; `kernel_faults` whether system
 /// calls on missing pages wait for them, and `gate_error` why they cannot be intercepted instead; `pagemap_scan` whether written pages can be listed.
 /// Each userfaultfd feature is listed by its name. `moves_pages` says whether written pages are evicted by moving or by copying them,
-/// and `eviction_error` why neither works. `signal_paging_error` says why paging without userfaultfd does not work.
+/// and `eviction_error` why neither works. Without userfaultfd, `signal_paging_error` says why signals cannot replace it.
 #[pyfunction]
 pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let report = PyDict::new(py);
@@ -92,8 +92,9 @@ pub fn machine_report(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     report.set_item("userfaultfd_error", supported.as_ref().err().map_or_else(String::new, ToString::to_string))?;
     report.set_item("kernel_faults", Uffd::open(Features::NONE).is_ok_and(|uffd| uffd.kernel_faults()))?;
     report.set_item("gate_error", weft_sys::call_pins::probe().err().unwrap_or_default())?;
-    let backing = Mapping::missing(PAGE_BYTES, true).and_then(|page| Backing::replace(page.span(), &[page.span()]));
-    report.set_item("signal_paging_error", backing.err().map_or_else(String::new, |error| error.to_string()))?;
+    let probe = || Mapping::missing(PAGE_BYTES, true).and_then(|page| Backing::replace(page.span(), &[page.span()]));
+    let failure = if supported.is_ok() { None } else { probe().err() };
+    report.set_item("signal_paging_error", failure.map_or_else(String::new, |error| error.to_string()))?;
     let features = supported.unwrap_or(Features::NONE);
     for (name, feature) in [
         ("event_remap", Features::EVENT_REMAP),

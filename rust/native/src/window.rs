@@ -288,6 +288,12 @@ impl Window {
         Ok(())
     }
 
+    /// Keeps the libraries that were loaded since the last attachment from replacing a child's SIGSEGV handler.
+    #[staticmethod]
+    fn prepare_fork() {
+        weft_sys::protection::redirect_libraries();
+    }
+
     /// From now on, buffers of the window keep `keeper` alive. While there are none, it is held by a weak reference.
     fn set_keeper(&self, keeper: &Bound<'_, PyAny>) -> PyResult<()> {
         let reference = keeper.py().import("weakref")?.getattr("ref")?.call1((keeper,))?;

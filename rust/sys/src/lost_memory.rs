@@ -79,8 +79,11 @@ impl Span {
             .resident(start, start + self.len() as u64, |from, to| (index_of(from)..index_of(to)).for_each(&mut found))
     }
 
-    /// This is faster, and needs no file.
-    fn each_page_in_memory(self, mut found: impl FnMut(usize)) -> io::Result<()> {
+    /// The same without pages that are swapped out. This is faster, and needs no file.
+    ///
+    /// # Errors
+    /// A page is not mapped.
+    pub fn each_page_in_memory(self, mut found: impl FnMut(usize)) -> io::Result<()> {
         let (pages, mut states) = (self.len() / PAGE_BYTES, [0; ASKED_PAGES]);
         for first in (0..pages).step_by(ASKED_PAGES) {
             let (at, count) = (self.base().wrapping_add(first * PAGE_BYTES), ASKED_PAGES.min(pages - first));

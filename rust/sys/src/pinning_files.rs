@@ -12,6 +12,9 @@ use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use crate::memory::PAGE_BYTES;
 use crate::pins;
 
+/// Trying so many numbers is faster than listing the open ones. A larger table may be nearly empty, because it never shrinks.
+const TRIED_MAX: u64 = 256;
+
 /// What may have pinned memory of this process for writing, in words; `None` if nothing can have. This does not cover
 /// [io_uring](crate::io_rings).
 pub fn possible_writer() -> Option<String> {
@@ -19,12 +22,21 @@ pub fn possible_writer() -> Option<String> {
     if pins::any_long_lived_in(&status) {
         return Some("memory is registered for RDMA, io_uring or a peer's writes".to_owned());
     }
-    let Some(table_size) = pins::field_of(&status, "FDSize:") else { return Some("/proc cannot be read".to_owned()) };
-    let path = (0..table_size as RawFd).filter(|number| bypasses_page_cache(*number)).find_map(|number| {
+    let Some(numbers) = descriptors(&status) else { return Some("/proc cannot be read".to_owned()) };
+    let path = numbers.into_iter().filter(|number| bypasses_page_cache(*number)).find_map(|number| {
         let path = fs::read_link(format!("/proc/thread-self/fd/{number}")).ok()?;
         (!path.starts_with("/proc") && !path.starts_with("/sys")).then_some(path)
     })?;
     Some(format!("{} is open for direct I/O", path.display()))
+}
+
+/// The numbers that may be open.
+fn descriptors(status: &str) -> Option<Vec<RawFd>> {
+    let table_size = pins::field_of(status, "FDSize:")?;
+    if table_size <= TRIED_MAX {
+        return Some((0..table_size as RawFd).collect());
+    }
+    fs::read_dir("/proc/thread-self/fd").ok()?.map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect()
 }
 
 fn bypasses_page_cache(number: RawFd) -> bool {

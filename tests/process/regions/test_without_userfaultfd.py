@@ -143,3 +143,32 @@ def test_pagers_exchange_pages(pool, sharing):
     """
     register(pool, 0, 1)
     assert run(pool, program).stdout == "True\nTrue\n"
+
+
+def test_pager_keeps_shared_content_that_this_process_has_not_touched(pool):
+    program = f"""
+        file = os.memfd_create("shared")
+        memory = mmap.mmap(file, os.write(file, content))
+        with weft.start_pager(memory, len(content), 0, 1, {pool.url!r}):
+            memory[8192] = content[8192]
+        print(memory[:] == content)
+    """
+    register(pool, 0)
+    assert run(pool, program).stdout == "True\n"
+
+
+def test_library_loaded_after_attaching_cannot_replace_a_childs_handler(pool, data, tmp_path):
+    source = "#include <signal.h>\n#include <unistd.h>\nvoid install(void) { signal(SIGSEGV, _exit); }"
+    subprocess.run(
+        ["cc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "late.so"], input=source.encode(), check=True
+    )
+    program = f"""
+        buffer = cluster.region("data").attach("read").buffer
+        library = ctypes.CDLL("{tmp_path}/late.so")
+        if not os.fork():
+            library.install()
+            print(bytes(buffer) == content)
+            ctypes.string_at(0)
+        print(os.waitstatus_to_exitcode(os.wait()[1]))
+    """
+    assert run(pool, program).stdout == f"True\n{signal.SIGSEGV}\n"

@@ -15,6 +15,7 @@ use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::lost_memory::EmptyFile;
 use weft_sys::memory::{Mapping, Span};
+use weft_sys::protection::redirect_libraries;
 use weft_sys::reserved_addresses::Reservation;
 
 use crate::announcer::Subject;
@@ -118,6 +119,7 @@ impl Pager {
             &shared,
             options,
         )?;
+        redirect_libraries();
         Self::serve(target, Memory { span: mapping.into_span(), ours: true, grows: false }, sink, shared, options)
     }
 
@@ -163,6 +165,7 @@ impl Pager {
         let shared = SharedParts::default();
         let target =
             WindowState::new(Subject::Region(name.to_owned()), span, RegionMode::Private, origin, &shared, options)?;
+        redirect_libraries();
         Self::serve(target, Memory { span, ours: false, grows: false }, None, shared, options)
     }
 
@@ -461,7 +464,7 @@ impl Pager {
                 return pages.close(|| span.forbid());
             }
             let remote = self.missing_remote(span.base() as u64, 0, span.len() as u64)?;
-            return pages.close(|| EmptyFile::new()?.cover_parts(span, &remote).and_then(|()| span.allow_writing()));
+            return pages.close(|| unprotect(span, &remote));
         }
         let pieces = self.target.addresses().pieces().to_vec();
         if self.memory.ours {
@@ -540,6 +543,17 @@ impl Pager {
             let _ = unsafe { span.unmap() };
         }
     }
+}
+
+/// Makes claimed memory that signals have served ordinary again, except for its ascending `remote` parts.
+fn unprotect(span: Span, remote: &[Span]) -> io::Result<()> {
+    if EmptyFile::new().and_then(|file| file.cover_parts(span, remote)).is_ok() {
+        return span.allow_writing();
+    }
+    // The remote pages stay without permissions, and raise SIGSEGV instead.
+    let starts = [span.base()].into_iter().chain(remote.iter().map(|run| run.base().wrapping_add(run.len())));
+    let ends = remote.iter().map(|run| run.base()).chain([span.base().wrapping_add(span.len())]);
+    starts.zip(ends).try_for_each(|(start, end)| span_at(start as u64, end as u64 - start as u64).allow_writing())
 }
 
 fn cannot_leave() -> PagerError {

@@ -19,6 +19,7 @@ use crate::page_hash::checksum_of;
 use crate::page_source::{PAGE, PageReply};
 use crate::residency::lender_checksums::Checksums;
 use crate::residency::pages_in_transit::Landing;
+use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
 
 /// The content to install in pages.
@@ -168,6 +169,8 @@ impl WindowState {
                     let pages = span.part(0, len).expect("the content is as long as its pages");
                     return self.move_in(at, first, pages, sums.as_ref());
                 }
+                // Signals can report a fault on claimed memory that has content, which a copy would overwrite.
+                Content::Zeros if matches!(self.backend(), Backend::Signals(_)) => self.installer().zero(at, step),
                 // The shared page of zeros would fault a second time for the write, and might never leave.
                 Content::Zeros if written || !self.zeros_leave() => {
                     self.installer().copy(at, self.zeros(step), watched)

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 use rangemap::RangeSet;
-use weft_sys::memory::{OwnMemory, Span};
+use weft_sys::memory::{OwnMemory, PAGE_BYTES, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::protection::Backing;
 use weft_sys::uffd::{Features, Uffd};
@@ -49,8 +49,14 @@ impl Backend {
                 pagemap.resident(start, start + span.len() as u64, |from, to| resident.insert(from..to))
             })
             .map_err(PagerError::page_map)?;
-        let pages = Backing::in_place(span)
-            .and_then(|backing| ProtectedPages::new(span, &[span], backing, resident, true, announcer));
+        let backing = Backing::in_place(span).map_err(PagerError::unprotectable)?;
+        if !backing.is_private() {
+            // Shared memory also has pages that this process has not mapped yet.
+            let address_of = |index: usize| start + (index * PAGE_BYTES) as u64;
+            span.each_page_in_memory(|index| resident.insert(address_of(index)..address_of(index + 1)))
+                .map_err(PagerError::system("scan the memory for resident pages"))?;
+        }
+        let pages = ProtectedPages::new(span, &[span], backing, resident, true, announcer);
         Ok(Self::Signals(Arc::new(pages.map_err(PagerError::unprotectable)?)))
     }
 

@@ -20,8 +20,8 @@ use crate::signal::{self, Handler};
 
 /// The process in which the handler was installed last. A `vfork` child shares this memory, but not the signal actions.
 static OWNER: AtomicU32 = AtomicU32::new(0);
-/// The process in which a thread is installing it. Unlike a mutex, this is not left locked in a forked child.
-static INSTALLING: AtomicU32 = AtomicU32::new(0);
+/// The process in which a thread is redirecting. Unlike a mutex, this is not left locked in a forked child.
+static REDIRECTING: AtomicU32 = AtomicU32::new(0);
 /// The sum of the addresses of the libraries that were redirected last.
 static REDIRECTED: AtomicUsize = AtomicUsize::new(0);
 /// The program's action, as [`pack`] returns it.
@@ -46,26 +46,20 @@ struct Functions {
     mprotect: unsafe extern "C" fn(*mut c_void, usize, c_int) -> c_int,
 }
 
-/// Puts `handler` in front of the current action, and redirects the libraries that were loaded since the last call. The
-/// arguments must be the same each time.
+/// Puts `handler` in front of the current action. The arguments must be the same each time.
 pub(super) fn install(handler: Handler, is_paged: fn(Range<u64>) -> bool) {
-    let mut loaded = Vec::new();
-    loaded_objects::for_each(|object| loaded.push(object.base));
-    // `dlsym` waits for a `dlopen` in progress, so the listed libraries are completely relocated afterwards.
-    let found = Functions {
-        handler,
-        is_paged,
-        sigaction: original(c"sigaction", libc::sigaction as _),
-        signal: original(c"signal", libc::signal as _),
-        pthread_sigmask: original(c"pthread_sigmask", libc::pthread_sigmask as _),
-        sigprocmask: original(c"sigprocmask", libc::sigprocmask as _),
-        mprotect: original(c"mprotect", libc::mprotect as _),
-    };
-    let process = std::process::id();
-    while INSTALLING.swap(process, Ordering::Acquire) == process {
-        std::thread::yield_now();
+    if FUNCTIONS.get().is_none() {
+        // Not `get_or_init`: a child that is forked during these lookups would wait for them forever.
+        let _ = FUNCTIONS.set(Functions {
+            handler,
+            is_paged,
+            sigaction: original(c"sigaction", libc::sigaction as _),
+            signal: original(c"signal", libc::signal as _),
+            pthread_sigmask: original(c"pthread_sigmask", libc::pthread_sigmask as _),
+            sigprocmask: original(c"sigprocmask", libc::sigprocmask as _),
+            mprotect: original(c"mprotect", libc::mprotect as _),
+        });
     }
-    let functions = FUNCTIONS.get_or_init(|| found);
     // SAFETY: zeroed actions are valid, and the handler has the signature that its flags say.
     unsafe {
         let (mut ours, mut before): (libc::sigaction, libc::sigaction) = (zeroed(), zeroed());
@@ -73,18 +67,33 @@ pub(super) fn install(handler: Handler, is_paged: fn(Range<u64>) -> bool) {
         (ours.sa_sigaction, ours.sa_flags) = (handler as usize, libc::SA_SIGINFO | libc::SA_ONSTACK);
         // Another handler could touch a missing page, or jump out of the wait.
         libc::sigfillset(&raw mut ours.sa_mask);
-        (functions.sigaction)(SIGSEGV, &raw const ours, &raw mut before);
+        (functions().sigaction)(SIGSEGV, &raw const ours, &raw mut before);
         if before.sa_sigaction != ours.sa_sigaction {
             PROGRAMS_ACTION.store(pack(&before), Ordering::Release);
         }
     }
-    OWNER.store(process, Ordering::Release);
+    OWNER.store(std::process::id(), Ordering::Release);
+}
+
+/// Redirects the libraries that were loaded since the last call, if this process pages by signals. It takes the loader's
+/// locks, which a forked child may find held, so call it before a fork instead of after it.
+pub fn redirect_libraries() {
+    if FUNCTIONS.get().is_none() {
+        return;
+    }
+    let (mut loaded, process) = (Vec::new(), std::process::id());
+    loaded_objects::for_each(|object| loaded.push(object.base));
+    // This waits for a `dlopen` in progress, so the listed libraries are completely relocated afterwards.
+    loaded_objects::base_of(redirect as *const c_void);
+    while REDIRECTING.swap(process, Ordering::Acquire) == process {
+        std::thread::yield_now();
+    }
     let sum = loaded.iter().fold(loaded.len(), |sum, base| sum.wrapping_add(*base));
     if REDIRECTED.load(Ordering::Relaxed) != sum {
         redirect(&loaded);
         REDIRECTED.store(sum, Ordering::Relaxed);
     }
-    INSTALLING.store(0, Ordering::Release);
+    REDIRECTING.store(0, Ordering::Release);
 }
 
 /// Takes the program's action, as the kernel would.
@@ -167,7 +176,10 @@ unsafe extern "C" fn set_action(signal: c_int, new: *const libc::sigaction, old:
     // SAFETY: the caller passes null or valid actions, as to the original.
     unsafe {
         if !is_chained(signal) {
-            return (functions().sigaction)(signal, new, old);
+            let Some(mut action) = new.as_ref().copied() else { return (functions().sigaction)(signal, new, old) };
+            // The handler may touch a missing page.
+            libc::sigdelset(&raw mut action.sa_mask, SIGSEGV);
+            return (functions().sigaction)(signal, &raw const action, old);
         }
         let before = match new.as_ref() {
             Some(action) => PROGRAMS_ACTION.swap(pack(action), Ordering::AcqRel),

@@ -5,4 +5,5 @@ mod chaining;
 mod fault_queue;
 
 pub use backing::Backing;
+pub use chaining::redirect_libraries;
 pub use fault_queue::{FaultQueue, Verdict, Waiter};
