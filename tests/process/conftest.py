@@ -197,6 +197,12 @@ def pool(pools: SharedPool) -> Iterator[Pool]:
 
 
 @pytest.fixture
+def new_lenders(pools: SharedPool) -> None:
+    """Give `pool` new processes, for a test that measures their memory. Request it with `usefixtures`."""
+    pools.close()
+
+
+@pytest.fixture
 def slot(tmp_path: Path) -> dict[str, str]:
     """Return the environment of a process that may find a fake RDMA device. A file `device` in tmp_path plugs it in."""
     library = built_library("libfake_verbs.so", "weft-verbs", ("verbs/tests/fake",), folder="examples")

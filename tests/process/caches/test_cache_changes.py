@@ -138,6 +138,7 @@ def test_memory_of_expired_blocks_and_of_a_lowered_size_is_returned(pool: Pool, 
     assert cache.exists(["filler 0"]) == [True]
 
 
+@pytest.mark.usefixtures("new_lenders")
 def test_index_of_a_deleted_cache_is_returned(pool: Pool, cache: weft.Cache) -> None:
     before_mib = resident_mib(pool)
     cache.put([b"%500d" % number for number in range(30_000)], [b""] * 30_000)

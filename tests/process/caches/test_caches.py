@@ -95,6 +95,7 @@ def test_block_expires(cache: weft.Cache) -> None:
     wait_until(lambda: cache.exists(["brief", "lasting"]) == [False, True])
 
 
+@pytest.mark.usefixtures("new_lenders")
 def test_region_and_deletion_take_memory_back(pool: Pool, cache: weft.Cache) -> None:
     before_mib = resident_mib(pool)
     fill(cache, 200)
