@@ -114,6 +114,10 @@ mod tests {
     }
 
     fn check_keeping_without(calls: &'static [libc::c_long]) {
+        // SAFETY: without flags, the call changes nothing.
+        if calls.contains(&libc::SYS_close_range) && unsafe { libc::unshare(0) } != 0 {
+            return crate::skipped_tests::skip("a seccomp filter refuses unshare");
+        }
         // More than one buffer of the listing.
         let mut files: Vec<File> = (0..100).map(|_| File::open("/dev/zero").expect("open")).collect();
         let numbers: Vec<RawFd> = files.iter().map(File::as_raw_fd).chain([2]).collect();

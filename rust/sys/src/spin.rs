@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn thread_that_waits_for_a_cpu_does_not_spin() {
-        let Ok(allowed) = crate::cpu::Cpus::allowed() else { return };
+        let allowed = crate::cpu::Cpus::allowed().expect("this thread's CPUs");
         let cpu = (0..1024).find(|cpu| allowed.has(*cpu)).expect("this thread has a CPU");
         let is_found = AtomicBool::new(false);
         thread::scope(|scope| {

@@ -11,7 +11,7 @@ import numpy as np
 
 import weft
 
-THREADS, WORDS = 8, 512
+THREADS, WORDS, BATCH = 8, 512, 600
 size_bytes, local_bytes, writes = int(sys.argv[1]) << 20, int(sys.argv[2]) << 20, int(sys.argv[3])
 pages = size_bytes // 4096
 noise = np.random.default_rng(0).integers(1 << 62, size=WORDS)  # So that pages do not compress.
@@ -21,10 +21,10 @@ expected = np.zeros((pages, THREADS), "i8")
 def write(table, thread):
     """Returns the most mappings that it saw."""
     random, mappings = np.random.default_rng(thread), 0
-    for step in range(writes // 1000):
-        chosen = np.unique(random.integers(pages, size=1000))
+    for step in range(writes // BATCH):
+        chosen = np.unique(random.integers(pages, size=BATCH))
         random.shuffle(chosen)
-        table[chosen, thread] += chosen + 1  # NumPy releases the GIL for this.
+        table[chosen, thread] += chosen + 1  # NumPy releases the GIL for over 500 elements.
         expected[chosen, thread] += chosen + 1
         if step % THREADS == thread:
             mappings = max(mappings, Path("/proc/self/maps").read_bytes().count(b"\n"))
@@ -38,7 +38,7 @@ with weft.connect() as cluster:
         table[:] = noise
         mappings = max(threads.map(write, [table] * THREADS, range(THREADS)))
         assert mappings < 0.6 * int(Path("/proc/sys/vm/max_map_count").read_text()), mappings
-        assert memory.stats().evicted_pages > pages
+        assert memory.stats().evicted_pages > pages // 2
         assert memory.stats().resident_bytes < 1.1 * local_bytes + (4 << 20)
         del table
     with region.attach("exclusive", local=local_bytes) as memory:

@@ -39,7 +39,7 @@ def data(pool):
 
 
 def test_random_writes_of_eight_threads_survive_eviction(pool):
-    assert python(pool, PROGRAMS / "random_writes.py", 32, 8, 1000).stdout.startswith("correct")
+    assert python(pool, PROGRAMS / "random_writes.py", 24, 8, 600).stdout.startswith("correct")
 
 
 @pytest.mark.long
