@@ -79,7 +79,8 @@ def test_packages_have_one_version() -> None:
     for name, table in (("pyproject.toml", "project"), ("Cargo.toml", "workspace")):
         content = tomllib.loads((ROOT / name).read_text())[table]
         assert content.get("package", content)["version"] == __version__, name
-    assert re.findall(r"^## (\d.+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0] == __version__
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert re.findall(r"^## (?!Unreleased$)(.+)", changelog, re.MULTILINE)[0] == __version__
 
 
 def test_every_decision_is_in_the_index() -> None:
