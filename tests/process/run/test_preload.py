@@ -60,7 +60,6 @@ def grow(pool: Pool, what: str, *before: str) -> Child:
         "limited",
     ],
 )
-@pytest.mark.timeout(6 * WHOLE_S)  # `fork_after_threads` alone takes half a minute on one CPU.
 def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
     remote = "120MiB"
     if what in ("fork", "fork_after_threads", "grow_in_child"):
@@ -68,7 +67,7 @@ def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
         pool.lend("large", 512)
         remote = "600MiB"
     child = grow(pool, what, "--remote", remote)
-    assert child.wait(5 * WHOLE_S) == 0, child.lines
+    assert child.wait(WHOLE_S) == 0, child.lines
     assert lines_of_program(child) == ["filled", "whole"]
     wait_until(lambda: not pool.cluster.regions())
 
