@@ -313,6 +313,14 @@ def test_libraries_read_through_it_and_cannot_write(pool: Pool, tmp_path: Path) 
     assert [path.name for path in tmp_path.iterdir()] == ["sales"]
 
 
+def test_exit_waits_until_arrow_has_released_its_files(pool: Pool, tmp_path: Path) -> None:
+    import pyarrow.parquet
+
+    pyarrow.parquet.write_table(pyarrow.table({"price": [1.5, 2.5]}), tmp_path / "sales")
+    child = pool.run("exit_during_arrow_cleanup", tmp_path / "sales")
+    assert (child.wait(60), child.lines) == (0, [])
+
+
 def test_warm_command_reads_everything_once(pool: Pool, file: Path, calls: Counter[str]) -> None:
     (file.parent / "folder").mkdir()
     (file.parent / "folder/small").write_text("small")

@@ -3,6 +3,7 @@
 pandas.read_parquet("weftcache::s3://bucket/sales")
 """
 
+import atexit
 import errno
 import io
 import os
@@ -16,6 +17,7 @@ from fsspec.implementations.local import LocalFileSystem
 from fsspec.utils import tokenize
 
 from weft.client.cluster import connect
+from weft.client.datasets.arrow_exit import wait_for_arrow_threads
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
 from weft.client.datasets.local_source import LocalSource
 from weft.client.datasets.reader import Reader
@@ -32,6 +34,8 @@ except ImportError:
 
 _DATASETS_MAX: Final = 16
 _BUFFER_BYTES: Final = 32 << 10
+
+atexit.register(wait_for_arrow_threads)
 
 
 class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec has no types.
