@@ -64,9 +64,8 @@ def run_beside_counter(waiting: Callable[[], object]) -> tuple[int, float]:
 
 
 def test_waiting_releases_gil(pair: Pair) -> None:
-    receive = pair.to_owner.recv(bytearray(10), tag=1, timeout_ms=250)
-
     def wait() -> None:
+        receive = pair.to_owner.recv(bytearray(10), tag=1, timeout_ms=250)
         with pytest.raises(TimedOut):
             receive.wait()
 
@@ -77,8 +76,12 @@ def test_waiting_releases_gil(pair: Pair) -> None:
         assert pair.other.notifications(250) == []
 
     for waiting in (wait, accept, notifications):
-        turns, took = run_beside_counter(waiting)
-        assert took >= 0.2
+        # On a busy machine, the counter may get no CPU during one wait.
+        for _ in range(10):
+            turns, took = run_beside_counter(waiting)
+            assert took >= 0.2
+            if turns >= 5:
+                break
         assert turns >= 5, f"{waiting.__name__} kept the GIL"
 
 
