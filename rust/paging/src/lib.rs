@@ -19,6 +19,7 @@ pub mod holes;
 pub mod inflight;
 pub mod mapped_addresses;
 pub mod readahead;
+pub mod replaced_ranges;
 pub mod residency;
 pub mod statistics;
 pub mod stripes_and_bands;

@@ -5,6 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+pub use weft_paging::replaced_ranges::Part;
+use weft_paging::replaced_ranges::divide;
 use weft_sys::spin_lock::Lock;
 
 const PARTS_MAX: usize = 1024;
@@ -13,14 +15,6 @@ const PARTS_MAX: usize = 1024;
 static PARTS: [(AtomicU64, AtomicU64); PARTS_MAX] = [const { (AtomicU64::new(0), AtomicU64::new(0)) }; PARTS_MAX];
 static COUNT: AtomicUsize = AtomicUsize::new(0);
 static CHANGING: Lock<()> = Lock::new(());
-
-/// A part of the room, and whether it still is the room's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part {
-    pub from: u64,
-    pub to: u64,
-    pub is_ours: bool,
-}
 
 /// Notes that the program maps something else into a part, and calls `map`, which does so. `None` if there are too many.
 pub fn replace<T>(from: u64, to: u64, map: impl FnOnce() -> T) -> Option<T> {
@@ -51,45 +45,8 @@ pub fn parts(from: u64, to: u64) -> Vec<Part> {
     divide(from, to, noted.filter(|(start, end)| *start < to && *end > from).collect())
 }
 
-fn divide(from: u64, to: u64, mut replaced: Vec<(u64, u64)>) -> Vec<Part> {
-    replaced.sort_unstable();
-    let (mut parts, mut at) = (Vec::new(), from);
-    for (start, end) in replaced {
-        let (start, end) = (start.max(at), end.min(to));
-        if at < start {
-            parts.push(Part { from: at, to: start, is_ours: true });
-        }
-        if start < end {
-            parts.push(Part { from: start, to: end, is_ours: false });
-            at = end;
-        }
-    }
-    if at < to {
-        parts.push(Part { from: at, to, is_ours: true });
-    }
-    parts
-}
-
 /// In a forked child, which has one thread: nobody holds the lock any more.
 pub fn begin_anew() {
     // SAFETY: the child has one thread, this one.
     unsafe { CHANGING.renew(()) };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_are_divided_at_replaced_parts() {
-        let divided = |from, to, replaced: &[(u64, u64)]| {
-            divide(from, to, replaced.to_vec())
-                .iter()
-                .map(|part| (part.from, part.to, part.is_ours))
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(divided(0, 9, &[]), [(0, 9, true)]);
-        assert_eq!(divided(2, 9, &[(6, 8), (0, 3)]), [(2, 3, false), (3, 6, true), (6, 8, false), (8, 9, true)]);
-        assert_eq!(divided(0, 9, &[(0, 5), (5, 12), (2, 4)]), [(0, 5, false), (5, 9, false)]);
-    }
 }
