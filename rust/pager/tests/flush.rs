@@ -2,7 +2,7 @@
 
 mod common;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -203,11 +203,11 @@ fn patient_flush_gives_each_part_its_time() {
 fn flush_loses_no_concurrent_write() {
     let home = Home::written(256);
     let Some(pager) = window(&home, RegionMode::Exclusive, &options()) else { return };
-    let stop = AtomicBool::new(false);
+    let (stop, writes) = (AtomicBool::new(false), AtomicU64::new(0));
     let last = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..3u64)
             .map(|writer| {
-                let (pager, stop) = (&pager, &stop);
+                let (pager, stop, writes) = (&pager, &stop, &writes);
                 scope.spawn(move || {
                     let mut last = vec![0u8; 256];
                     let mut step = writer;
@@ -216,15 +216,21 @@ fn flush_loses_no_concurrent_write() {
                         let page = (step >> 33) % 85 * 3 + writer;
                         last[page as usize] = last[page as usize].wrapping_add(1).max(1);
                         write_byte(pager, page, last[page as usize]);
+                        writes.fetch_add(1, Ordering::Relaxed);
                     }
                     last
                 })
             })
             .collect();
-        for _ in 0..60 {
-            pager.flush(soon()).expect("flush");
+        // Only a flush that had pages to send, and during which a writer ran, counts.
+        let (began, mut raced) = (Instant::now(), 0);
+        while raced < 60 && began.elapsed() < Duration::from_secs(120) {
+            let before = writes.load(Ordering::Relaxed);
+            let sent = pager.flush(soon()).expect("flush");
+            raced += u32::from(sent > 0 && writes.load(Ordering::Relaxed) > before);
         }
         stop.store(true, Ordering::Relaxed);
+        assert_eq!(raced, 60, "too few flushes raced with a write");
         writers.into_iter().map(|writer| writer.join().expect("no panic")).collect::<Vec<_>>()
     });
     pager.flush(soon()).expect("flush");
