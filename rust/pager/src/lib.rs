@@ -71,6 +71,7 @@ pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
 pub use reactor::{Dialing, Reactor, Watch};
 pub use refusing_lenders::RefusingLenders;
+pub use residency::clean_pages::{CLEAN_PAGES, CleanPages};
 pub use residency::share_of_free_memory::fitting_limit;
 pub use stall_clock::StallClock;
 pub use threads::spawn;

@@ -57,6 +57,7 @@ unsafe extern "C" fn begin_anew() {
     program_threads::begin_anew();
     growth::begin_anew();
     weft_pager::FORKS.begin_anew();
+    weft_pager::CLEAN_PAGES.begin_anew();
     announced_forks::end_in_child(|| threads::as_ours(child_threads::begin));
     page_properties::open_gaps();
     page_properties::wipe_evicted_pages();

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
 use libc::{MAP_ANONYMOUS, MAP_FIXED, MAP_NORESERVE, MAP_PRIVATE, PROT_EXEC, PROT_NONE, PROT_READ, PROT_WRITE};
 use weft_sys::memory::PAGE_BYTES;
 
-use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno};
+use crate::{announced_forks, own_mappings, replaced, reserved_range, set_errno, threads};
 
 /// From this size on, the C library's `free` unmaps an allocation.
 const UNMAPPED_BYTES_MIN: usize = 128 << 10;
@@ -143,7 +143,16 @@ pub fn advise(at: *mut c_void, len: usize, advice: c_int) -> Option<c_int> {
 /// As in C.
 pub unsafe fn protect(at: *mut c_void, len: usize, protection: c_int) -> c_int {
     // SAFETY: the caller's promise.
-    let failed = unsafe { libc::syscall(libc::SYS_mprotect, at, len, protection) } as c_int;
+    let call = || unsafe { libc::syscall(libc::SYS_mprotect, at, len, protection) } as c_int;
+    let failed = if protection & PROT_WRITE == 0 && reserved_range::has(at.cast()) {
+        // A handler that jumps away would hold eviction back for ever.
+        let signals = threads::block_signals();
+        let failed = weft_pager::CLEAN_PAGES.while_none(call);
+        threads::restore_signals(&signals);
+        failed
+    } else {
+        call()
+    };
     if failed == 0 && reserved_range::has(at.cast()) {
         // Without memory for the record, `mremap` gives the permissions of a new mapping.
         for (set, permission) in &PERMISSIONS {

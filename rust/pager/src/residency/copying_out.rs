@@ -15,6 +15,7 @@
 //! * What if step 5 fails, because the program has protected or moved the page meanwhile? It counts as evicted. Either it is
 //!   clean and equals its copy, or it is dirty and stays for ever.
 //! * What if the program drops a page meanwhile? It [stays](crate::own_events), and so it must become dirty even if it is protected.
+//!   `weft run` [avoids](super::clean_pages) that.
 //! * What if the program maps other memory in their place? That is marked as dirty again, and none of it is reclaimed.
 //! * What if the process forks meanwhile? The child would get clean pages, so callers exclude that ([`crate::fork_gate`]).
 
@@ -27,7 +28,9 @@ use weft_sys::memory::{OwnMemory, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::reclaim::{self, HeldPages};
 
+use crate::announcer::{Announcer, Subject};
 use crate::page_bits::{bits_between, bits_of, runs_of, where_possible};
+use crate::residency::clean_pages::CLEAN_PAGES;
 use crate::residency::removal::{Pages, Remover, Source, Taken};
 use crate::residency::ring_buffers::RingBuffers;
 
@@ -51,6 +54,23 @@ impl Copier {
         let state =
             || Mutex::new(State { pipe: None, held: Pages::default(), rings: RingBuffers::new(), mapped: Vec::new() });
         Ok(Self { memory: OwnMemory::open()?, state: reclaim::probe().map(|()| state()) })
+    }
+
+    /// Marks a clean page as dirty again, or aborts: the kernel could otherwise replace it with zeros at any time.
+    fn keep(&self, pages: Pages, index: u32, source: Source<'_>) {
+        let page = pages.span(index, 1);
+        let is_resident = || source.pagemap.resident_bits(pages.base).is_ok_and(|bits| bits >> index & 1 == 1);
+        if let Err(error) = page.mark_dirty().or_else(|_| self.memory.force_dirty(page.base() as u64))
+            && is_resident()
+            && !(source.has_moved)()
+            && page.mark_dirty().is_err()
+        {
+            Announcer::new(Subject::Program).warn(&format!(
+                "the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
+                 Raise the local memory limit, or use Linux 6.14 or newer"
+            ));
+            std::process::abort();
+        }
     }
 
     /// Step 3 for the mapping: replaces what the pipe had of `pages`. Returns `false` if they are not there any more.
@@ -96,12 +116,16 @@ impl Remover for Copier {
         let state = self.state.as_ref().map_err(|cause| io::Error::other(cause.clone()))?;
         let State { pipe, held, rings, mapped } = &mut *state.lock_unpoisoned();
         let pipe = pipe.as_ref().ok_or_else(|| io::Error::other("no pipe can be opened; raise `ulimit -n`"))?;
-        let guarded =
-            rings.guard(pages.with(if held.base == pages.base { held.bits & pages.bits } else { 0 }), source.uffd)?;
+        let marking = CLEAN_PAGES.begin_marking();
+        let is_ready = marking.is_some() && held.base == pages.base;
+        let mut guarded = rings.guard(pages.with(if is_ready { held.bits & pages.bits } else { 0 }), source.uffd)?;
         let (held, clean) = (std::mem::take(held), guarded.unpinned());
         // Even a call that fails may have marked some.
         clean.spans().for_each(|span| drop(span.mark_clean()));
         let leaving = clean.with(clean.bits & !(source.repeated)(clean));
+        // No copy of the others is kept, so they must be dirty before the pipe releases them.
+        guarded.release(clean.bits & !leaving.bits);
+        bits_of(clean.bits & !leaving.bits).for_each(|index| self.keep(clean, index, source));
 
         #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
         // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
@@ -117,12 +141,8 @@ impl Remover for Copier {
             gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
         }
         drop(guarded);
-        for index in bits_of(clean.bits & !gone) {
-            match clean.span(index, 1) {
-                page if page.mark_dirty().is_ok() => {}
-                _ if leaving.bits >> index & 1 == 1 => gone |= 1 << index,
-                page => drop(self.memory.force_dirty(page.base() as u64)),
-            }
+        for index in bits_of(leaving.bits & !gone) {
+            gone |= u64::from(leaving.span(index, 1).mark_dirty().is_err()) << index;
         }
         Ok(Taken { pages: if (source.has_moved)() { leaving.bits } else { gone }, reported: clean.bits })
     }

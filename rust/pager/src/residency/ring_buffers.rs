@@ -79,12 +79,18 @@ impl Guarded<'_> {
     pub fn unpinned(&self) -> Pages {
         self.unpinned
     }
+
+    /// Makes these pages writable again.
+    pub fn release(&mut self, bits: u64) {
+        protect(self.uffd, self.unpinned.with(self.protected & bits), false);
+        self.protected &= !bits;
+    }
 }
 
 impl Drop for Guarded<'_> {
     /// This wakes the threads that have tried to write.
     fn drop(&mut self) {
-        protect(self.uffd, self.unpinned.with(self.protected), false);
+        self.release(u64::MAX);
     }
 }
 
