@@ -41,6 +41,7 @@ mod process_calls;
 mod program_heap;
 mod program_threads;
 mod ranges_outside_room;
+mod releasing_calls;
 mod replaced;
 mod reserved_range;
 mod resident_record;
@@ -92,6 +93,7 @@ extern "C" fn begin() {
     c_library::begin();
     threads::begin();
     deep_binding::begin();
+    releasing_calls::begin();
     exec_calls::begin();
     memory_file_calls::begin();
     own_stacks::measure_thread_local_data();

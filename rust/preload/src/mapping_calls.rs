@@ -10,6 +10,7 @@ use weft_sys::memory::PAGE_BYTES;
 use weft_sys::{access_check, call_pins};
 
 use crate::page_properties::{self, Properties};
+use crate::releasing_calls::functions;
 use crate::{announced_forks, growth, own_mappings, replaced, reserved_range, set_errno, threads, throttle};
 
 /// The smallest mapping that comes from the room: CPython's arenas have this size.
@@ -81,7 +82,7 @@ unsafe fn map(
         return found.cast();
     }
     // SAFETY: the caller's promise.
-    let map = || unsafe { own_mappings::mmap(at, len, protection, flags, file, offset) };
+    let map = || unsafe { (functions().mmap)(at, len, protection, flags, file, offset) };
     if flags & MAP_FIXED != 0 && reserved_range::has(at.cast()) {
         let is_private = flags & (MAP_PRIVATE | MAP_ANONYMOUS | MAP_GROWSDOWN) == MAP_PRIVATE | MAP_ANONYMOUS;
         if flags & MAP_GROWSDOWN != 0 && (at as usize).is_multiple_of(PAGE_BYTES) {
@@ -143,7 +144,7 @@ unsafe fn empty(at: *mut c_void, len: size_t, protection: c_int) -> bool {
 pub unsafe fn discard(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     let _no_fork = announced_forks::exclude();
     // SAFETY: the caller's promise.
-    let failed = unsafe { own_mappings::madvise(at, len, advice) };
+    let failed = unsafe { (functions().madvise)(at, len, advice) };
     // Once the gate has ended paging, no page may be missing. It sees to that only in the program's threads.
     if failed == 0 && call_pins::is_all_pinned() && threads::is_own() && reserved_range::has(at.cast()) {
         // SAFETY: only the heap is purged by a thread of this library, which serves no faults.
@@ -162,14 +163,14 @@ unsafe extern "C" fn munmap(at: *mut c_void, len: size_t) -> c_int {
 unsafe fn unmap(at: *mut c_void, len: size_t) -> c_int {
     if !reserved_range::has(at.cast()) {
         // SAFETY: the caller's promise.
-        return unsafe { own_mappings::munmap(at, len) };
+        return unsafe { (functions().munmap)(at, len) };
     }
     let is_done = reserved_range::parts(at.cast(), len.next_multiple_of(PAGE_BYTES)).iter().all(|part| {
         let (len, at) = ((part.to - part.from) as usize, reserved_range::at(part.from));
         // SAFETY: the program is done with this memory. It may have changed the permissions.
         unsafe {
             if !part.is_ours {
-                return own_mappings::munmap(at.cast(), len) == 0;
+                return (functions().munmap)(at.cast(), len) == 0;
             }
             let is_empty = empty(at.cast(), len, PROT_READ | PROT_WRITE);
             if is_empty {
@@ -187,7 +188,7 @@ unsafe fn unmap(at: *mut c_void, len: size_t) -> c_int {
 unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
     if !reserved_range::serves(at.cast()) {
         // SAFETY: the caller's promise.
-        let remap = || unsafe { own_mappings::mremap(at, from, to, flags, new) };
+        let remap = || unsafe { (functions().mremap)(at, from, to, flags, new) };
         if flags & libc::MREMAP_FIXED != 0 && reserved_range::has(new.cast()) {
             // SAFETY: the caller's promise.
             return unsafe { map_over(new, to.next_multiple_of(PAGE_BYTES), None, remap) };
@@ -245,7 +246,7 @@ unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_i
 
 unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     // SAFETY: the caller's promise.
-    let call = |advice| unsafe { own_mappings::madvise(at, len, advice) };
+    let call = |advice| unsafe { (functions().madvise)(at, len, advice) };
     if !reserved_range::has(at.cast()) {
         return call(advice);
     }

@@ -50,7 +50,7 @@ pub fn unmap(at: *mut u8, len: usize) {
 ///
 /// # Safety
 /// As in C.
-pub unsafe fn mmap(
+pub unsafe extern "C" fn mmap(
     at: *mut c_void,
     len: usize,
     protection: c_int,
@@ -66,7 +66,7 @@ pub unsafe fn mmap(
 ///
 /// # Safety
 /// As in C.
-pub unsafe fn munmap(at: *mut c_void, len: usize) -> c_int {
+pub unsafe extern "C" fn munmap(at: *mut c_void, len: usize) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { syscall(libc::SYS_munmap, at, len) as c_int }
 }
@@ -75,7 +75,7 @@ pub unsafe fn munmap(at: *mut c_void, len: usize) -> c_int {
 ///
 /// # Safety
 /// As in C.
-pub unsafe fn madvise(at: *mut c_void, len: usize, advice: c_int) -> c_int {
+pub unsafe extern "C" fn madvise(at: *mut c_void, len: usize, advice: c_int) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { syscall(libc::SYS_madvise, at, len, advice) as c_int }
 }
@@ -84,7 +84,13 @@ pub unsafe fn madvise(at: *mut c_void, len: usize, advice: c_int) -> c_int {
 ///
 /// # Safety
 /// As in C.
-pub unsafe fn mremap(at: *mut c_void, from: usize, to: usize, flags: c_int, new: *mut c_void) -> *mut c_void {
+pub unsafe extern "C" fn mremap(
+    at: *mut c_void,
+    from: usize,
+    to: usize,
+    flags: c_int,
+    new: *mut c_void,
+) -> *mut c_void {
     // SAFETY: the caller's promise.
     unsafe { syscall(libc::SYS_mremap, at, from, to, flags, new) as *mut c_void }
 }

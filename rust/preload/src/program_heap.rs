@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tikv_jemalloc_sys as jemalloc;
 
-use crate::{mapping_calls, own_mappings, ranges_outside_room, reserved_range};
+use crate::{mapping_calls, own_mappings, ranges_outside_room, releasing_calls, reserved_range};
 
 /// Most arenas: threads that allocate at the same time rarely wait for each other with so many.
 const ARENAS_MAX: usize = 8;
@@ -89,7 +89,8 @@ unsafe extern "C" fn empty_extent(
     _: c_uint,
 ) -> bool {
     // SAFETY: jemalloc has no use for the content of this part of its extent.
-    unsafe { mapping_calls::discard(at.byte_add(offset), len, libc::MADV_DONTNEED) != 0 }
+    releasing_calls::would_bypass_hooks()
+        || unsafe { mapping_calls::discard(at.byte_add(offset), len, libc::MADV_DONTNEED) != 0 }
 }
 
 unsafe extern "C" fn split_extent(
@@ -157,6 +158,9 @@ fn make_arena() -> Option<u32> {
 pub fn purge_for_ever() {
     loop {
         std::thread::sleep(Duration::from_millis(KEPT_MS.cast_unsigned() as u64));
+        if releasing_calls::would_bypass_hooks() {
+            continue;
+        }
         // SAFETY: this option takes no value. 4096 stands for all arenas.
         unsafe { jemalloc::mallctl(c"arena.4096.decay".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
     }
@@ -198,6 +202,10 @@ unsafe extern "C" fn __wrap_munmap(at: *mut c_void, len: usize) -> c_int {
 /// jemalloc's own `madvise`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_madvise(at: *mut c_void, len: usize, advice: c_int) -> c_int {
+    if advice == libc::MADV_DONTNEED && releasing_calls::would_bypass_hooks() {
+        // jemalloc then keeps the pages.
+        return -1;
+    }
     // SAFETY: the caller's promise.
-    unsafe { own_mappings::madvise(at, len, advice) }
+    unsafe { (releasing_calls::functions().madvise)(at, len, advice) }
 }

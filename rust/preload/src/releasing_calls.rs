@@ -1,0 +1,57 @@
+//! Releases the program's pages through the C library's functions, where memory hooks see it.
+//!
+//! MPI libraries keep a buffer registered with the network card until its pages are released. To learn of that, Open MPI, UCX and
+//! libfabric patch the first instructions of these functions. After a raw system call, they would send from the old pages.
+
+use std::ffi::{c_int, c_void};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
+
+use libc::{off_t, size_t};
+use weft_sys::granted_files::PAGEMAP;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::{next_function, own_mappings, threads};
+
+/// In an entry of `/proc/self/pagemap`: the page is present or swapped out, and it belongs to a file.
+const HAS_CONTENT: u64 = 0b11 << 62;
+const IS_OF_FILE: u64 = 1 << 61;
+
+pub struct Functions {
+    pub mmap: unsafe extern "C" fn(*mut c_void, size_t, c_int, c_int, c_int, off_t) -> *mut c_void,
+    pub munmap: unsafe extern "C" fn(*mut c_void, size_t) -> c_int,
+    pub mremap: unsafe extern "C" fn(*mut c_void, size_t, size_t, c_int, *mut c_void) -> *mut c_void,
+    pub madvise: unsafe extern "C" fn(*mut c_void, size_t, c_int) -> c_int,
+}
+
+const RAW: Functions = Functions {
+    mmap: own_mappings::mmap,
+    munmap: own_mappings::munmap,
+    mremap: own_mappings::mremap,
+    madvise: own_mappings::madvise,
+};
+
+static NEXT: OnceLock<Functions> = OnceLock::new();
+
+/// Looks the functions up, before the program's own code.
+pub fn begin() {
+    let (mmap, munmap) = (next_function(c"mmap"), next_function(c"munmap"));
+    let _ = NEXT.set(Functions { mmap, munmap, mremap: next_function(c"mremap"), madvise: next_function(c"madvise") });
+}
+
+/// The functions for this thread. Those of this library must not run a hook, which uses the program's files and memory.
+pub fn functions() -> &'static Functions {
+    NEXT.get().filter(|_| !threads::is_ours()).unwrap_or(&RAW)
+}
+
+/// Whether a hook may miss a release by this thread. A patch makes the page of `madvise` a private copy of the file's.
+pub fn would_bypass_hooks() -> bool {
+    let Some(next) = NEXT.get().filter(|_| threads::is_ours()) else { return false };
+    let (mut entry, page) = ([0; 8], next.madvise as usize / PAGE_BYTES);
+    let pagemap = || PAGEMAP.or(|| File::open("/proc/self/pagemap"));
+    let is_known =
+        threads::is_own() && pagemap().and_then(|file| file.read_exact_at(&mut entry, 8 * page as u64)).is_ok();
+    let entry = u64::from_ne_bytes(entry);
+    !is_known || entry & HAS_CONTENT != 0 && entry & IS_OF_FILE == 0
+}
