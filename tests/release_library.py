@@ -21,6 +21,7 @@ _TESTS = (
     "test_gate.py::test_calls_race_with_ordinary_eviction",
     "test_preload.py::test_program_finds_its_content_again[fork]",
     "test_preload.py::test_program_finds_its_content_again[run_others]",
+    "test_random_io.py::test_random_io_gives_native_results",
     "test_random_forks.py::test_processes_read_what_they_read_natively",
 )
 

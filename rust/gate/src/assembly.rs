@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::ffi::c_long;
 use std::mem::offset_of;
 use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use weft_sys::call_pins::CallPins;
 
@@ -19,6 +20,16 @@ pub struct StubState {
     pub return_to: Cell<u64>,
     /// Not 0 if the handler must see the result.
     pub wants_result: Cell<u64>,
+    /// What the call does to a regular file; 0 if nothing.
+    pub file_access: AtomicU64,
+}
+
+impl StubState {
+    /// Releases what a call holds, as the stub does.
+    pub fn end_call(&self) {
+        self.pins.release();
+        self.file_access.store(0, Ordering::Release);
+    }
 }
 
 global_asm!(
@@ -32,6 +43,7 @@ global_asm!(
     "    jrcxz 2f",
     "3:  jmp weft_gate_result",
     "2:  mov qword ptr gs:[{pins}], 0",
+    "    mov qword ptr gs:[{file_access}], 0",
     "    jmp qword ptr gs:[{return_to}]",
     "label weft_gate_stub_end",
     // Where the gate's signal handler returns to.
@@ -85,6 +97,7 @@ global_asm!(
     efault = const libc::EFAULT,
     sigreturn = const libc::SYS_rt_sigreturn,
     pins = const offset_of!(StubState, pins),
+    file_access = const offset_of!(StubState, file_access),
     return_to = const offset_of!(StubState, return_to),
     wants_result = const offset_of!(StubState, wants_result),
 );

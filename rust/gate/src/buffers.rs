@@ -10,6 +10,8 @@ const VECTOR_ENTRY_BYTES: u64 = 16;
 const MESSAGE_BYTES: u64 = 56;
 /// `struct mmsghdr`.
 const COUNTED_MESSAGE_BYTES: u64 = 64;
+/// `struct fiemap_extent`.
+const EXTENT_BYTES: u64 = 56;
 /// `struct sockaddr_storage`.
 const ADDRESS_BYTES_MAX: u64 = 128;
 
@@ -45,6 +47,10 @@ pub enum Buffer {
     Messages(Argument, Argument),
     /// A pointer to so many bytes.
     Pointer(Argument, u64),
+    /// A `struct ifreq` that points to at most so many bytes.
+    Interface(Argument, u64),
+    /// A `struct fiemap`, and the extents for which it has room.
+    Extents(Argument),
     /// A count of so many bits, and 8 bytes later a pointer to elements of this size.
     Counted(Argument, u32, u64),
 }
@@ -88,6 +94,16 @@ impl Walk<'_> {
                 (0..count).for_each(|index| self.message(argument(at).wrapping_add(index * COUNTED_MESSAGE_BYTES)));
             }
             Buffer::Pointer(at, len) => self.follow(argument(at)).into_iter().for_each(|at| self.range(at, len)),
+            Buffer::Interface(at, len) => {
+                if let Some([_, _, data, ..]) = self.follow::<[u64; 5]>(argument(at)) {
+                    self.range(data, len);
+                }
+            }
+            Buffer::Extents(at) => {
+                if let Some(header @ [.., count, _]) = self.follow::<[u32; 8]>(argument(at)) {
+                    self.range(argument(at), size_of_val(&header) as u64 + u64::from(count) * EXTENT_BYTES);
+                }
+            }
             Buffer::Counted(at, bits, each) => {
                 if let Some([count, at]) = self.follow::<[u64; 2]>(argument(at)) {
                     self.range(at, count_of(count & (u64::MAX >> (64 - bits))) * each);

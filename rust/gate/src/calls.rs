@@ -1,6 +1,6 @@
 //! The course of a system call: pin its memory, send the thread to the stub, and finish where the stub cannot.
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::sync::atomic::Ordering;
 
 use libc::{REG_RAX, REG_RCX, REG_RIP};
@@ -9,12 +9,14 @@ use weft_sys::call_pins;
 use crate::assembly::{self, SYSCALL_BYTES};
 use crate::buffers::Walk;
 use crate::delivery::Visit;
+use crate::files::{self, Kind};
 use crate::frame::Call;
 use crate::hooks::{self, Unknown};
-use crate::pieces::{self, Transfer};
 use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
-use crate::thread::Thread;
-use crate::{files, refusals};
+use crate::refusals;
+use crate::splitting::file_queue::{self, Access};
+use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, streams};
+use crate::thread::{self, Thread};
 
 const RSEQ_FLAG_UNREGISTER: u64 = 1;
 
@@ -32,8 +34,11 @@ impl Visit<'_> {
         thread.own_mask.store(0, Ordering::Relaxed);
         thread.progress.take();
         let Some(perform) = Self::in_handler(call.number) else {
-            let planned = Transfer::of(&call).and_then(|transfer| transfer.plan(&call, &self.memory));
-            thread.progress.set(planned.unwrap_or_default());
+            match splitting::begin(thread, &self.memory) {
+                Course::Done(result) => return self.return_to_program(result),
+                Course::Pieces(progress) => thread.progress.set(progress),
+                Course::Whole => {}
+            }
             return self.send_to_stub();
         };
         // These calls change who gets a signal, so one that has arrived is delivered first.
@@ -67,21 +72,22 @@ impl Visit<'_> {
     /// Pins the memory of the call, or of its next piece, and has the stub make it.
     fn send_to_stub(&mut self) {
         let (thread, whole) = (self.thread, self.thread.call.get());
-        let transfer = Transfer::of(&whole);
-        let is_split = thread.progress.get().total > 0;
-        let mut call = transfer.filter(|_| is_split).map_or(whole, |transfer| transfer.piece(thread, &self.memory));
+        let (transfer, progress) = (Transfer::of(&whole, &self.memory), thread.progress.get());
+        let is_split = progress.total > 0;
+        let mut call = transfer.filter(|_| is_split).map_or(whole, |it| streams::piece(&it, thread, &self.memory));
         self.hide_sigsys(&mut call);
         let buffers = match refusals::buffers_of(&call, &self.memory) {
             Ok(buffers) => buffers,
             Err(error) => return self.return_to_program(-i64::from(error)),
         };
-        let (file, reads) = (call.arguments[0] as c_int, transfer.is_some_and(|transfer| transfer.reads));
-        if transfer.is_some() && !reads && call_pins::watched_until() > 0 && files::is_unknown_device(file) {
-            refusals::end_paging(Unknown::Write(file), &self.memory);
-        }
-        let visit = &|at, len| self.memory.pin(&thread.stub.pins, at, len, reads && is_split);
+        self.prepare_file(&call, transfer.filter(|_| !is_split));
+        let reads = transfer.is_some_and(|transfer| transfer.reads);
+        let visit = &|at, len| self.memory.pin(&thread.stub.pins, at, len, reads && (is_split || len > PIECE_BYTES));
         let walk = Walk { memory: &self.memory, wants_text: &|at| !paged_part(at, 1).is_empty(), visit };
         buffers.iter().for_each(|buffer| walk.buffer(&call, *buffer));
+        if transfer.is_some_and(|transfer| streams::is_broken(&transfer, progress)) {
+            return self.return_to_program(progress.done as i64);
+        }
         // The program's registers must be restored if the kernel gets other arguments.
         let wants_result = is_split || call.arguments != whole.arguments || self.prepare_later_access(&call);
         thread.stub.wants_result.set((wants_result || thread.held.get().info.signal != 0).into());
@@ -90,6 +96,25 @@ impl Visit<'_> {
         // The `syscall` instruction sets this register, so it tells whether the call has begun.
         self.frame.context.set(REG_RCX, 0);
         self.frame.context.set(REG_RIP, assembly::stub().start);
+    }
+
+    /// Waits for split calls on the call's file, or ends paging for an unknown device. A process that never had a second thread
+    /// needs neither.
+    fn prepare_file(&self, call: &Call, transfer: Option<Transfer>) {
+        if thread::all().nth(1).is_none() {
+            return;
+        }
+        let Some(transfer) = transfer.filter(|it| matches!(it.form, Form::AtPosition | Form::AtOffset(_))) else {
+            return Access::of(call).into_iter().for_each(|access| file_queue::enter(self.thread, access));
+        };
+        let file = files::describe(transfer.file);
+        match file.kind {
+            Kind::Regular => file_queue::enter(self.thread, Access::to(file, &transfer)),
+            Kind::UnknownDevice if !transfer.reads && call_pins::watched_until() > 0 => {
+                refusals::end_paging(Unknown::Write(transfer.file), &self.memory);
+            }
+            _ => {}
+        }
     }
 
     /// Pins memory that the kernel remembers. Returns whether [`finish_later_access`](Self::finish_later_access) is needed.
@@ -128,7 +153,7 @@ impl Visit<'_> {
         }
         self.finish_later_access(&call, result);
         self.thread.stub.pins.release();
-        match pieces::count(self.thread, result) {
+        match streams::count(self.thread, &self.memory, result) {
             Some(result) => self.return_to_program(result),
             None => self.send_to_stub(),
         }
@@ -142,7 +167,7 @@ impl Visit<'_> {
         context.set(REG_RAX, result as u64);
         context.set(REG_RCX, 0);
         context.set(REG_RIP, self.thread.stub.return_to.get());
-        self.thread.stub.pins.release();
+        self.thread.stub.end_call();
     }
 
     /// Makes the thread continue at that instruction, as the kernel does to restart a call.

@@ -35,6 +35,17 @@ pub fn ioctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
     const FIGETBSZ: Ioctl = 2;
     const RNDGETENTCNT: Ioctl = 0x8004_5200;
     const FS_IOC_FSGETXATTR: Ioctl = 0x801c_581f;
+    const FS_IOC_FIEMAP: Ioctl = 0xc020_660b;
+    const PERF_EVENT_IOC_ENABLE: Ioctl = 0x2400;
+    const PERF_EVENT_IOC_RESET: Ioctl = 0x2403;
+    const PERF_EVENT_IOC_SET_OUTPUT: Ioctl = 0x2405;
+    const PERF_EVENT_IOC_ID: Ioctl = 0x8008_2407;
+    // <linux/lustre/lustre_user.h>
+    const LL_IOC_LOV_SETSTRIPE: Ioctl = 0x4008_669a;
+    const LL_IOC_LOV_GETSTRIPE: Ioctl = 0x4008_669b;
+    const LL_IOC_GROUP_LOCK: Ioctl = 0x4008_669e;
+    const LL_IOC_GROUP_UNLOCK: Ioctl = 0x4008_669f;
+    const IOC_MDC_GETFILESTRIPE: Ioctl = 0xc008_6915;
     Ok(match Ioctl::from(arguments[1] as u32) {
         FIOCLEX | FIONCLEX | FICLONE | TCSBRK | TCSBRKP | TCXONC | TCFLSH | TIOCSBRK | TIOCCBRK => &[],
         TIOCEXCL | TIOCNXCL | TIOCSCTTY | TIOCNOTTY | TIOCGPTPEER | TIOCSIG => &[],
@@ -50,6 +61,14 @@ pub fn ioctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
         SIOCGIFNAME | SIOCGIFINDEX | SIOCGIFFLAGS | SIOCGIFADDR | SIOCGIFDSTADDR | SIOCGIFBRDADDR => &[Fixed(2, 40)],
         SIOCGIFNETMASK | SIOCGIFHWADDR | SIOCGIFMTU | SIOCGIFMETRIC | SIOCGIFTXQLEN | SIOCGIFMAP => &[Fixed(2, 40)],
         SIOCGIFCONF => &[Counted(2, 32, 1)],
+        // The driver decides the length. This is enough for the names of 32,000 counters.
+        SIOCETHTOOL => &[Interface(2, 1 << 20)],
+        FS_IOC_FIEMAP => &[Extents(2)],
+        FS_IOC_GETVERSION | PERF_EVENT_IOC_ID => &[Fixed(2, LONG)],
+        PERF_EVENT_IOC_ENABLE..=PERF_EVENT_IOC_RESET | PERF_EVENT_IOC_SET_OUTPUT => &[],
+        LL_IOC_GROUP_LOCK | LL_IOC_GROUP_UNLOCK => &[],
+        // A layout is stored in an extended attribute, which is no longer.
+        LL_IOC_LOV_SETSTRIPE | LL_IOC_LOV_GETSTRIPE | IOC_MDC_GETFILESTRIPE => &[Fixed(2, 64 << 10)],
         other => return Err(Obstacle::UnknownForFile(other)),
     })
 }
@@ -149,6 +168,7 @@ pub fn prctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
         PR_GET_TIMERSLACK | PR_SET_TIMERSLACK | PR_GET_NO_NEW_PRIVS | PR_SET_NO_NEW_PRIVS | PR_SET_PTRACER => &[],
         PR_GET_THP_DISABLE | PR_SET_THP_DISABLE | PR_GET_SPECULATION_CTRL | PR_SET_SPECULATION_CTRL => &[],
         PR_SET_CHILD_SUBREAPER | PR_MCE_KILL | PR_MCE_KILL_GET | PR_GET_SECCOMP => &[],
+        PR_TASK_PERF_EVENTS_DISABLE | PR_TASK_PERF_EVENTS_ENABLE => &[],
         PR_GET_PDEATHSIG | PR_GET_CHILD_SUBREAPER => &[Fixed(1, INT)],
         PR_SET_NAME | PR_GET_NAME => &[Fixed(1, 16)],
         PR_GET_AUXV => &[Bytes(1, 2)],
@@ -157,6 +177,17 @@ pub fn prctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
         PR_SET_SYSCALL_USER_DISPATCH if arguments[1] == 0 => return Err(Obstacle::Refused(0)),
         PR_SET_SYSCALL_USER_DISPATCH => return Err(Obstacle::Refused(EINVAL)),
         other => return Err(Obstacle::Unknown(other as u64)),
+    })
+}
+
+pub fn keyctl(arguments: &[u64; 6]) -> Result<&'static [Buffer], Obstacle> {
+    Ok(match arguments[0] as c_uint {
+        KEYCTL_GET_KEYRING_ID | KEYCTL_REVOKE | KEYCTL_CHOWN | KEYCTL_SETPERM | KEYCTL_CLEAR | KEYCTL_LINK => &[],
+        KEYCTL_UNLINK | KEYCTL_SET_TIMEOUT | KEYCTL_INVALIDATE | KEYCTL_GET_PERSISTENT => &[],
+        KEYCTL_JOIN_SESSION_KEYRING => &[Text(1)],
+        KEYCTL_UPDATE | KEYCTL_DESCRIBE | KEYCTL_READ => &[Bytes(2, 3)],
+        KEYCTL_SEARCH => &[Text(2), Text(3)],
+        other => return Err(Obstacle::Unknown(other.into())),
     })
 }
 

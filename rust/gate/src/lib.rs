@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  program ──SIGSYS──► handler ──► calls ──► table, buffers ──► stub: syscall, unpin ──► program
-//!                         │          └─► signal_calls, clone: done in the handler
+//!                         │          └─► signal_calls, clone, splitting: done in the handler
 //!  any other signal ──────┴──► interruption ──► delivery ──► the program's handler
 //! ```
 //!
@@ -29,10 +29,10 @@ mod frame;
 mod handler;
 mod hooks;
 mod interruption;
-mod pieces;
 mod program_memory;
 mod refusals;
 mod signal_calls;
+mod splitting;
 mod table;
 mod thread;
 

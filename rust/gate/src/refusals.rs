@@ -25,7 +25,8 @@ const FAULT: u8 = 2;
 /// Whether paging has ended, and all pages are back.
 static IS_RESIDENT: AtomicBool = AtomicBool::new(false);
 
-/// The buffers of a call, or the error with which it fails. If the gate does not know them, paging ends.
+/// The buffers of a call, or the error with which it fails. If the gate does not know them, paging ends. Where that is
+/// impossible, the call fails as on a kernel that lacks it.
 pub fn buffers_of(call: &Call, memory: &ProgramMemory) -> Result<&'static [Buffer], c_int> {
     let file = call.arguments[0] as c_int;
     let unknown = match table::find(call.number) {
@@ -41,6 +42,14 @@ pub fn buffers_of(call: &Call, memory: &ProgramMemory) -> Result<&'static [Buffe
         None if call.number < 0 || (NUMBERS as c_long..X32).contains(&call.number) => return Ok(&[]),
         None => Unknown::Call(call.number, None),
     };
+    if !call_pins::is_all_pinned() && !(hooks::get().can_end_paging)(unknown) {
+        return Err(match (unknown, call.number) {
+            (Unknown::Call(..), _) => libc::ENOSYS,
+            (_, libc::SYS_ioctl) => libc::ENOTTY,
+            (_, libc::SYS_getsockopt | libc::SYS_setsockopt) => libc::ENOPROTOOPT,
+            _ => libc::EINVAL,
+        });
+    }
     end_paging(unknown, memory);
     Ok(&[])
 }

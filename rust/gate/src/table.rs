@@ -62,7 +62,7 @@ macro_rules! table {
 }
 
 table! {
-    // Reading and writing. `pieces.rs` splits large transfers.
+    // Reading and writing. `splitting` divides large transfers.
     SYS_read | SYS_write | SYS_pread64 | SYS_pwrite64 => [Bytes(1, 2)],
     SYS_readv | SYS_writev | SYS_preadv | SYS_pwritev | SYS_preadv2 | SYS_pwritev2 | SYS_vmsplice => [Vector(1, 2)],
     SYS_sendfile => [Fixed(2, LONG)],
@@ -174,6 +174,8 @@ table! {
     SYS_getrlimit | SYS_setrlimit => [Fixed(1, PAIR)],
     SYS_prlimit64 => [Fixed(2, PAIR), Fixed(3, PAIR)],
     SYS_getrusage => [Fixed(1, USAGE)],
+    // The attributes of a probe point to a name, but only privileged users can create one.
+    SYS_perf_event_open => [Fixed(0, SIZED)],
     SYS_uname => [Fixed(0, 390)],
     SYS_sysinfo => [Fixed(0, 112)],
     SYS_sethostname | SYS_setdomainname => [Array(0, 1, 1)],
@@ -185,6 +187,9 @@ table! {
     SYS_getgroups | SYS_setgroups => [Array(1, 0, INT)],
     SYS_capget | SYS_capset => [Fixed(0, 2 * INT), Fixed(1, 6 * INT)],
     SYS_seccomp => (ByCommand(commands::seccomp)),
+    SYS_keyctl => (ByCommand(commands::keyctl)),
+    SYS_add_key => [Text(0), Text(1), Bytes(2, 3)],
+    SYS_request_key => [Text(0), Text(1), Text(2)],
     SYS_landlock_create_ruleset => [Bytes(0, 1)],
     SYS_landlock_add_rule => [Fixed(2, PAIR)],
 
@@ -230,6 +235,6 @@ table! {
     SYS_io_setup | SYS_io_uring_setup => (Refused(ENOSYS)),
 
     SYS_io_submit | SYS_io_getevents | SYS_io_uring_enter | SYS_io_uring_register | SYS_userfaultfd => (Opaque),
-    SYS_ptrace | SYS_bpf | SYS_perf_event_open | SYS_process_madvise | SYS_futex_waitv => (Opaque),
-    SYS_keyctl | SYS_add_key | SYS_request_key | SYS_modify_ldt | SYS_quotactl | SYS_syslog | SYS_kcmp => (Opaque),
+    SYS_ptrace | SYS_bpf | SYS_process_madvise | SYS_futex_waitv => (Opaque),
+    SYS_modify_ldt | SYS_quotactl | SYS_syslog | SYS_kcmp => (Opaque),
 }

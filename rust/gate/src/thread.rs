@@ -12,6 +12,7 @@ use weft_sys::spin_lock::Lock;
 
 use crate::actions::{self, Actions};
 use crate::assembly::{self, StubState, system_call};
+use crate::files::File;
 use crate::frame::{Call, Context, Info, Stack, bit};
 
 /// Two signal frames of up to 12 KiB, the handler, and the hooks.
@@ -59,19 +60,26 @@ pub struct Thread {
     own_actions: Actions,
     /// In a leader: the signals that other threads have [passed on](crate::forwarding), by their numbers.
     pub forwarded: Lock<[Info; 32]>,
-    /// The I/O vector of the current piece.
+    /// Its place in the [queue](crate::splitting::file_queue) for a file; 0 without one.
+    pub file_ticket: AtomicU64,
+    /// The `struct msghdr` and the I/O vector of the current piece.
+    pub message: Cell<[u64; 7]>,
     pub vector: [Cell<[u64; 2]>; VECTOR_MAX],
 }
 
-/// A transfer that is made in pieces; all zeros for any other call.
+/// A transfer that the stub makes in pieces; all zeros for any other call.
 #[derive(Clone, Copy, Default)]
 pub struct Progress {
     pub total: u64,
     pub done: u64,
-    /// Whether a complete piece is followed by the next.
-    pub continues: bool,
-    /// Whether the kernel reports an error only once, as on a socket.
-    pub consumes_errors: bool,
+    pub piece_bytes: u64,
+    pub file: File,
+}
+
+impl Progress {
+    pub fn next_bytes(&self) -> u64 {
+        (self.total - self.done).min(self.piece_bytes)
+    }
 }
 
 /// A signal that is delivered when the call in progress ends; all zeros if there is none.
@@ -175,6 +183,7 @@ impl Thread {
 
     /// No thread uses the record any more.
     pub fn free(&self) {
+        self.stub.end_call();
         self.stub.pins.release_all();
         self.state.store(FREE, Ordering::Release);
     }
@@ -262,7 +271,8 @@ impl Thread {
     }
 }
 
-fn all() -> impl Iterator<Item = &'static Thread> {
+/// All records, also the free ones.
+pub fn all() -> impl Iterator<Item = &'static Thread> {
     // SAFETY: only records enlist pins, which are their first field.
     call_pins::enlisted().map(|pins| unsafe { &*(&raw const *pins).cast::<Thread>() })
 }

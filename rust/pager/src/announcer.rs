@@ -3,7 +3,7 @@
 //! Each is one `write`, so that the lines of several threads do not mix, and has no buffer, because the process may be killed
 //! right after it.
 
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use weft_sys::lock::MutexExt;
 
@@ -25,11 +25,17 @@ pub struct Announcer {
     subject: Subject,
     /// How many losses each lender has had for each cause.
     losses: Mutex<Vec<(String, &'static str, u32)>>,
+    on_loss: OnceLock<fn()>,
 }
 
 impl Announcer {
     pub fn new(subject: Subject) -> Self {
-        Self { subject, losses: Mutex::default() }
+        Self { subject, losses: Mutex::default(), on_loss: OnceLock::new() }
+    }
+
+    /// Has `report` called with each message about a lost page.
+    pub fn on_loss(&self, report: fn()) {
+        let _ = self.on_loss.set(report);
     }
 
     /// The region's name.
@@ -50,7 +56,10 @@ impl Announcer {
 
     /// Reports a lost page, unless enough were reported for this lender and cause.
     pub fn page_lost(&self, offset: u64, node: &str, code: &'static str, reason: &str) {
-        self.describe_loss(offset, node, code, reason).iter().for_each(|line| print(line));
+        if let Some(line) = self.describe_loss(offset, node, code, reason) {
+            self.on_loss.get().inspect(|report| report());
+            print(&line);
+        }
     }
 
     fn describe_loss(&self, offset: u64, node: &str, code: &'static str, reason: &str) -> Option<String> {

@@ -17,7 +17,7 @@ use weft_sys::memory::Span;
 use weft_sys::uffd::{Features, Uffd};
 
 use crate::child_threads::Announcements;
-use crate::obstacles::warn;
+use crate::obstacles::{self, warn};
 use crate::resident_record::ResidentRecord;
 use crate::{child_threads, fork_footprint, growth, page_properties, reserved_range, set_errno, threads};
 
@@ -113,7 +113,7 @@ pub fn prepare() {
     let announcements = child_threads::announce_fork();
     own_parts(kept).into_iter().for_each(|part| drop(part.pass_to_children()));
     // SAFETY: the program has given this advice for these pages, which are mapped.
-    page_properties::for_each_gap(|at, len| drop(unsafe { Span::from_raw(at.cast(), len) }.keep_from_children()));
+    page_properties::for_each_gap(|at, len| keep_from_children(unsafe { Span::from_raw(at.cast(), len) }));
     FORK.set(Some(Fork { kept, signals, record: ResidentRecord::map(kept), announcements }));
 }
 
@@ -124,7 +124,7 @@ pub fn end_in_parent() {
         let parts = own_parts(kept);
         record.into_iter().for_each(|record| record.write(&parts));
         LAST_FORK.replace(fork).and_then(|earlier| earlier.record).into_iter().for_each(ResidentRecord::unmap);
-        parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+        parts.into_iter().for_each(keep_from_children);
     }
     FORKS.open();
     fork.inspect(|fork| threads::restore_signals(&fork.signals));
@@ -159,7 +159,7 @@ pub fn end_in_child(connect: impl FnOnce()) {
         ));
         let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     }
-    parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+    parts.into_iter().for_each(keep_from_children);
     INHERITED_KEPT.store(kept, Ordering::Relaxed);
     threads::restore_signals(&signals);
 }
@@ -183,10 +183,10 @@ pub fn intercepted(end_paging: &dyn Fn(), fork: &dyn Fn() -> i64) -> i64 {
         // What cannot be read has not come back, and must not become zeros.
         let missing = part.missing_parts().unwrap_or_else(|_| vec![*part]);
         let _ = part.pass_to_children();
-        missing.into_iter().for_each(|part| drop(part.keep_from_children()));
+        missing.into_iter().for_each(keep_from_children);
     }
     // SAFETY: the program has given this advice for these pages, which are mapped.
-    page_properties::for_each_gap(|at, len| drop(unsafe { Span::from_raw(at.cast(), len) }.keep_from_children()));
+    page_properties::for_each_gap(|at, len| keep_from_children(unsafe { Span::from_raw(at.cast(), len) }));
     let result = fork();
     if result == 0 {
         // Another thread may have held the lock of this library's heap.
@@ -195,10 +195,25 @@ pub fn intercepted(end_paging: &dyn Fn(), fork: &dyn Fn() -> i64) -> i64 {
         INHERITED_KEPT.store(0, Ordering::Relaxed);
         child_threads::forget_ancestors();
     } else {
-        parts.into_iter().for_each(|part| drop(part.keep_from_children()));
+        parts.into_iter().for_each(keep_from_children);
         FORKS.open();
     }
     result
+}
+
+/// Stops the process if that fails, because a child would read the evicted pages as zeros.
+fn keep_from_children(part: Span) {
+    // `madvise` also fails for a range with a hole, after it has advised the rest.
+    // SAFETY: this only looks the range up.
+    let has_hole = || unsafe { libc::syscall(libc::SYS_msync, part.base(), part.len(), libc::MS_ASYNC) } != 0;
+    if let Err(error) = part.keep_from_children()
+        && !(error.raw_os_error() == Some(libc::ENOMEM) && has_hole())
+    {
+        obstacles::stop(&format!(
+            "its evicted memory cannot be withheld from forked children (MADV_DONTFORK: {error}); raise vm.max_map_count, \
+             or allow that call"
+        ));
+    }
 }
 
 fn own_parts(until: u64) -> Vec<Span> {

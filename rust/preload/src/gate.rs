@@ -9,7 +9,7 @@ use std::ffi::{CStr, c_int};
 use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use weft_sys::io_rings::IoRings;
 use weft_sys::loaded_objects;
@@ -21,9 +21,10 @@ use crate::{gate_stress, obstacles, reserved_range, set_errno, threads};
 const THREAD_STARTERS: [&[u8]; 7] =
     [b"clone", b"thrd_create", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
 const REMEDY: &str = "ask an administrator for `sysctl vm.unprivileged_userfaultfd=1`";
-/// The exit status of a process whose memory cannot be brought back.
-const STOPPED: c_int = 125;
+/// A program may repeat a refused call for each of its files.
+const REPORTED_REFUSALS_MAX: u64 = 5;
 
+static REFUSALS: AtomicU64 = AtomicU64::new(0);
 /// Whether it is decided if this process has a gate.
 static IS_DECIDED: AtomicBool = AtomicBool::new(false);
 /// Why this process cannot be paged, or no longer.
@@ -34,6 +35,7 @@ static PAGING: OnceLock<Paging> = OnceLock::new();
 pub struct Paging {
     pub is_own_memory: fn() -> bool,
     pub absent_bytes: fn() -> u64,
+    pub pinnable_bytes: fn() -> u64,
     /// The follower must learn of an [`obstacle`], and reports it. A forked child has none until it grows.
     pub has_follower: fn() -> bool,
     pub wake_follower: fn(),
@@ -100,6 +102,9 @@ fn arm_only_thread() -> Result<(), String> {
     weft_gate::arm(weft_gate::Hooks {
         warn: |what| as_hook(|| obstacles::warn(&what.to_string())),
         refused: |call, error| as_hook(|| refused(call, error)),
+        pinnable_bytes: || PAGING.get().map_or(0, |paging| (paging.pinnable_bytes)()),
+        is_paged: |at| reserved_range::serves(at as *const u8),
+        can_end_paging: |unknown| as_hook(|| can_end_paging(&describe(unknown))),
         end_paging: |unknown| as_hook(|| end_paging(&describe(unknown))),
         fork: crate::announced_forks::intercepted,
         before_call: gate_stress::begin(),
@@ -109,7 +114,7 @@ fn arm_only_thread() -> Result<(), String> {
 }
 
 /// Calls `body` in place of a system call, which neither changes `errno` nor acts on a cancellation.
-fn as_hook(body: impl FnOnce()) {
+fn as_hook<T>(body: impl FnOnce() -> T) -> T {
     const PTHREAD_CANCEL_DISABLE: c_int = 1;
     unsafe extern "C" {
         fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;
@@ -117,10 +122,11 @@ fn as_hook(body: impl FnOnce()) {
     let (error, mut state) = (io::Error::last_os_error().raw_os_error(), 0);
     // SAFETY: the state is a live value.
     unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state) };
-    threads::as_ours(body);
+    let result = threads::as_ours(body);
     // SAFETY: as above.
     unsafe { pthread_setcancelstate(state, &raw mut state) };
     error.into_iter().for_each(set_errno);
+    result
 }
 
 /// Why this process cannot be paged, or no longer, with the remedy.
@@ -153,22 +159,37 @@ fn describe(unknown: weft_gate::Unknown) -> String {
     }
 }
 
+/// Why the evicted pages cannot all be fetched, if they cannot.
+fn shortage(paging: &Paging) -> Option<String> {
+    let absent_bytes = (paging.absent_bytes)();
+    let spare_bytes = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare());
+    let (absent, spare) = (absent_bytes >> 20, spare_bytes >> 20);
+    (absent_bytes > spare_bytes)
+        .then(|| format!("its {absent} MiB of evicted memory do not fit into the {spare} MiB that are free"))
+}
+
+/// Whether all pages can be fetched, so that the program can use `what`. Warns if not.
+fn can_end_paging(what: &str) -> bool {
+    let Some(shortage) = PAGING.get().filter(|_| call_pins::watched_until() > 0).and_then(shortage) else {
+        return true;
+    };
+    if REFUSALS.fetch_add(1, Ordering::Relaxed) < REPORTED_REFUSALS_MAX {
+        obstacles::warn(&format!(
+            "paging without privileges refuses {what}, which needs the whole process resident: {shortage}. If the program \
+             needs it, {REMEDY}"
+        ));
+    }
+    false
+}
+
 /// The gate is about to fetch all pages, because the program uses `what`. Ends the process if they do not fit.
 fn end_paging(what: &str) {
     let cause = format!("it uses {what}, whose memory cannot be pinned without privileges; {REMEDY}");
     OBSTACLE.get_or_init(|| cause.clone());
     fence(Ordering::SeqCst);
     let Some(paging) = PAGING.get().filter(|_| call_pins::watched_until() > 0) else { return };
-    let absent_bytes = (paging.absent_bytes)();
-    let spare_bytes = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare());
-    if absent_bytes > spare_bytes {
-        let (absent, spare) = (absent_bytes >> 20, spare_bytes >> 20);
-        obstacles::warn(&format!(
-            "the program is stopped, because its {absent} MiB of evicted memory do not fit into the {spare} MiB that are free: \
-             {cause}"
-        ));
-        // SAFETY: this ends the process.
-        unsafe { libc::syscall(libc::SYS_exit_group, STOPPED) };
+    if let Some(shortage) = shortage(paging) {
+        obstacles::stop(&format!("{shortage}: {cause}"));
     }
     if (paging.has_follower)() { (paging.wake_follower)() } else { obstacles::report(&cause) }
 }

@@ -92,7 +92,7 @@ pub fn begin(supervisor: String, token: String, local_bytes: u64) {
     ASKS_AT.store(local_bytes / ASKS_AT_PART, Ordering::Release);
     throttle::allow(local_bytes);
     reserved_range::tell(used);
-    gate::tell(gate::Paging { is_own_memory, absent_bytes, has_follower: has_begun, wake_follower });
+    gate::tell(gate::Paging { is_own_memory, absent_bytes, pinnable_bytes, has_follower: has_begun, wake_follower });
 }
 
 /// The program uses the room up to `until` now. Called while its heap is locked.
@@ -179,6 +179,12 @@ fn absent_bytes() -> u64 {
     let pager = heap().and_then(|heap| heap.served.get()).map(|served| &served.pager);
     let resident_bytes = |pager: &Pager| pager.own_bytes().saturating_sub(pager.compressed().memory_bytes);
     inherited_bytes() + pager.map_or(0, |pager| pager.content_bytes().0.saturating_sub(resident_bytes(pager)))
+}
+
+/// How much the buffers of system calls may keep resident: the part that a process may use without asking.
+fn pinnable_bytes() -> u64 {
+    let part = if inherited_bytes() > 0 { CHILD_ASKS_AT_PART } else { ASKS_AT_PART };
+    heap().map_or_else(|| LOCAL_BYTES.load(Ordering::Relaxed), Heap::share_bytes) / part
 }
 
 /// The meeting pages of this process's pager, if the next fork must be announced to it.
@@ -473,6 +479,7 @@ impl Heap {
                  /dev/userfaultfd readable and writable by it";
             return Err(io::Error::other(what));
         }
+        pager.on_lost_page(|| drop(heap().map(|heap| heap.supervisor.say(&Said::PageLost {}))));
         spawn("weft-places", move || self.ask_for_places()).map_err(io::Error::other)?;
         spawn("weft-purge", program_heap::purge_for_ever).map_err(io::Error::other)?;
         if gate_stress::is_on() {

@@ -18,6 +18,8 @@ pub enum Said {
     NeedsFile { name: &'static str },
     /// Its memory stays local, and it has printed why.
     Unserved {},
+    /// It or a forked child has needed a page that is lost. The program has not noticed yet.
+    PageLost {},
     /// What it uses now.
     Use(Use),
     /// It needs a place of this many bytes for pages that leave.

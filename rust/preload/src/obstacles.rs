@@ -11,6 +11,14 @@ pub fn warn(what: &str) {
     let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {what}\n").as_bytes());
 }
 
+/// Ends a process that cannot continue correctly.
+pub fn stop(cause: &str) {
+    const STOPPED: libc::c_int = 125;
+    warn(&format!("the program is stopped, because {cause}"));
+    // SAFETY: this ends the process.
+    unsafe { libc::syscall(libc::SYS_exit_group, STOPPED) };
+}
+
 /// Prints that this process's memory stays local.
 pub fn report(cause: &str) {
     let name = std::env::args_os().next().unwrap_or_default();

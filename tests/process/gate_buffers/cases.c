@@ -9,6 +9,8 @@
 #include <asm/termbits.h>
 #include <errno.h>
 #include <limits.h>
+#include <linux/ethtool.h>
+#include <linux/fiemap.h>
 #include <linux/fs.h>
 #include <linux/mempolicy.h>
 #include <linux/random.h>
@@ -41,6 +43,12 @@
 #ifndef FUTEX_ROBUST_UNLOCK
 #define FUTEX_ROBUST_UNLOCK 512
 #endif
+
+/* <linux/lustre/lustre_user.h> */
+#define LL_IOC_LOV_SETSTRIPE _IOW('f', 154, long)
+#define LL_IOC_LOV_GETSTRIPE _IOW('f', 155, long)
+#define IOC_MDC_GETFILESTRIPE _IOWR('i', 21, long)
+#define LOV_USER_MAGIC 0x0bd10bd0
 
 #define HERE AT_FDCWD
 #define THREAD (CLONE_VM | CLONE_SIGHAND | CLONE_THREAD)
@@ -100,6 +108,13 @@ static void file_controls(void) {
         OK(ioctl, file(), FS_IOC_SETFLAGS, INTS(FS_NODUMP_FL));
         OK(ioctl, file(), FS_IOC_FSGETXATTR, out(28));
     }
+    NEEDS("a file system with extents") OK(ioctl, file_on_disk(), FS_IOC_FIEMAP, varying(VALUE(long[11], 0, -1, 0, 1)));
+    NEEDS("a file system with generations") OK(ioctl, file_on_disk(), FS_IOC_GETVERSION, out(4));
+    NEEDS("Lustre") {
+        OK(ioctl, folder(), LL_IOC_LOV_SETSTRIPE, VALUE(int[8], LOV_USER_MAGIC));
+        OK(ioctl, file(), LL_IOC_LOV_GETSTRIPE, varying(VALUE(int[8], LOV_USER_MAGIC)));
+        OK(ioctl, folder(), IOC_MDC_GETFILESTRIPE, varying(VALUE(char[32], ".")));
+    }
     NEEDS("a loop device (root)") {
         OK(ioctl, disk(), BLKSSZGET, out(4));
         OK(ioctl, disk(), BLKPBSZGET, out(4));
@@ -153,6 +168,7 @@ static void network_controls(void) {
     OK(ioctl, udp(), SIOCGIFMETRIC, loopback());
     OK(ioctl, udp(), SIOCGIFTXQLEN, loopback());
     OK(ioctl, udp(), SIOCGIFMAP, loopback());
+    OK(ioctl, udp(), SIOCETHTOOL, VALUE(struct ifreq, .ifr_name = "lo", .ifr_data = (void *)INTS(ETHTOOL_GLINK, 0)));
     OK(ioctl, udp(), SIOCGIFCONF, WORDS(40, out(40)));
 }
 
@@ -341,6 +357,10 @@ static void processes(void) {
     OK(setrlimit, RLIMIT_CORE, WORDS(0, 0));
     OK(prlimit64, 0, RLIMIT_CORE, WORDS(0, 0), out(16));
     OK(getrusage, RUSAGE_SELF, varying(out(144)));
+    NEEDS("performance counters") {
+        OK(perf_event_open, bytes(&COUNTER, sizeof COUNTER), 0, -1, -1, 0);
+        OK(ioctl, syscall(SYS_perf_event_open, &COUNTER, 0, -1, -1, 0L), PERF_EVENT_IOC_ID, varying(out(8)));
+    }
     OK(uname, out(390));
     OK(sysinfo, varying(out(112)));
     OK(sethostname, bytes(CONTENT, 16), 16);
@@ -356,6 +376,15 @@ static void credentials(void) {
     }
     OK(capget, INTS(_LINUX_CAPABILITY_VERSION_3, 0), out(24));
     OK(capset, INTS(_LINUX_CAPABILITY_VERSION_3, 0), own_capabilities());
+    NEEDS("keyrings") {
+        ANY(add_key, text("user"), text("weft"), bytes(CONTENT, 16), 16, KEY_SPEC_THREAD_KEYRING);
+        ANY(request_key, (key(), text("user")), text("weft"), text("unused"), 0);
+        ANY(keyctl, KEYCTL_JOIN_SESSION_KEYRING, text("weft"));
+        OK(keyctl, KEYCTL_UPDATE, key(), bytes(CONTENT, 16), 16);
+        OK(keyctl, KEYCTL_DESCRIBE, key(), out(key_description_bytes()), key_description_bytes());
+        OK(keyctl, KEYCTL_READ, key(), out(16), 16);
+        ANY(keyctl, KEYCTL_SEARCH, (key(), KEY_SPEC_THREAD_KEYRING), text("user"), text("weft"), 0);
+    }
     NEEDS("Landlock") {
         OK(landlock_create_ruleset, WORDS(1), 8, 0);
         OK(landlock_add_rule, ruleset(8), 1, INTS(1, 0, folder()), 0);

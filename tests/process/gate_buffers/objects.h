@@ -4,6 +4,8 @@
 #include <linux/capability.h>
 #include <linux/filter.h>
 #include <linux/futex.h>
+#include <linux/keyctl.h>
+#include <linux/perf_event.h>
 #include <mqueue.h>
 #include <net/if.h>
 #include <netinet/in.h>
@@ -96,6 +98,7 @@ static long handle(void) {
 static long folder(void) { return open(".", O_RDONLY); }
 static long folder_name_bytes(void) { return syscall(SYS_getcwd, (char[PAGE]){0}, (long)PAGE); }
 static long attribute_list_bytes(void) { return flistxattr(file(), NULL, 0) ?: 1; }
+static long file_on_disk(void) { return open("/proc/self/exe", O_RDONLY); }
 static long disk(void) { return open(block_device, O_RDONLY); }
 
 static long pipe_end(int end) {
@@ -248,6 +251,15 @@ static long own_capabilities(void) {
     int sets[6];
     syscall(SYS_capget, (int[]){_LINUX_CAPABILITY_VERSION_3, 0}, sets);
     return bytes(sets, sizeof sets);
+}
+
+static const struct perf_event_attr COUNTER = {PERF_TYPE_SOFTWARE, sizeof COUNTER, .exclude_kernel = 1};
+
+static long key(void) { return syscall(SYS_add_key, "user", "weft", CONTENT, 16L, KEY_SPEC_THREAD_KEYRING); }
+
+static long key_description_bytes(void) {
+    long len = syscall(SYS_keyctl, KEYCTL_DESCRIBE, key(), NULL, 0L);
+    return len > 0 ? len : 1;
 }
 
 static long with_two_groups(void) { return syscall(SYS_setgroups, 2, (int[]){1, 2}) == 0 ? 2 : -1; }

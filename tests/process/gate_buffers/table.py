@@ -13,6 +13,8 @@ _MESSAGE = ["", ".0", *(f".16{part}" for part in _VECTOR), ".32"]
 _PARTS = {
     **{shape: [""] for shape in ("Fixed", "Bytes", "Array", "Bits", "PerPage", "Typed", "Text", "Measured")},
     "Pointer": ["", ".0"],
+    "Extents": [""],
+    "Interface": ["", ".16"],
     "Counted": ["", ".8"],
     "Texts": ["", ".0", ".8"],
     "Vector": _VECTOR,

@@ -1,5 +1,6 @@
 """`weft run` without privileges: signals, threads and transfers behave as they do natively."""
 
+import errno
 import os
 import subprocess
 import sys
@@ -75,8 +76,8 @@ def test_calls_race_with_ordinary_eviction(pool, program):
 @pytest.mark.parametrize(
     ("case", "cause"),
     [
-        ("reported_unknown_ioctl", "ioctl 0x8946 on socket:"),
-        ("reported_in_forked_child", "ioctl 0x8946"),
+        ("reported_unknown_ioctl", "ioctl 0x8904 on socket:"),
+        ("reported_in_forked_child", "ioctl 0x8904"),
         ("reported_raw_clone", "`clone`"),
     ],
 )
@@ -88,7 +89,7 @@ def test_what_cannot_be_pinned_brings_all_memory_back(pool, program, case, cause
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root for a cgroup")
-def test_unknown_ioctl_stops_a_program_whose_memory_does_not_fit(pool, program):
+def test_without_room_an_unknown_ioctl_fails_and_a_raw_clone_stops_the_program(pool, program):
     group = new_group(f"weft-test-{os.getpid()}")
     group.make(96 << 20)
     try:
@@ -97,8 +98,16 @@ def test_unknown_ioctl_stops_a_program_whose_memory_does_not_fit(pool, program):
         assert job.wait(WHOLE_S) == 125, job.lines
     finally:
         group.end()
-    (message,) = lines_of_program(job)
-    assert all(words in message for words in ("is stopped", "do not fit", "ioctl 0x8946", REMEDY)), message
+    refusal, result, difference, stop = lines_of_program(job)
+    assert all(words in refusal for words in ("refuses ioctl 0x8904", "do not fit", REMEDY)), refusal
+    assert (int(result.split()[-1]), difference.split()[-1]) == (-errno.ENOTTY, "0")
+    assert all(words in stop for words in ("is stopped", "do not fit", "`clone`", REMEDY)), stop
+
+
+def test_program_is_stopped_if_a_later_child_could_read_zeros(pool, program):
+    job = start(pool, program, "reported_failed_fork_advice")
+    assert job.wait(WHOLE_S) == 125, job.lines
+    assert any("cannot be withheld from forked children" in line for line in job.lines), job.lines
 
 
 def test_efault_with_readable_buffers_is_reported_once(pool, program):

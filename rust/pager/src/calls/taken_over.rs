@@ -56,6 +56,11 @@ impl Pager {
         Ok((pager, pages))
     }
 
+    /// Has a thread of the pager call `report` before the program or a forked child first meets a lost page.
+    pub fn on_lost_page(&self, report: fn()) {
+        self.target.lost().announcer().on_loss(report);
+    }
+
     /// Serves the first `end` bytes of the memory from now on: their pages may leave. `parts` are those of the new bytes
     /// that still are the memory of [`over`](Self::over), in order; something else may be mapped between them. Returns how
     /// many of them are here. The caller must have entered the [gate](FORKS).

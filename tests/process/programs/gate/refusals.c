@@ -1,29 +1,26 @@
 /* What the gate refuses or reports. These cases differ from their native runs, and their names say so. */
 #include "cases.h"
 
-#include <linux/ethtool.h>
-#include <linux/sockios.h>
-#include <net/if.h>
+#include <linux/filter.h>
+#include <linux/seccomp.h>
+#include <stddef.h>
 #include <sys/ioctl.h>
+#include <sys/prctl.h>
 #include <sys/uio.h>
 
-/* This ioctl follows a pointer in its argument. */
-static long link_state(struct ethtool_value *value) {
-    struct ifreq request = {.ifr_name = "lo", .ifr_data = (void *)value};
-    return outcome(ioctl(socket(AF_INET, SOCK_DGRAM, 0), SIOCETHTOOL, &request));
-}
+/* The gate does not know this ioctl. */
+static long get_owner(int *owner) { return outcome(ioctl(socket(AF_INET, SOCK_DGRAM, 0), SIOCGPGRP, owner)); }
 
 CASE(reported_unknown_ioctl) {
-    struct ethtool_value *value = evicted(PAGE);
-    value->cmd = ETHTOOL_GLINK, evict(value, PAGE);
+    int *owner = evicted(PAGE);
     /* An ioctl is no cancellation point, and leaves errno alone. */
     pthread_cancel(pthread_self()), errno = 0;
-    long result = link_state(value), error = errno;
-    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, 0), SHOW(result), SHOW(error), SHOW(value->data);
-    /* Neither dropped pages nor new ones may be missing from now on. The kernel reads zeros there, which is no command. */
-    madvise(value, PAGE, MADV_DONTNEED), SHOW(link_state(value));
+    long result = get_owner(owner), error = errno;
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, 0), SHOW(result), SHOW(error), SHOW(*owner);
+    /* Neither dropped pages nor new ones may be missing from now on. */
+    madvise(owner, PAGE, MADV_DONTNEED), SHOW(get_owner(owner));
     char *more = calloc(2, BALLAST);
-    memset(more, 1, BALLAST), SHOW(link_state((void *)(more + BALLAST + PAGE))), SHOW(digest(ballast, BALLAST));
+    memset(more, 1, BALLAST), SHOW(get_owner((void *)(more + BALLAST + PAGE))), SHOW(digest(ballast, BALLAST));
 }
 
 /* No fork handler runs, so the child must get all memory. It forks again in the usual way. */
@@ -38,13 +35,29 @@ CASE(reported_raw_clone) {
 
 /* The child has no pager of its own. */
 CASE(reported_in_forked_child) {
-    if (fork() == 0) SHOW(link_state((void *)ballast)), SHOW(digest(ballast, BALLAST)), _exit(0);
+    if (fork() == 0) SHOW(get_owner((void *)ballast)), SHOW(digest(ballast, BALLAST)), _exit(0);
     wait(0);
 }
 
 CASE(reported_too_large) {
     ballast = memset(malloc(128 * MIB), 1, 128 * MIB);
-    SHOW(link_state(evicted(PAGE)));
+    SHOW(get_owner(evicted(PAGE))), SHOW(memcmp(ballast, ballast + 1, 128 * MIB - 1));
+    syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0);
+}
+
+/* MADV_DONTFORK fails, as it can at vm.max_map_count. */
+CASE(reported_failed_fork_advice) {
+    struct sock_filter rules[] = {
+        BPF_STMT(BPF_LD | BPF_ABS, offsetof(struct seccomp_data, nr)),
+        BPF_JUMP(BPF_JMP | BPF_JEQ, SYS_madvise, 0, 3),
+        BPF_STMT(BPF_LD | BPF_ABS, offsetof(struct seccomp_data, args[2])),
+        BPF_JUMP(BPF_JMP | BPF_JEQ, MADV_DONTFORK, 0, 1),
+        BPF_STMT(BPF_RET, SECCOMP_RET_ERRNO | EAGAIN),
+        BPF_STMT(BPF_RET, SECCOMP_RET_ALLOW),
+    };
+    CHECK(prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0);
+    CHECK(prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &(struct sock_fprog){6, rules}) == 0);
+    if (fork() != 0) wait(0);
 }
 
 /* The gate does not know that the kernel writes to this buffer, so the pointer looks valid. */

@@ -1,0 +1,76 @@
+//! Splits a read or write of a regular file. Signals stay pending until it is over, as they do in the kernel.
+
+use std::ffi::c_int;
+
+use libc::{RWF_APPEND, RWF_DSYNC, RWF_HIPRI, RWF_NOWAIT, RWF_SYNC};
+
+use super::appends;
+use super::file_queue::{self, Access};
+use super::transfer::{Form, PIECE_BYTES, Transfer};
+use crate::assembly::system_call;
+use crate::files::{self, File};
+use crate::program_memory::ProgramMemory;
+use crate::thread::Thread;
+
+const KNOWN_FLAGS: c_int = RWF_APPEND | RWF_DSYNC | RWF_HIPRI | RWF_NOWAIT | RWF_SYNC;
+
+/// Transfers up to `total` bytes, and returns the call's result. `None` if the call must be made whole.
+pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, file: File, total: u64) -> Option<i64> {
+    if matches!(transfer.form, Form::Socket(_)) || transfer.flags & !KNOWN_FLAGS != 0 {
+        return None;
+    }
+    let _turn = file_queue::enter_split(thread, Access::to(file, transfer));
+    let flags = files::status_flags(transfer.file);
+    if !transfer.reads && (flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0) {
+        return appends::perform(thread, memory, transfer, total);
+    }
+    let is_direct = flags & libc::O_DIRECT != 0;
+    let Some((offset, len)) = reserve(transfer, total, is_direct) else {
+        return Some(perform_pieces(thread, memory, transfer, total, is_direct));
+    };
+    let mut reserved = *transfer;
+    reserved.form = Form::AtOffset(offset);
+    let result = perform_pieces(thread, memory, &reserved, len, is_direct);
+    advance(transfer.file, result.max(0) - len.cast_signed());
+    Some(result)
+}
+
+/// Advances the file's position past the whole transfer in one step, because other processes may share it. Returns the offset and
+/// length of that range. `None` if the call does not use the position, needs only one piece, or cannot seek.
+fn reserve(transfer: &Transfer, total: u64, is_direct: bool) -> Option<(u64, u64)> {
+    if transfer.form != Form::AtPosition {
+        return None;
+    }
+    let end = if transfer.reads { files::length(transfer.file) } else { files::size_limit() };
+    let left = end.saturating_sub(advance(transfer.file, 0)?);
+    if left < PIECE_BYTES {
+        return None;
+    }
+    // The length of a direct read must stay aligned.
+    let len = if is_direct { total } else { total.min(left) };
+    Some((advance(transfer.file, len.cast_signed())?.checked_sub(len)?, len))
+}
+
+fn advance(file: c_int, distance: i64) -> Option<u64> {
+    // SAFETY: this call takes no pointer.
+    unsafe { system_call(libc::SYS_lseek, [file as u64, distance as u64, libc::SEEK_CUR as u64]) }.try_into().ok()
+}
+
+fn perform_pieces(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64, is_direct: bool) -> i64 {
+    // The kernel shortens a write that crosses the limit, but sends SIGXFSZ for one that begins there.
+    let total = match transfer.form {
+        Form::AtOffset(offset) if !transfer.reads => total.min(files::size_limit().saturating_sub(offset).max(1)),
+        _ => total,
+    };
+    let mut done = 0;
+    while done < total {
+        // Direct I/O begins with the remainder, so that a misaligned length fails before anything is transferred.
+        let len = if is_direct { (total - done - 1) % PIECE_BYTES + 1 } else { (total - done).min(PIECE_BYTES) };
+        match transfer.perform_piece(thread, memory, done, len) {
+            moved if moved == len.cast_signed() => done += len,
+            result if done == 0 => return result,
+            result => return done.cast_signed() + result.max(0),
+        }
+    }
+    done.cast_signed()
+}
