@@ -50,6 +50,9 @@ $(BUILD)/guests:
 $(BUILD)/capture:
 	@$(call NEED,command -v tcpdump && command -v curl,tcpdump curl,encryption)
 
+$(BUILD)/mpi:
+	@$(call NEED,command -v mpicc.openmpi && command -v mpicc.mpich && ls /usr/include/ucm,libopenmpi-dev libmpich-dev libucx-dev,MPI)
+
 $(BUILD)/allocators:
 	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
 
@@ -92,7 +95,7 @@ test: check  ## the checks, the unit tests, and one test on a real cluster for e
 	@echo "weft: Python tests"
 	@$(PYTEST) --suite short $(BY_FILE) --durations 10
 
-test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators capture)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
+test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators mpi capture)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
 	@echo "weft: the other Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run  # Python tests use the examples and libraries that this builds.
 	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(SLOW_UNIT_TESTS)
@@ -232,11 +235,12 @@ test-deployment: wheel $(BUILD)/tools $(BUILD)/hosts $(BUILD)/deployment  ## the
 $(BUILD)/verbs:
 	@$(call NEED,ls /usr/lib/*/libibverbs/librxe* && command -v rdma && command -v depmod,ibverbs-providers iproute2 kmod,RDMA)
 
-test-rdma: build $(BUILD)/guests $(BUILD)/verbs  ## real verbs in guests whose kernel has RDMA in software: lanes in one, then regions, buffers and pagers between two; no device needed
+test-rdma: build $(BUILD)/guests $(BUILD)/verbs $(BUILD)/mpi  ## real verbs in guests whose kernel has RDMA in software: lanes and MPI in one, then regions, buffers and pagers between two; no device needed
 	@echo "weft: building the tests over real verbs"
 	@cargo test --profile dev --no-run --package weft-verbs --package weft-engine --test soft_roce >$(BUILD)/soft_roce.log 2>&1 || { cat $(BUILD)/soft_roce.log; exit 1; }
 	@$(PYTHON) -m compileall -q python/weft $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
 	@$(PYTHON) -m tests.hardware.rdma_guests $$(sed -n 's/.*Executable.*(\(.*\))/\1/p' $(BUILD)/soft_roce.log)
+	@$(PYTHON) -m tests.hardware.mpi_over_rdma
 
 $(BUILD)/modules:
 	@$(call NEED,command -v depmod,kmod,zswap)

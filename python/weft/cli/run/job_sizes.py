@@ -14,7 +14,15 @@ from weft import config
 from weft.cli.failure import CommandFailed
 from weft.cli.job.description import JobDescription
 from weft.cli.job.tasks import read_tasks
-from weft.cli.run.sizes import LOCAL_BYTES_MIN, REMOTE_BYTES_MIN, Sizes, parse_remote, plan_local
+from weft.cli.run.sizes import (
+    LOCAL_BYTES_MIN,
+    REMOTE_BYTES_MIN,
+    Sizes,
+    footprint_bytes,
+    largest_local_bytes,
+    parse_remote,
+    plan_local,
+)
 from weft.dataplane import MachineMemory
 from weft.model.constants import MIB
 from weft.model.sizes import format_size
@@ -22,8 +30,6 @@ from weft.runtime.lending_caps import cap_lending, caps_socket_name
 
 _SERVICES_BYTES: Final = 192 * MIB
 """`weft job`, the coordinator, `srun` and a lender take about 110 MiB. Used where they cannot be measured."""
-_RUN_BYTES: Final = 64 * MIB
-"""A program and its `weft run` fit in 1.1 times --local plus this."""
 _HEADROOM_PART: Final = 16
 """This part of a node's memory stays free for the page cache, the kernel and the growth of the services."""
 
@@ -43,7 +49,7 @@ class JobSizes:
         if local is None and slurm_name:
             local = str(_local_bytes(usable_bytes, count, node))
         self.local_bytes = plan_local(local)
-        self._spare_bytes = max(0, usable_bytes - count * (self.local_bytes * 11 // 10 + _RUN_BYTES))
+        self._spare_bytes = max(0, usable_bytes - count * footprint_bytes(self.local_bytes))
 
     def capping_lender(self) -> AbstractContextManager[None]:
         """During this block, the lender of this node leaves the tasks their memory."""
@@ -88,9 +94,9 @@ def _usable_bytes(memory: MachineMemory, allocated_bytes: int | None, task_count
 
 
 def _local_bytes(usable_bytes: int, task_count: int, node: str) -> int:
-    local_bytes = (usable_bytes // task_count - _RUN_BYTES) * 10 // 11
+    local_bytes = largest_local_bytes(usable_bytes // task_count)
     if local_bytes < LOCAL_BYTES_MIN:
-        needed = format_size(LOCAL_BYTES_MIN * 11 // 10 + _RUN_BYTES)
+        needed = format_size(footprint_bytes(LOCAL_BYTES_MIN))
         each, fewer = (f" for each of {task_count} tasks", ", or run fewer tasks") if task_count > 1 else ("", "")
         raise CommandFailed(
             f"the job has {format_size(usable_bytes)} left on {node}, and `weft run` needs {needed}{each}; raise "

@@ -13,10 +13,11 @@ import click
 from weft import config
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
+from weft.cli.run.registration_caches import registration_cache_overrides
 from weft.cli.run.single_copy import single_copy_overrides
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervisor import Supervisor
-from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN, needs_gate
+from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN, fit_address_space, needs_gate
 from weft.client import connect
 
 _SPACE_PART: Final = 4
@@ -40,14 +41,23 @@ def run_by_library(
         Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
     ):
         space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (_COMPRESSED_TIMES * sizes.local_bytes + sizes.remote_bytes))
+        space_bytes = fit_address_space(space_bytes)
         environment = {
             "LD_PRELOAD": " ".join([str(library), *os.environ.get("LD_PRELOAD", "").split()]),
             "WEFT_RUN": f"{supervisor.socket_name} {supervisor.token} {sizes.local_bytes} {space_bytes}",
             # tcmalloc then takes its memory with mmap, which the library serves, instead of brk.
             "TCMALLOC_SKIP_SBRK": "true",
+            **registration_cache_overrides(os.environ),
             **_gate_variables(),
         }
         status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
+        supervisor.oom_watch.conclude(status)
+    if status == 0 and supervisor.has_lost_page:
+        # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
+        click.echo(
+            "weft: the program exited with 0 after it had needed a lost page; do not trust its results", err=True
+        )
+        status = _LOST_PAGE
     if status == _LOST_PAGE and sizes.replicas == 1 and coordinator is not None:
         click.echo(
             "weft: `weft run --replicas 2` stores each page on two machines, and survives the failure of one", err=True

@@ -17,6 +17,9 @@ _SWITCHES: Final = {
     "UCX_WARN_INVALID_CONFIG": "n",
     "MPIR_CVAR_CH4_CMA_ENABLE": "0",  # MPICH
     "MPIR_CVAR_CH4_XPMEM_ENABLE": "0",
+    "MPICH_SMP_SINGLE_COPY_MODE": "NONE",  # Cray MPICH
+    "MV2_SMP_USE_CMA": "0",  # MVAPICH 2
+    "MVP_SMP_USE_CMA": "0",  # MVAPICH 3
     "FI_SHM_DISABLE_CMA": "1",  # libfabric, which uses XPMEM only on request
     "PSM2_KASSIST_MODE": "none",  # Omni-Path
     "PSM3_KASSIST_MODE": "none",

@@ -14,6 +14,7 @@ from weft.model.sizes import format_size, parse_size
 LOCAL_BYTES_MIN: Final = 16 << 20
 REMOTE_BYTES_MIN: Final = 16 << 20
 _PAGE_BYTES: Final = 4096
+_RUN_BYTES: Final = 64 << 20
 
 
 class Sizes(Struct, frozen=True, kw_only=True):
@@ -27,6 +28,16 @@ class Sizes(Struct, frozen=True, kw_only=True):
         """The sizes, for `weft run -v`."""
         replicas = f" for each of {self.replicas} replicas" if self.replicas > 1 else ""
         return f"--local is {format_size(self.local_bytes)}, and --remote is {format_size(self.remote_bytes)}{replicas}"
+
+
+def footprint_bytes(local_bytes: int) -> int:
+    """The memory in which a program with this --local fits, with its `weft run`."""
+    return local_bytes * 11 // 10 + _RUN_BYTES
+
+
+def largest_local_bytes(memory_bytes: int) -> int:
+    """The inverse of `footprint_bytes`."""
+    return (memory_bytes - _RUN_BYTES) * 10 // 11
 
 
 def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
@@ -64,13 +75,15 @@ def parse_remote(remote: str) -> int:
 def plan_local(local: str | None) -> int:
     """The value of --local as far as it fits, or half of the free memory. Raises CommandFailed."""
     memory = measure_memory()
-    local_bytes = memory.available_bytes // 2 if local is None else parse_size(local)
-    if local_bytes > memory.total_bytes:
+    most_bytes = max(LOCAL_BYTES_MIN, largest_local_bytes(memory.total_bytes))
+    local_bytes = min(memory.available_bytes // 2, most_bytes) if local is None else parse_size(local)
+    if local_bytes > most_bytes:
         # The program would be OOM-killed before its first page is evicted.
-        wanted_bytes, local_bytes = local_bytes, memory.available_bytes * 3 // 4
+        wanted_bytes, local_bytes = local_bytes, max(LOCAL_BYTES_MIN, min(most_bytes, memory.available_bytes * 7 // 8))
         click.echo(
             f"weft: --local is {format_size(wanted_bytes)}, but this machine or cgroup has "
-            f"{format_size(memory.total_bytes)}; using {format_size(local_bytes)}",
+            f"{format_size(memory.total_bytes)}, and a job needs 1.1 times --local plus {format_size(_RUN_BYTES)}; "
+            f"using {format_size(local_bytes)}",
             err=True,
         )
     if local_bytes < LOCAL_BYTES_MIN:

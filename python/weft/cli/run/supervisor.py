@@ -24,6 +24,7 @@ import msgspec
 from weft.cli.run.job_excess import find_excess
 from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
+from weft.cli.run.oom_kills import OomWatch
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.program import descendants
 from weft.cli.run.shares import share_out, within_free_memory
@@ -45,6 +46,7 @@ _SHARE_BYTES_MIN: Final = LOCAL_BYTES_MIN + (2 << 20)
 _EVICTING_S: Final = 10.0
 # A place smaller than this is not worth its connections.
 _PLACE_BYTES_MIN: Final = 8 << 20
+_LAST_PLACE_BYTES_MIN: Final = 1 << 20
 # What a parent needs to serve a forked child: buffers of 4 MiB to fetch and to evict, a thread, and connections.
 _BYTES_PER_CHILD_MAX: Final = 10 << 20
 _RECORD_BYTES_MAX: Final = 1 << 20
@@ -74,6 +76,9 @@ class Supervisor:
         """The most that all processes have used together."""
         self.has_evicted = False
         """Whether a process that has exited had memory compressed or remote."""
+        self.has_lost_page = False
+        """Whether a process has needed a page that was lost."""
+        self.oom_watch = OomWatch(sizes.local_bytes, self._served)
         self._peak = JobPeak()
         self.has_warned_of_child = threading.Event()
         """Set once the library has printed why a forked child exceeds the limit. The child may outlive its parent."""
@@ -96,6 +101,7 @@ class Supervisor:
         threading.Thread(target=self._accept, name="weft run", daemon=True).start()
         threading.Thread(target=self._warn_of_unserved, name="weft run unserved", daemon=True).start()
         threading.Thread(target=self._warn_of_excess, name="weft run excess", daemon=True).start()
+        threading.Thread(target=self.oom_watch.watch, args=(self._has_ended,), name="weft run OOM", daemon=True).start()
         if self.is_verbose:
             threading.Thread(
                 target=self._peak.sample, args=(self._has_ended,), name="weft run peak", daemon=True
@@ -134,18 +140,22 @@ class Supervisor:
                 f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
             )
         name = f"{self._region}/{next(self._numbers)}"
-        for wanted_bytes in filter(None, (min(size_bytes, left_bytes), self._cluster.capacity().free_bytes // 2)):
+        wanted_bytes, replicas = min(size_bytes, left_bytes), self._sizes.replicas
+        # The free memory is only an upper bound: replicas need room on different lenders.
+        while wanted_bytes >= min(size_bytes, _LAST_PLACE_BYTES_MIN):
             with contextlib.suppress(CapacityExceeded):
                 return RemotePlace(
                     self._cluster,
                     name,
                     wanted_bytes,
-                    replicas=self._sizes.replicas,
+                    replicas=replicas,
                     number=number,
                     say=process.say,
                     job=self._job_use,
                 )
-        raise CapacityExceeded("the other machines are full; `weft up` on another machine lends more")
+            wanted_bytes = min(wanted_bytes, self._cluster.capacity().free_bytes // replicas) // 2
+        lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
+        raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 
     def share_out(self) -> None:
         """Divide this machine's share anew, and note the peak."""
@@ -166,13 +176,16 @@ class Supervisor:
         stalled = max((process.stalls.recent for process in processes), default=0.0)
         return job_use(self._region, self._command, self._sizes.local_bytes, [one.use for one in processes], stalled)
 
+    def _served(self) -> dict[int, int]:
+        with self._lock:
+            return {process.number: process.served_bytes for process in self._processes}
+
     def _warn_of_unserved(self) -> None:
         """Say once that a process has memory here that the library does not serve."""
         while not self._has_ended.wait(_LOOK_S):
             with self._lock:
-                served = {process.number: process.served_bytes for process in self._processes}
                 explained = {process.number for process in self._processes if process.has_given_up}
-            unserved = find_unserved(self._sizes.local_bytes, served, explained, self.has_warned_of_child)
+            unserved = find_unserved(self._sizes.local_bytes, self._served(), explained, self.has_warned_of_child)
             if unserved is not None:
                 click.echo(f"weft: {unserved}", err=True)
                 return
@@ -317,7 +330,11 @@ class _Process:
         """Answer it until it ends."""
         try:
             while True:
-                record, descriptors, _, _ = socket.recv_fds(self._connection, _RECORD_BYTES_MAX, 1)
+                try:
+                    record, descriptors, _, _ = socket.recv_fds(self._connection, _RECORD_BYTES_MAX, 1)
+                except ConnectionResetError:
+                    # It has exited without reading everything. The kernel reports that once, before its last records.
+                    continue
                 if not record:
                     break
                 for name, message in msgspec.json.decode(record).items():
@@ -338,6 +355,8 @@ class _Process:
                 self._warn_of_stalls()
             case "needs_file":
                 self._open_for_it(message["name"])
+            case "page_lost":
+                self._supervisor.has_lost_page = True
             case "unserved":
                 self.has_given_up = True
             case "place":

@@ -17,6 +17,8 @@ LIBRARY: Final = Path(weft.__file__).parent / "libweft_preload.so"
 SHELL: Final = Path("/bin/sh")
 SPACE_BYTES_MIN: Final = 64 << 30
 """Address space for the program's memory. It fragments, and only what is used takes memory."""
+_OTHER_SPACE_BYTES: Final = 24 << 30
+"""For the heap's metadata (16 GiB), the library's own heap, and the program's stacks and files."""
 # <asm-generic/mman.h>
 _NO_RESERVE: Final = 0x4000
 _PAGE_BYTES: Final = 4096
@@ -72,17 +74,30 @@ def is_shell_script(head: bytes) -> bool:
     return b"\0" not in head and not head.startswith(b"#!")
 
 
-def _find_address_limit() -> str | None:
-    """The command that lets this process reserve as much as the library does; None if it may."""
+def fit_address_space(space_bytes: int) -> int:
+    """As much of this address space as the library can reserve. With more, it would page nothing."""
+    while space_bytes > SPACE_BYTES_MIN // 4 and not _can_reserve(space_bytes + space_bytes // 32 + _OTHER_SPACE_BYTES):
+        space_bytes = space_bytes * 7 // 8 >> 30 << 30
+    return space_bytes
+
+
+def _can_reserve(size_bytes: int) -> bool:
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _NO_RESERVE
     # The library fits itself into a limit on data, which counts only writable memory.
     is_data_limited = resource.getrlimit(resource.RLIMIT_DATA)[0] != resource.RLIM_INFINITY
     try:
-        mmap.mmap(-1, SPACE_BYTES_MIN, flags, mmap.PROT_READ | (0 if is_data_limited else mmap.PROT_WRITE)).close()
-    except OSError:
-        is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
-        return "`ulimit -v unlimited`" if is_limited else "`sysctl vm.overcommit_memory=0`"
-    return None
+        mmap.mmap(-1, size_bytes, flags, mmap.PROT_READ | (0 if is_data_limited else mmap.PROT_WRITE)).close()
+    except (OSError, OverflowError):
+        return False
+    return True
+
+
+def _find_address_limit() -> str | None:
+    """The command that lets this process reserve as much as the library does; None if it may."""
+    if _can_reserve(SPACE_BYTES_MIN):
+        return None
+    is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
+    return "`ulimit -v unlimited`" if is_limited else "`sysctl vm.overcommit_memory=0`"
 
 
 def _find_obstacle_in(program: Path, depth: int) -> str | None:

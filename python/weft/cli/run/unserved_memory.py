@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from weft.cli.run.program import descendants
+from weft.cli.run.sizes import footprint_bytes
 from weft.cli.run.unserved_causes import INHERITED, find_cause
+from weft.dataplane import measure_memory
 from weft.model.sizes import format_size
 
 _TIMES_OF_SHARE: Final = 2
@@ -20,7 +22,7 @@ _OWN_BYTES_MAX: Final = 64 << 20
 _PROCESSES: Final = Path("/proc")
 
 
-class _Use(NamedTuple):
+class ProcessUse(NamedTuple):
     """What a process has on this machine."""
 
     name: str
@@ -36,9 +38,11 @@ def find_unserved(
     `served` has the part that the library keeps count of, by process. The `explained` ones have printed a reason.
     The warning about a child precedes its growth, so `has_warned_of_child` is read after the measurement.
     """
-    most_bytes = _TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX
+    # In a small cgroup, the warning must come before the OOM kill, which may include `weft run`.
+    nearly_all_bytes = max(footprint_bytes(local_bytes), measure_memory().total_bytes * 3 // 4)
+    most_bytes = min(_TIMES_OF_SHARE * local_bytes + _OWN_BYTES_MAX, nearly_all_bytes)
     for process in descendants(os.getpid()):
-        use = _measure(process)
+        use = measure_process(process)
         if use.shared_bytes > most_bytes:
             return (
                 f"{use.name} has {format_size(use.shared_bytes)} of shared memory that stays local: the library pages "
@@ -53,11 +57,12 @@ def find_unserved(
     return None
 
 
-def _measure(process: int) -> _Use:
+def measure_process(process: int) -> ProcessUse:
+    """All sizes are 0 if it has exited."""
     try:
-        lines = (_PROCESSES / str(process) / "status").read_text().splitlines()
+        lines = (_PROCESSES / str(process) / "status").read_text(errors="replace").splitlines()
     except OSError:
-        return _Use("", 0, 0)
+        return ProcessUse("", 0, 0)
     fields = dict(line.split(":\t", 1) for line in lines if ":\t" in line)
     private_bytes, shared_bytes = (int(fields.get(name, "0 kB").split()[0]) << 10 for name in ("RssAnon", "RssShmem"))
-    return _Use(fields["Name"], private_bytes, shared_bytes)
+    return ProcessUse(fields["Name"], private_bytes, shared_bytes)

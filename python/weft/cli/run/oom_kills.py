@@ -1,0 +1,125 @@
+"""Explains an OOM kill in a job. The kernel leaves nothing of its victim, so the processes are sampled before."""
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import click
+
+from weft.cli.run.program import descendants
+from weft.cli.run.unserved_causes import find_cause
+from weft.cli.run.unserved_memory import ProcessUse, measure_process
+from weft.dataplane import measure_memory
+from weft.model.constants import MIB
+from weft.model.sizes import format_size
+
+_PAUSE_S: Final = 0.1
+_SAMPLE_PART: Final = 100
+"""Sampling takes at most this part of a CPU."""
+_ORDINARY_BYTES: Final = 32 * MIB
+"""Any process may have so much that is not paged."""
+_KILLED: Final = 128 + signal.SIGKILL
+_REMEDY: Final = "Request more memory, lower --local, or use `weft run --swap`, which pages all memory"
+
+
+class _Sample(NamedTuple):
+    use: ProcessUse
+    unpaged_bytes: int
+    cause: str | None
+    explained_bytes: int
+    """The size at which the cause was found. That scans the page tables, so it is repeated only after a doubling."""
+
+
+class OomWatch:
+    """Watches the processes below this one. `served` returns how much of each the library accounts for."""
+
+    def __init__(self, local_bytes: int, served: Callable[[], Mapping[int, int]]) -> None:
+        self._local_bytes = local_bytes
+        self._served = served
+        self._counter = _find_counter()
+        self._kills = self._count_kills()
+        self._samples: dict[int, _Sample] = {}
+        self._has_reported = False
+        self._lock = threading.Lock()
+
+    def watch(self, has_ended: threading.Event) -> None:
+        """Sample until the job `has_ended`. A kill is reported at once, because the others may wait for the victim."""
+        pause_s = _PAUSE_S
+        while not has_ended.wait(pause_s) and not self._has_reported:
+            began_s = time.thread_time()
+            served = self._served()
+            samples = {process: self._sample(process, served) for process in descendants(os.getpid())}
+            if self._count_kills() > self._kills:
+                # The victim needs time to exit. If none of these does, it belonged to another job.
+                has_ended.wait(10 * _PAUSE_S)
+                self.conclude(None)
+            else:
+                self._samples = {process: sample for process, sample in samples.items() if sample.use.private_bytes}
+            pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
+
+    def conclude(self, status: int | None) -> None:
+        """Print the explanation if a process was OOM-killed. `status` is the job's, if it has ended."""
+        with self._lock:
+            kills, samples = self._count_kills(), self._samples
+            gone = [sample.use for process, sample in samples.items() if not measure_process(process).private_bytes]
+            if kills > self._kills and not self._has_reported and (gone or status == _KILLED):
+                self._has_reported = True
+                victim = max(gone, key=lambda use: use.private_bytes + use.shared_bytes).name if gone else "the program"
+                limit = format_size(measure_memory().total_bytes)
+                found = self._describe(list(samples.values()))
+                click.echo(
+                    f"weft: {victim} was OOM-killed; this machine or cgroup has {limit}. {found}. {_REMEDY}", err=True
+                )
+            elif samples:
+                self._kills = kills
+
+    def _sample(self, process: int, served: Mapping[int, int]) -> _Sample:
+        use, before = measure_process(process), self._samples.get(process)
+        unpaged_bytes = max(0, use.private_bytes - served.get(process, 0))
+        cause, explained_bytes = (before.cause, before.explained_bytes) if before else (None, 0)
+        if unpaged_bytes <= max(_ORDINARY_BYTES, self._local_bytes // 4):
+            return _Sample(use, unpaged_bytes, None, 0)
+        if unpaged_bytes > 2 * explained_bytes:
+            cause, explained_bytes = find_cause(Path(f"/proc/{process}"), is_connected=process in served), unpaged_bytes
+        return _Sample(use, unpaged_bytes, cause, explained_bytes)
+
+    def _describe(self, samples: list[_Sample]) -> str:
+        """Name the largest memory that could not be paged."""
+        small = [sample.unpaged_bytes for sample in samples if sample.cause is None]
+        holders = [
+            *((one.unpaged_bytes, one.use.name, one.cause) for one in samples if one.cause is not None),
+            *((one.use.shared_bytes, one.use.name, "that is shared memory") for one in samples),
+        ]
+        if len(small) > 1:
+            holders.append((sum(small), f"{len(small)} processes", "paging begins at a quarter of --local in each"))
+        size_bytes, holder, cause = max(holders, default=(0, "", ""))
+        if size_bytes > _ORDINARY_BYTES:
+            return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}"
+        resident = format_size(sum(sample.use.private_bytes for sample in samples))
+        return (
+            f"At the last sample, the job had {resident} resident, with --local {format_size(self._local_bytes)}; "
+            "files in tmpfs and other programs count too"
+        )
+
+    def _count_kills(self) -> int:
+        with suppress(OSError, IndexError):
+            return int(self._counter.read_text().partition("\noom_kill ")[2].split()[0])
+        return 0
+
+
+def _find_counter() -> Path:
+    """The file that counts the OOM kills in this process's memory cgroup, or else in the whole machine."""
+    with suppress(OSError):
+        for line in Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, group = line.split(":", 2)
+            if controllers in ("memory", ""):
+                name, mount = "memory.oom_control" if controllers else "memory.events", Path("/sys/fs/cgroup")
+                for folder in (Path(group), *Path(group).parents):
+                    if (path := mount / controllers / folder.relative_to("/") / name).exists():
+                        return path
+    return Path("/proc/vmstat")

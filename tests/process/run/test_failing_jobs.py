@@ -1,0 +1,128 @@
+"""A job under `weft run` does not die needlessly, fail without a message, or succeed after it has lost memory."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.process.conftest import PROGRAMS, lines_of_program
+from tests.process.run.test_gate import WITHOUT_PRIVILEGES
+from tests.process.run.test_gate import pytestmark as of_gate
+from tests.process.run.test_preload import WHOLE_S
+from weft.cli.demo.cluster import COORDINATOR
+from weft.cli.run.control_group import new_group
+
+pytestmark = [*of_gate, pytest.mark.timeout(600)]
+
+FILL = "import os, random, sys; data = random.Random(0).randbytes(1 << 20) * {}\n"
+THROUGH_SHELL = "import os, sys; os.execvp('sh', ['sh', '-ec', sys.argv[1] + '; exec \"$@\"', 'sh', *sys.argv[2:]])"
+
+
+def start(pool, options, *command, first="true", hidden=WITHOUT_PRIVILEGES):
+    """The shell command `first` runs in the process that becomes `weft run`."""
+    run = [sys.executable, "-m", "weft.cli", "run", "--library", *options.split(), "--", *command]
+    settings = {"WEFT_HIDE_KERNEL_FEATURES": hidden, COORDINATOR: pool.url, "WEFT_TRANSPORT": "tcp"}
+    return pool.crew.start("job", "-c", THROUGH_SHELL, first, *run, environment=settings)
+
+
+def finish(job, status=0):
+    assert job.wait(4 * WHOLE_S) == status, job.lines
+    return lines_of_program(job)
+
+
+@pytest.fixture
+def in_200_mib(pool):
+    """The command that enters a cgroup of that size."""
+    if os.geteuid() != 0:
+        pytest.skip("needs root for a cgroup")
+    pool.lend("large", 512)
+    group = new_group(f"weft-test-{os.getpid()}")
+    group.make(200 << 20)
+    # Other tests add swap areas, and `make` prepares a group for them.
+    for name, value in [("swappiness", 0), ("oom_control", 0), ("swap.max", 0), ("max", 200 << 20), ("high", "max")]:
+        if (path := group.folder / f"memory.{name}").exists():
+            path.write_text(str(value))
+    yield f"echo $$ >{group.folder}/cgroup.procs"
+    group.end()
+
+
+@pytest.mark.parametrize("hidden", [WITHOUT_PRIVILEGES, ""], ids=["gate", "privileged"])
+def test_job_that_ignores_a_write_from_lost_memory_fails(pool, tmp_path, hidden):
+    os.mkfifo(tmp_path / "go")
+    source = """int main(void) {
+        long *data = malloc(48 << 20), file = creat("result", 0600);
+        for (long at = 0; at < 6 << 20; at++) data[at] = random() << 33 ^ random();
+        write(1, "full\\n", 5), open("go", O_RDONLY), write(file, data, 48 << 20), _exit(0);
+    }"""
+    headers = [f"-include{name}.h" for name in ("fcntl", "stdlib", "unistd")]
+    subprocess.run(["cc", *headers, "-xc", "-", "-o", tmp_path / "save"], input=source.encode(), check=True)
+    job = start(pool, "--local 16MiB", "sh", "-c", "./save; true", first=f"cd {tmp_path}", hidden=hidden)
+    job.line_with("full", WHOLE_S)
+    for node in pool.nodes.values():
+        node.child.kill()
+    (tmp_path / "go").write_text("")
+    assert any("exited with 0 after it had needed a lost page" in line for line in finish(job, 128 + signal.SIGBUS))
+
+
+def test_local_equal_to_the_cgroups_limit_is_lowered(pool, in_200_mib):
+    (warning,) = finish(start(pool, "--local 200MiB", sys.executable, "-c", FILL.format(256), first=in_200_mib))
+    assert "--local is 200.0 MiB, but this machine or cgroup has 200.0 MiB" in warning
+
+
+def test_program_is_paged_under_a_limit_on_its_address_space(pool):
+    job = start(pool, "-v --local 16MiB", sys.executable, "-c", FILL.format(48), first=f"ulimit -v {70 << 20}")
+    assert any("pages were evicted" in line for line in finish(job))
+
+
+def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib):
+    # It is slow enough to be sampled: it waits until the threads of `weft run` have read /proc a few more times.
+    code = """if True:
+        import mmap, os, time
+        reads = lambda: int(open(f"/proc/{os.getppid()}/io").read().split()[5])
+        code = mmap.mmap(-1, 400 << 20, mmap.MAP_PRIVATE, mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
+        for step in range(400):
+            code.write(bytes(1 << 20))
+            before = reads()
+            while step == 100 and reads() < before + 200:
+                time.sleep(0.05)
+    """
+    message = finish(start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib), 137)[-1]
+    expected = r"python\S* was OOM-killed.* had 1\d\d\.\d MiB that could not be paged: .*executable.*--swap"
+    assert re.search(expected, message), message
+
+
+def test_other_kill_is_not_called_an_oom_kill(pool, in_200_mib):
+    assert finish(start(pool, "--local 64MiB", "sh", "-c", "sleep 0.3; kill -9 $$", first=in_200_mib), 137) == []
+
+
+APPEND = "print(open('result', 'ab', 0).write(data) >> 20); print(os.path.getsize('result'))"
+SENDMSG = """
+import socket, subprocess
+ours, theirs = socket.socketpair()
+with subprocess.Popen(["wc", "-c"], stdin=theirs), ours:
+    print(ours.sendmsg([data]) >> 20)
+"""
+
+
+@pytest.mark.parametrize("save", [APPEND, SENDMSG], ids=["append", "sendmsg"])
+def test_one_call_saves_more_than_fits(pool, in_200_mib, tmp_path, save):
+    code = FILL.format(224) + save
+    job = start(pool, "--local 64MiB", sys.executable, "-uc", code, first=f"{in_200_mib}; cd {tmp_path}")
+    assert finish(job) == ["224", str(224 << 20)]
+
+
+def test_replicas_fill_the_smaller_of_unequal_lenders(pool):
+    room_mib = min(member.lend_bytes for member in pool.cluster.describe().members if member.lend_bytes) >> 20
+    pool.lend("large", 1024)
+    pool.cluster.region("taken", size="8MiB", replicas=2)
+    job = start(pool, "--local 16MiB --remote 1GiB --replicas 3", sys.executable, "-c", FILL.format(room_mib - 16))
+    assert finish(job) == []
+
+
+def test_mprotect_during_eviction_by_copying_loses_nothing(pool, tmp_path):
+    subprocess.run(["cc", "-O1", "-pthread", PROGRAMS / "protecting.c", "-o", tmp_path / "protecting"], check=True)
+    job = start(pool, "--local 16MiB", str(tmp_path / "protecting"), hidden=f"after-6.1,{WITHOUT_PRIVILEGES}")
+    assert finish(job)[-1] == "0 wrong pages"
