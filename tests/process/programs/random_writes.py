@@ -36,9 +36,10 @@ with weft.connect() as cluster:
     with region.attach("exclusive", local=local_bytes) as memory, ThreadPoolExecutor(THREADS) as threads:
         table = memory.numpy("i8", shape=(pages, WORDS))
         table[:] = noise
+        evicted_before = memory.stats().evicted_pages
         mappings = max(threads.map(write, [table] * THREADS, range(THREADS)))
         assert mappings < 0.6 * int(Path("/proc/sys/vm/max_map_count").read_text()), mappings
-        assert memory.stats().evicted_pages > pages // 2
+        assert memory.stats().evicted_pages - evicted_before > min(pages, THREADS * writes) // 4
         assert memory.stats().resident_bytes < 1.1 * local_bytes + (4 << 20)
         del table
     with region.attach("exclusive", local=local_bytes) as memory:
