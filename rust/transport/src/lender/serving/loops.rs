@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use weft_sys::lock::RwLockExt;
 
 use super::event_loop::{EventLoop, Mailbox};
-use super::server::ServerConfig;
+use super::server_config::ServerConfig;
 use super::server_state::Shared;
 use crate::identity::THREADS_DEFAULT_MAX;
 

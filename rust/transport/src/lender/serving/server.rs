@@ -18,48 +18,11 @@ use super::deadlines::FRAME_DEADLINE;
 use super::grants::Granted;
 use super::inbox::{Inbox, Message, MessageSink, Ticket};
 use super::loops::Loops;
+use super::server_config::ServerConfig;
 use super::server_state::Shared;
 use weft_wire::{Code, Refusal};
 
-use crate::{ConnectOptions, Identity, Store};
-
-/// Configuration of a server.
-#[derive(Clone, Debug)]
-pub struct ServerConfig {
-    /// Address to listen on.
-    pub host: IpAddr,
-    /// Ports to try, in order; `0..=0` lets the kernel choose.
-    pub ports: RangeInclusive<u16>,
-    /// Socket options of accepted connections.
-    pub socket: Options,
-    /// Longest spin between two requests.
-    pub spin: Duration,
-    /// Most connections served at once.
-    pub connections_max: usize,
-    /// How long a peer has to prove the secret.
-    pub handshake_deadline: Duration,
-    /// How long answers in progress have when the server closes.
-    pub drain_deadline: Duration,
-    /// Milliseconds of the Unix clock, to check when grants expire.
-    pub now_ms: fn() -> u64,
-}
-
-impl ServerConfig {
-    /// The usual limits, for a server that listens at one of these ports and treats connections like those it makes.
-    pub fn new(host: IpAddr, ports: RangeInclusive<u16>, connect: &ConnectOptions) -> Self {
-        Self {
-            host,
-            ports,
-            socket: connect.socket.clone(),
-            spin: connect.spin,
-            // Each needs 32 KiB and a descriptor.
-            connections_max: 1024,
-            handshake_deadline: Duration::from_secs(2),
-            drain_deadline: Duration::from_secs(2),
-            now_ms: weft_sys::clock::now_ms,
-        }
-    }
-}
+use crate::{Identity, Store};
 
 /// Serves extents to peers that hold grants.
 pub struct Server {
