@@ -11,6 +11,9 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PYTHON = ROOT / "python"
 CRATES = sorted(manifest.parent for manifest in (ROOT / "rust").glob("*/Cargo.toml"))
+CRATE_WITH_A_CYCLE = "preload"
+"""The one known exception: its heap, its fork handlers and the growth of its region call each other."""
+_TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:pub\S* )?mod \w+ \{.*?^\}", re.DOTALL | re.MULTILINE)
 
 Graph = dict[Path, set[Path]]
 
@@ -40,18 +43,35 @@ def _imported_files(path: Path) -> Iterator[Path]:
 
 
 def rust_uses(crate: Path) -> Graph:
-    """Return the modules that each file of a crate names with `crate::`. A parent's `mod` line does not count."""
+    """Return the modules that each file of a crate names. A parent may name its own children."""
     source = crate / "src"
     uses: Graph = {}
     for path in source.rglob("*.rs"):
+        module = [name for name in path.relative_to(source).with_suffix("").parts if name != "mod"]
         # Tests may name anything, and so may comments.
-        text = re.sub(r"//.*", "", path.read_text().partition("\n#[cfg(test)]\nmod ")[0])
-        found = (
-            _module_file(source, names, ".rs", "mod.rs")
-            for names in (name.split("::") for name in re.findall(r"\bcrate::((?:\w+::)*\w+)", text))
-        )
-        uses[path] = {file for file in found if file is not None} - {path}
+        text = re.sub(r"//.*", "", _TEST_MODULE.sub("", path.read_text()))
+        found = (_module_file(source, _absolute(names, module), ".rs", "mod.rs") for names in _rust_paths(text))
+        children = source.joinpath(*module)
+        uses[path] = {file for file in found if file is not None and not file.is_relative_to(children)} - {path}
     return uses
+
+
+def _rust_paths(text: str) -> Iterator[list[str]]:
+    """Every path in the text, with groups such as `a::{b, c::{d}}` expanded."""
+
+    def expand(group: re.Match[str]) -> str:
+        return ", ".join(group[1] + item.strip() for item in group[2].split(",") if item.strip())
+
+    while (expanded := re.sub(r"\b((?:\w+::)+)\{([^{}]*)\}", expand, text)) != text:
+        text = expanded
+    return (path.split("::") for path in set(re.findall(r"\b(?:\w+::)+(?:\w+|\*)", text)))
+
+
+def _absolute(names: list[str], module: list[str]) -> list[str]:
+    """A path in `module`, from the root of the crate."""
+    for name in names:
+        module = {"crate": [], "super": module[:-1], "self": module}.get(name, [*module, name])
+    return module
 
 
 def _module_file(root: Path, names: list[str], suffix: str, package_file: str) -> Path | None:
@@ -78,7 +98,30 @@ def test_python_files_have_no_cyclic_imports() -> None:
 
 @pytest.mark.parametrize("crate", CRATES, ids=lambda crate: crate.name)
 def test_crate_modules_have_no_cyclic_uses(crate: Path) -> None:
-    assert find_cycle(rust_uses(crate)) == []
+    cycle = find_cycle(rust_uses(crate))
+    if crate.name == CRATE_WITH_A_CYCLE:
+        assert cycle, "the cycle is gone; remove this exception"
+    else:
+        assert cycle == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "use crate::folder::used::Item;",
+        "use crate::{Item, folder::{\n    used::{self, Other},\n}};",
+        "use super::used as renamed;",
+        "pub(crate) use super::{used::*};",
+        "use self::super::super::folder::used;",
+        "fn call() { super::used::function() }",
+        "#[cfg(test)]\nmod tests;\nuse super::used;",
+    ],
+)
+def test_every_form_of_use_is_seen(tmp_path: Path, line: str) -> None:
+    (folder := tmp_path / "src" / "folder").mkdir(parents=True)
+    (folder / "used.rs").write_text("// use super::user;\n#[cfg(test)]\nmod tests {\n    use crate::folder::user;\n}")
+    (folder / "user.rs").write_text(line)
+    assert rust_uses(tmp_path) == {folder / "user.rs": {folder / "used.rs"}, folder / "used.rs": set()}
 
 
 def test_cycle_is_found() -> None:
