@@ -9,7 +9,7 @@ import pytest
 import weft
 from tests.process.caches.test_caches import KEYS, PATIENT_MS, fill, resident_mib
 from tests.process.caches.test_caches import cache as cache
-from tests.process.conftest import MIB, Pool, stopped
+from tests.process.conftest import DEADLINE_S, MIB, Pool, stopped
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import start_node
 from weft.cli.demo.crew import Child, Crew
@@ -136,6 +136,16 @@ def test_memory_of_expired_blocks_and_of_a_lowered_size_is_returned(pool: Pool, 
     assert pool.command("cache", "create", cache.name, "--size", "8MiB").exit_code == 0
     wait_until(lambda: resident_mib(pool) - before_mib < 8 + 12)
     assert cache.exists(["filler 0"]) == [True]
+
+
+def test_size_that_is_lowered_before_the_lenders_report_takes_effect(pool: Pool, cache: weft.Cache) -> None:
+    def count_blocks() -> int:
+        return sum(cache.exists(KEYS))
+
+    assert all(cache.put(KEYS, [BLOCK] * len(KEYS)))
+    pool.cluster.ask(pool.cluster.coordinator.define_cache(cache.name, 8 * len(BLOCK)))
+    wait_until(lambda: count_blocks() <= 8, deadline_s=DEADLINE_S)
+    assert count_blocks() == 8
 
 
 @pytest.mark.usefixtures("new_lenders")

@@ -37,8 +37,6 @@ class CacheHandlers:
         self._reports: dict[NodeId, Mapping[int, CacheCounts]] = {}
         self._earlier: set[NodeId] = set()
         """Lenders of earlier versions, which hold no caches."""
-        self._resized: set[CacheName] = set()
-        """Caches that were given a size, and may hold more than that."""
         for name, (field, meaning) in _METRICS.items():
             metrics.gauges(name, meaning, ("cache",), partial(self._values_of, field))
 
@@ -47,8 +45,6 @@ class CacheHandlers:
         name = CacheName(parse_region_name(call.body.name, noun="cache"))
         refuse_dot_segment(name)
         await self._writer.submit(DefineCache(name=name, size_bytes=call.body.size_bytes), call.cause)
-        if call.body.size_bytes is not None:
-            self._resized.add(name)
         return await self._describe(name, call.cause)
 
     async def show_cache(self, call: Call) -> CacheInfo:
@@ -93,12 +89,15 @@ class CacheHandlers:
     def lowered_shares(self, node_id: NodeId) -> dict[int, int]:
         """How much a node may keep of each cache that holds more than its size, by the cache's id."""
         shares: dict[int, int] = {}
-        for name in list(self._resized):
-            cache = self._writer.state.caches.get(name)
-            if cache is None or cache.size_bytes is None or (used := self._count(cache).used_bytes) <= cache.size_bytes:
-                self._resized.discard(name)
-            elif (own := self._reports.get(node_id, {}).get(cache.cache_id)) is not None:
-                shares[cache.cache_id] = own.used_bytes * cache.size_bytes // used
+        reported = self._reports.get(node_id, {})
+        for cache in self._writer.state.caches.values() if reported else ():
+            if cache.size_bytes is None or not cache.lists or (own := reported.get(cache.cache_id)) is None:
+                continue
+            weights = cache.lists[0].weights
+            share_bytes = cache.size_bytes * weights.get(node_id, 0) // max(1, sum(weights.values()))
+            # The first comparison saves most heartbeats the sum over all reports.
+            if own.used_bytes > share_bytes and self._count(cache).used_bytes > cache.size_bytes:
+                shares[cache.cache_id] = share_bytes
         return shares
 
     def summaries(self) -> list[CacheSummary]:
