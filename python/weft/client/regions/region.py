@@ -236,6 +236,8 @@ class Region:
 
         The writers of an array are fenced instead, and its replicas are made equal.
         """
+        if self._info.state == "planned":
+            self.wait_ready()
         self._info = self._ask_without_dead_holders(lambda: self._session.coordinator.seal(self.name))
         if self._info.array is not None:
             complete_seal(self._session, self._info)
@@ -243,6 +245,8 @@ class Region:
 
     def unseal(self) -> Self:
         """Make the region writable again. Raises RegionInUse while a program has the region attached."""
+        if self._info.state == "planned":
+            self.wait_ready()
         self._info = self._ask_without_dead_holders(
             lambda: self._session.coordinator.unseal(self.name), ends_descendants=True
         )
