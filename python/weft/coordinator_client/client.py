@@ -13,7 +13,7 @@ request id if the first attempt may have arrived.
 import os
 import re
 from collections.abc import AsyncIterator, Iterator
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from weft import config
 from weft.api.events import EventInfo
@@ -30,6 +30,8 @@ from weft.coordinator_client.token_source import TokenSource
 from weft.model.durations import seconds_of
 from weft.model.errors import WeftError
 from weft.runtime.closing import Closeable
+
+_CLOSED: Final = "the client was closed while it streamed events; keep it open until the iteration ends"
 
 
 class Client(Operations, Closeable):
@@ -99,7 +101,7 @@ class Client(Operations, Closeable):
                 if self._close_count == close_count and not outage.tolerates(error, self._clock.now_s()):
                     raise
             self._clock.sleep(FOLLOW_PAUSE_S)
-        raise RuntimeError("the client was closed while it streamed events; keep it open until the iteration ends")
+        raise RuntimeError(_CLOSED)
 
     def close(self) -> None:
         """Close the connections."""
@@ -127,6 +129,7 @@ class AsyncClient(AsyncOperations):
         self._http = http or AsyncHttpxHttp(_base_url(url))
         self._clock = clock or AsyncSystemClock()
         self._chance = chance or system_chance()
+        self._close_count = 0
 
     def __repr__(self) -> str:
         return _describe(self, self._url)
@@ -149,8 +152,8 @@ class AsyncClient(AsyncOperations):
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
         """Yield every event after a position in the log, as `Client.events` does. To stop it, cancel its task."""
         stream = EventStream(since, follow=follow, token=self._token.current())
-        outage = Outage(self._patience_s, self._clock.now_s())
-        while True:
+        outage, close_count = Outage(self._patience_s, self._clock.now_s()), self._close_count
+        while self._close_count == close_count:
             try:
                 request = stream.request(f"{self._chance.getrandbits(64):016x}")
                 async with self._http.stream(request, QUIET_S) as answer:
@@ -161,15 +164,19 @@ class AsyncClient(AsyncOperations):
                         outage.end()
                         for event in stream.feed(part):
                             yield event
+                        if follow and self._close_count != close_count:
+                            break  # `close` misses a stream that is still connecting.
                 if not follow:
                     return
             except WeftError as error:
-                if not outage.tolerates(error, self._clock.now_s()):
+                if self._close_count == close_count and not outage.tolerates(error, self._clock.now_s()):
                     raise
             await self._clock.sleep(FOLLOW_PAUSE_S)
+        raise RuntimeError(_CLOSED)
 
     async def close(self) -> None:
         """Close the connections."""
+        self._close_count += 1
         await self._http.close()
 
     async def __aenter__(self) -> Self:

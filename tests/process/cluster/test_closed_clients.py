@@ -1,5 +1,6 @@
 """What `close` does to the event streams and the later requests of a client."""
 
+import asyncio
 import multiprocessing
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -8,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.conftest import DEADLINE_S
-from weft.coordinator_client.client import Client
+from tests.process.conftest import DEADLINE_S, Pool
+from weft.coordinator_client.client import AsyncClient, Client
 from weft.coordinator_client.encryption import PROBE
 from weft.coordinator_client.event_stream import EventStream
 from weft.coordinator_client.http import SyncHttpxHttp
@@ -35,6 +36,22 @@ def test_close_disconnects_a_stream_and_ends_its_iteration(pool):
     with pytest.raises(RuntimeError, match="client was closed"):
         next(event for event in events if "after-the-close" in repr(event))
     assert connection not in open_sockets()
+
+
+@pytest.mark.parametrize("is_connected", [True, False])
+async def test_async_close_ends_a_stream_that_another_task_reads(pool: Pool, is_connected: bool) -> None:
+    async def follow() -> None:
+        started.set()
+        async for _ in client.events():
+            connected.set()
+
+    before, started, connected = open_sockets(), asyncio.Event(), asyncio.Event()
+    async with AsyncClient(pool.url) as client:
+        task = asyncio.create_task(follow())
+        await (connected if is_connected else started).wait()
+    with pytest.raises(RuntimeError, match="client was closed"):
+        await asyncio.wait_for(task, DEADLINE_S)
+    assert not open_sockets() - before
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
