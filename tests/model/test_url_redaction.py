@@ -5,7 +5,7 @@ import traceback
 
 import pytest
 
-from weft.client.url_redaction import redact, redacted_errors
+from weft.model.url_redaction import redact, redacted_errors
 
 SIGNED = "https://ada:hunter2@host/file?sig=hunter2"
 
