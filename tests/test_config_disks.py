@@ -48,6 +48,12 @@ def test_empty_settings_say_how_to_return(tmp_path: Path, file: str, remedy: str
         config.read_machine(tmp_path)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_settings_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "machine.json").write_text('{"port": 9}', encoding)
+    assert config.read_machine(tmp_path) == config.MachineSettings(port=9)
+
+
 @pytest.mark.parametrize(("folder", "ends"), [("/root/.local/share/weft", True), ("/var/lib/weft/data", False)])
 def test_volume_outlives_its_container(tmp_path: Path, folder: str, ends: bool) -> None:
     mounted = tmp_path / "mountinfo"

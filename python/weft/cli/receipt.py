@@ -17,6 +17,7 @@ from weft.cli.output import console, new_table, print_json
 from weft.cli.paths import FilePath
 from weft.client import Client
 from weft.model.receipt_file import OptimisticReceipt, SignedReceipt
+from weft.model.text_files import decode_text
 
 WAIT_S_MAX = 30
 _FILE = FilePath(dir_okay=False)
@@ -168,8 +169,8 @@ def committee(rotate: bool, replace: bool, client: Client, as_json: bool) -> Non
 
 def _read(file: Path, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=kind)
-    except (OSError, msgspec.DecodeError, UnicodeDecodeError) as error:
+        return msgspec.json.decode(decode_text(file.read_bytes()), type=kind)
+    except (OSError, ValueError) as error:
         raise CommandFailed(one_sentence(f"{file} is not a valid receipt of this type: {error}")) from error
 
 

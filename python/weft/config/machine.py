@@ -19,6 +19,7 @@ from weft.config.unmounted_disk import check_disk
 from weft.model.constants import COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.remedy import with_remedy
+from weft.model.text_files import decode_text
 
 MACHINE_FILE: Final = "machine.json"
 
@@ -54,12 +55,12 @@ def read_machine(directory: Path) -> MachineSettings | None:
     """The settings that `weft up` kept, or None. Raises `Misconfigured` if they cannot be read."""
     path = directory / MACHINE_FILE
     try:
-        return msgspec.json.decode(path.read_bytes(), type=MachineSettings)
+        return msgspec.json.decode(decode_text(path.read_bytes()), type=MachineSettings)
     except FileNotFoundError:
         return None
     except PermissionError as error:
         raise closed_directory(directory, error) from error
-    except (OSError, msgspec.DecodeError) as error:
+    except (OSError, ValueError) as error:
         raise Misconfigured(
             f"{path} cannot be read: {error}; {_remedy(directory)}", variable="WEFT_DATA_DIR"
         ) from error
