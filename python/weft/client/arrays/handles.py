@@ -68,8 +68,9 @@ def create_from_data(
     temporary: bool,
 ) -> Array:
     """See `Cluster.array`."""
-    source = sliceable_source(data)
-    element = source.dtype if dtype is None else numpy_dtype(dtype)
+    target = None if dtype is None else numpy_dtype(dtype)
+    source = sliceable_source(data, target)
+    element = source.dtype if target is None else target
     if element.shape or (shape is not None and tuple(np.atleast_1d(np.asarray(shape))) != source.shape):
         raise BadArgument(f"the data has the shape {source.shape}; leave out `shape`, or reshape the data")
     old = check_name(session, name, replaces)

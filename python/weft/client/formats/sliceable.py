@@ -2,17 +2,32 @@
 
 import operator
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
-from weft.client.formats.blocks import Block, BlockSource, Shape, block_count, block_indices, block_shape, shape_of
+from weft.client.formats.blocks import (
+    Block,
+    BlockSource,
+    Index,
+    Shape,
+    block_count,
+    block_indices,
+    block_shape,
+    bytes_of,
+    shape_of,
+)
 from weft.client.formats.element_types import numpy_dtype, numpy_value
 from weft.model.errors import BadArgument
 
 
-def sliceable_source(data: Any) -> BlockSource:
-    """The blocks of `data`. A value without those attributes, such as a list, is converted by NumPy first."""
+def sliceable_source(data: Any, target: np.dtype[Any] | None = None) -> BlockSource:
+    """The blocks of `data`, which the caller casts to `target` if it is given. This reads the first block.
+
+    A value without those attributes, such as a list, is converted by NumPy first.
+    """
     if not all(hasattr(data, name) for name in ("shape", "dtype", "__getitem__")) or _is_labelled(data):
         data = np.asarray(data)
     try:
@@ -20,15 +35,44 @@ def sliceable_source(data: Any) -> BlockSource:
     except TypeError:
         raise BadArgument(f"the data has the shape {data.shape}; compute its unknown lengths first") from None
     dtype = numpy_dtype(data.dtype)
+    lengths = block_shape(shape, block_count(dtype), _chunk_shape(data, shape))
+    first = [_read(data, index) for index in islice(block_indices(shape, lengths), 1)]
+    # A packed netCDF variable has the dtype of its stored integers, and its slices are floats.
+    if first and not np.can_cast(first[0].dtype, dtype):
+        dtype = first[0].dtype
 
     def blocks() -> Iterator[Block]:
-        for index in block_indices(shape, block_shape(shape, block_count(dtype), _chunk_shape(data, shape))):
-            block = np.asarray(numpy_value(data[index]))
-            if block.shape != shape_of(index):
-                raise BadArgument(f"a slice of the data has the shape {block.shape}, not {shape_of(index)}")
-            yield index, block
+        for index in block_indices(shape, lengths):
+            block = first.pop() if first else _read(data, index)
+            if target is None and not np.can_cast(block.dtype, dtype):
+                raise BadArgument(f"the data has slices of {dtype} and of {block.dtype}; pass a dtype that holds both")
+            yield index, _unmasked(block, dtype if target is None else target)
 
     return BlockSource(shape, dtype, blocks)
+
+
+def _read(data: Any, index: Index) -> NDArray[Any]:
+    found = data[index]
+    # Dask's conversion to an `ndarray` drops masks.
+    found = numpy_value(found.compute() if hasattr(type(found), "__dask_graph__") else found)
+    block = np.asanyarray(found, None if hasattr(found, "dtype") else numpy_dtype(data.dtype))
+    if block.shape != shape_of(index):
+        raise BadArgument(f"a slice of the data has the shape {block.shape}, not {shape_of(index)}")
+    return block
+
+
+def _unmasked(block: NDArray[Any], dtype: np.dtype[Any]) -> NDArray[Any]:
+    """Masked elements become NaN or NaT, as in xarray."""
+    if not isinstance(block, np.ma.MaskedArray) or not bytes_of(np.ascontiguousarray(block.mask)).any():
+        return np.asarray(block)
+    if dtype.kind not in "fcmM":
+        raise BadArgument(
+            f"the data has masked elements, which {dtype} cannot mark; pass a floating-point dtype to get NaN for "
+            "them, or replace them with numpy.ma.filled"
+        )
+    filled = np.full(block.shape, "NaT" if dtype.kind in "mM" else np.nan, dtype)
+    np.copyto(filled, block.data, casting="unsafe", where=~block.mask)
+    return filled
 
 
 def _is_labelled(data: Any) -> bool:
