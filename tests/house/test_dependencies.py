@@ -12,7 +12,7 @@ MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 OPTIONAL = {
     "fsspec": ("client/datasets/filesystem.py", "client/filesystem.py", "client/formats/location.py"),
     "journals": ("journal/nats", "journal/postgres"),
-    "tables": ("client/formats/tables.py", "client/sharing/arrow_", "client/sharing/pandas_"),
+    "tables": ("client/formats/table", "client/sharing/arrow_", "client/sharing/pandas_"),
     "torch": ("client/sharing/tensors.py",),
     "gpu": ("dataplane/gpu",),
 }

@@ -104,6 +104,7 @@ def test_npz_file_loads_as_a_dict(pool: Pool, tmp_path: Path, save: Any) -> None
     assert_same(safetensors.numpy.load_file(tmp_path / "out.safetensors"), content | {"big": GRID.astype("i4")})
 
 
+@pytest.mark.filterwarnings("ignore:.*the metadata 'head' names the tensor")
 def test_safetensors_keep_types_metadata_and_ties(pool: Pool, tmp_path: Path) -> None:
     content, metadata = {**WEIGHTS, "half": GRID.astype(ml_dtypes.bfloat16)}, {"format": "np", "head": "weight"}
     safetensors.numpy.save_file(content, tmp_path / "in.safetensors", metadata)
@@ -237,6 +238,9 @@ BAD_FILES = [
     (b"version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
     (b"a,b\n1,2\n", "is not a .npy"),
     (b"", "empty"),
+    (TENSORS + b"\0", "1 bytes after its last tensor"),
+    (pickle.dumps({}, 2), "pickle"),
+    (b"\x89HDF\r\n", "h5py"),
 ]
 
 
@@ -291,6 +295,46 @@ def test_data_of_other_kinds(pool: Pool) -> None:
         pool.cluster.array("z", (3,), data=GRID)
 
 
+def test_masked_elements_become_nan_or_are_refused(pool: Pool) -> None:
+    masked = np.ma.array(np.arange(2000), mask=np.arange(2000) == 1999)
+    for data, dtype in ((masked.astype("f4"), None), (masked, "f4"), (dask.array.from_array(masked, 500), "f4")):
+        x = pool.cluster.array("x", dtype=dtype, data=data, replace=True)
+        assert_same(x[:], masked.astype("f4").filled(np.nan))
+    with pytest.raises(errors.BadArgument, match="masked elements, which int64 cannot mark"):
+        pool.cluster.array("y", data=masked)
+    assert pool.cluster.array("y", data=masked[:3])[:].tolist() == [0, 1, 2]
+
+
+def test_slices_are_not_narrowed_to_the_declared_dtype(pool: Pool) -> None:
+    whole = dask.array.arange(2000, chunks=500)
+    quarters = whole.map_blocks(lambda block: block / 4, dtype="i8")
+    assert_same(pool.cluster.array("x", data=quarters)[:], np.arange(2000) / 4)
+    with pytest.raises(errors.BadArgument, match="slices of int64 and of float64"):
+        pool.cluster.array("y", data=dask.array.concatenate([whole, quarters]))
+
+
+@pytest.mark.filterwarnings("ignore:numpy.ndarray size changed")
+def test_packed_netcdf_variable_keeps_its_values(pool: Pool, tmp_path: Path) -> None:
+    netcdf = pytest.importorskip("netCDF4", reason="`make test-arrays` installs it")
+    with netcdf.Dataset(tmp_path / "a.nc", "w") as file:
+        file.createDimension("x", 4)
+        cloud = file.createVariable("cloud", "i2", "x")
+        cloud.scale_factor = 0.25
+        cloud[:3] = [0.25, 0.75, 1.5]
+        assert_same(pool.cluster.array("x", data=cloud)[:], np.array([0.25, 0.75, 1.5, np.nan]))
+
+
+def test_saved_safetensors_have_the_names_of_the_value(pool: Pool, tmp_path: Path) -> None:
+    safetensors.numpy.save_file({"a.weight": GRID}, path := tmp_path / "in.safetensors", {"b.weight": "a.weight"})
+    state = pool.cluster.load(path, tensors="numpy").open(copy=True)
+    state["c.weight"] = state["a.weight"]
+    del state["b.weight"]
+    pool.cluster.share("state", state)
+    pool.cluster.shared_values()["state"].save(path)
+    assert_same(safetensors.numpy.load_file(path), state)
+    assert_same(pool.cluster.load(path, "again", tensors="numpy").open(), state)
+
+
 def test_name_appears_only_when_complete_and_is_not_taken_from_another(pool: Pool) -> None:
     def race(number: int) -> None:
         if number == 2:
@@ -317,10 +361,11 @@ def test_name_appears_only_when_complete_and_is_not_taken_from_another(pool: Poo
 
 def test_killed_load_leaves_no_name(pool: Pool) -> None:
     script = (
-        "import os, weft\n"
+        "import os, weft, weft.client.formats.blocks as blocks\n"
+        "blocks.BLOCK_BYTES = 4\n"
         "class Data:\n"
         "    shape, dtype = (9,), 'f4'\n"
-        "    def __getitem__(self, _): os.kill(os.getpid(), 9)\n"
+        "    def __getitem__(self, index): return os.kill(os.getpid(), 9) if index[0].start else [1]\n"
         "weft.connect().array('x', data=Data())"
     )
     assert pool.crew.start("loader", "-c", script, environment={"WEFT_COORDINATOR": pool.url}).wait(60) == -9
@@ -376,7 +421,8 @@ def test_tensors_keep_their_type_and_bits(pool: Pool, tmp_path: Path, name: str)
     y[...] = tensor
     pool.cluster.share("state", {"a": tensor, "tied": tensor})
     pool.cluster.shared_values()["state"].save(path := tmp_path / "state.safetensors")
-    loaded = pool.cluster.load(path, "loaded").open(copy=True)
+    with pytest.warns(RuntimeWarning, match="'tied' names the tensor 'a'"):
+        loaded = pool.cluster.load(path, "loaded").open(copy=True)
     assert loaded["a"].data_ptr() == loaded["tied"].data_ptr()
     for found in (x.tensor(), y.tensor(), loaded["a"], load_file(path)["a"]):
         assert found.dtype == tensor.dtype

@@ -3,12 +3,13 @@
 import io
 import os
 import posixpath
+import re
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,11 +17,15 @@ from numpy.typing import NDArray
 from weft.client.formats.blocks import bytes_of
 from weft.client.objects.file_target import Produce, Write, stream_into_path
 from weft.model.errors import BadArgument
+from weft.model.url_redaction import redact, redacted_errors
 
 PathOrUrl = str | os.PathLike[str]
 
+_CREDENTIALS: Final = re.compile(r"^(?!arn:)/?[^/]*:[^@]*@|\?(.*&)?([\w-]*signature|sig)=", re.IGNORECASE)
+"""What remains in the path if a protocol takes no login or signature from its URLs."""
 
-@dataclass(frozen=True)
+
+@dataclass(frozen=True, repr=False)
 class Location:
     """A file or folder of an fsspec `filesystem`, or of this machine if that is None."""
 
@@ -28,6 +33,7 @@ class Location:
     filesystem: Any = None
 
     @classmethod
+    @redacted_errors()
     def of(cls, given: PathOrUrl, storage_options: Mapping[str, Any] | None = None) -> "Location":
         """Raises BadArgument if a URL needs a package that is not installed."""
         if not isinstance(given, str | os.PathLike):
@@ -43,7 +49,9 @@ class Location:
         except ModuleNotFoundError as error:
             raise BadArgument(f"this URL needs {error.name}; install it") from None
         except (ImportError, ValueError) as error:
-            raise BadArgument(f"this URL cannot be opened: {error}") from None
+            raise BadArgument(f"this URL cannot be opened: {redact(error)}") from None
+        if "://" not in path and _CREDENTIALS.search(path):
+            raise BadArgument("this protocol takes no credentials in its URL; use storage_options or the environment")
         return cls(path, None if type(filesystem) is LocalFileSystem else filesystem)
 
     @property
@@ -52,21 +60,29 @@ class Location:
         return posixpath.basename(str(self).rstrip("/"))
 
     def __str__(self) -> str:
-        # The query may hold credentials.
-        return self.path.partition("?")[0] if self.path.startswith(("http://", "https://")) else self.path
+        return redact(self.path)
 
     def sibling(self, name: str) -> "Location":
-        """A file in the same folder."""
-        return replace(self, path=posixpath.join(posixpath.dirname(str(self)), name))
+        """A file in the same folder. A query, such as a signature, is valid only for its own file."""
+        path = self.path.partition("?")[0] if self.path.startswith(("http://", "https://")) else self.path
+        return replace(self, path=posixpath.join(posixpath.dirname(path), name))
+
+    def forget_listings(self) -> None:
+        """Make changes by other clients visible. fsspec caches listings for the life of the process."""
+        filesystem = self.filesystem
+        while hasattr(filesystem, "invalidate_cache"):
+            filesystem.invalidate_cache()
+            filesystem = getattr(filesystem, "fs", None)  # Not every wrapper passes the call on.
 
     def is_folder(self) -> bool:
-        """Whether it is a folder."""
+        """Whether it is a folder. In a bucket, an empty object may mark one."""
         if self.filesystem is None:
             return Path(self.path).is_dir()
-        return bool(self.filesystem.info(self.path)["type"] == "directory")
+        info = self.filesystem.info(self.path)
+        return info["type"] == "directory" or (info.get("size") == 0 and bool(self.files()))
 
-    def files(self) -> list["Location"]:
-        """The files below a folder, sorted. Names that begin with a dot or an underscore are ignored, as by Spark."""
+    def files(self) -> dict[str, "Location"]:
+        """The files below a folder, sorted by their relative paths."""
         if self.filesystem is None:
             found = [
                 f"{folder}/{name}"
@@ -74,32 +90,53 @@ class Location:
                 for name in names
             ]
         else:
-            found = self.filesystem.find(self.path)
-        shown = (
-            path for path in found if not any(part[:1] in "._" for part in Path(path).relative_to(self.path).parts)
-        )
-        return [replace(self, path=path) for path in sorted(shown)]
+            found = [path for path in self.filesystem.find(self.path) if path != self.path and not path.endswith("/")]
+        return {str(Path(path).relative_to(self.path)): replace(self, path=path) for path in sorted(found)}
+
+    def first_bytes(self, count: int) -> bytes:
+        """The beginning of the file."""
+        # An open file of an object store reads megabytes ahead, and an empty object has no range.
+        if getattr(self.filesystem, "async_impl", False) and "://" not in self.path and self.filesystem.size(self.path):
+            return bytes(self.filesystem.cat_file(self.path, start=0, end=count))
+        with self.open() as file:
+            return file.read(count)
 
     def open(self) -> BinaryIO:
         """Open the file for reading."""
         file: BinaryIO = Path(self.path).open("rb") if self.filesystem is None else self.filesystem.open(self.path)  # noqa: SIM115
         return file
 
+    @redacted_errors()
     def write(self, produce: Produce) -> None:
         """Replace the file once the new content is complete."""
         if self.filesystem is None:
             return stream_into_path(produce, self.path)
+        self.forget_listings()
+        # A writer may lack the permission to list.
+        with suppress(FileNotFoundError, PermissionError):
+            if self.is_folder():
+                raise BadArgument(f"{self} cannot be written: it is a folder; remove it, or choose another name")
         # Most object stores commit an upload when its file is closed, even after an error.
         draft = self.sibling(f".weft-{secrets.token_hex(8)}").path
         try:
             with self.filesystem.open(draft, "wb") as file:
                 produce(file.write)
-            self.filesystem.mv(draft, self.path)
+            self._replace_with(draft)
         except BaseException:
             with suppress(Exception):
                 self.filesystem.rm_file(draft)
             raise
         return None
+
+    def _replace_with(self, draft: str) -> None:
+        from fsspec import AbstractFileSystem
+
+        # The generic `mv` expands wildcards, and moves a file into a prefix that has the target's name.
+        if type(self.filesystem).mv is AbstractFileSystem.mv or self.filesystem.async_impl:
+            self.filesystem.cp_file(draft, self.path)
+            self.filesystem.rm_file(draft)
+        else:
+            self.filesystem.mv(draft, self.path)
 
 
 class WriteOnlyFile(io.RawIOBase):

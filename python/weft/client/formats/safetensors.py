@@ -5,6 +5,7 @@ The format's own library maps a local file, and writes from local memory: see de
 
 import json
 import os
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -18,9 +19,11 @@ from weft.client.formats.blocks import Block, BlockSource, Shape, read_blocks
 from weft.client.formats.element_types import numpy_dtype
 from weft.client.formats.location import Location, check_size, read_bytes
 from weft.client.formats.npy import read_block, write_elements
+from weft.client.formats.recognition import format_of
 from weft.client.objects.file_target import Write
 from weft.coordinator_client.type_info import prepared
 from weft.model.errors import BadArgument
+from weft.model.text_files import decode_text
 
 _TYPES: Final = {
     "BOOL": ("bool", 1),
@@ -38,6 +41,7 @@ _TYPES: Final = {
 """The name that NumPy and PyTorch both give each type, and its size in bytes."""
 _CODES: Final = {name: code for code, (name, _) in _TYPES.items()}
 _METADATA: Final = "__metadata__"
+_FORMAT: Final = "format"
 _LENGTH_BYTES: Final = 8
 _HEADER_BYTES_MAX: Final = 100_000_000
 """The format's limit."""
@@ -60,6 +64,18 @@ class Tensors(NamedTuple):
     metadata: dict[str, str]
 
 
+def read_weight_map(index: Location) -> dict[str, str]:
+    """The shard of each tensor. Raises ValueError."""
+    with index.open() as file:
+        text = decode_text(file.read(_HEADER_BYTES_MAX))
+    try:
+        return msgspec.json.decode(text, type=prepared(_Index)).weight_map
+    except msgspec.DecodeError as error:
+        raise ValueError(
+            f"{index.name} is not the index of a sharded model, the only JSON that loads: {error}"
+        ) from None
+
+
 class TensorReader(ExitStack):
     """Reads the shards of a model. Only one is open at a time, because fsspec buffers megabytes for each."""
 
@@ -70,10 +86,7 @@ class TensorReader(ExitStack):
 
     def read_index(self, index: Location) -> Tensors:
         """The tensors of the shards that a `.safetensors.index.json` lists. Raises ValueError."""
-        try:
-            shards = msgspec.json.decode(self._file(index).read(_HEADER_BYTES_MAX), type=prepared(_Index)).weight_map
-        except msgspec.DecodeError as error:
-            raise ValueError(f"it is not the index of a sharded model: {error}") from None
+        shards = read_weight_map(index)
         tensors = self.read([index.sibling(name) for name in sorted(set(shards.values()))])
         if missing := shards.keys() - tensors.by_name.keys():
             raise ValueError(f"{shards[min(missing)]} lacks the tensor {min(missing)!r}; download the model again")
@@ -91,22 +104,28 @@ class TensorReader(ExitStack):
             if repeated := by_name.keys() & found.by_name.keys():
                 raise ValueError(f"several files have the tensor {min(repeated)!r}; load one file, or a model's index")
             by_name, metadata = by_name | found.by_name, metadata | found.metadata
-        # The library's `save_model` stores tied weights once, and maps their other names to that one in the metadata.
-        tied = {name: by_name[kept] for name, kept in metadata.items() if kept in by_name and name not in by_name}
-        tied.pop("format", None)
-        return Tensors(by_name | tied, {name: text for name, text in metadata.items() if name not in tied})
+        ties = _ties(Tensors(by_name, metadata))
+        if doubtful := [name for name, kept in ties.items() if name.rpartition(".")[2] != kept.rpartition(".")[2]]:
+            message = (
+                f"{shards[0]}: the metadata {doubtful[0]!r} names the tensor {ties[doubtful[0]]!r}, so it is also "
+                "loaded as a tied tensor; if it is only a note, ignore that key"
+            )
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
+        return Tensors(by_name | {name: by_name[kept] for name, kept in ties.items()}, metadata)
 
     def _read_shard(self, shard: Location) -> Tensors:
         file = self._file(shard)
         size_bytes = file.seek(0, os.SEEK_END)
         file.seek(0)
         if (length := int.from_bytes(read_bytes(file, _LENGTH_BYTES), "little")) > _HEADER_BYTES_MAX:
-            raise ValueError("it does not begin with a safetensors header")
+            raise ValueError(f"it does not begin with a safetensors header; its format is {format_of(shard)}")
         first_byte = _LENGTH_BYTES + length
         check_size(size_bytes, first_byte)
         try:
             header = msgspec.json.decode(read_bytes(file, length), type=prepared(dict[str, Any]))
-            metadata = msgspec.convert(header.pop(_METADATA, None) or {}, prepared(dict[str, str]))
+            metadata = msgspec.convert(
+                {} if (notes := header.pop(_METADATA, None)) is None else notes, prepared(dict[str, str])
+            )
             entries = msgspec.convert(header, prepared(dict[str, _Entry]))
         except msgspec.DecodeError as error:
             raise ValueError(f"its safetensors header is invalid: {error}") from None
@@ -116,6 +135,8 @@ class TensorReader(ExitStack):
             if entry.data_offsets != (end, end := end + source.nbytes) or min(entry.shape, default=0) < 0:
                 raise ValueError(f"the offsets of the tensor {name!r} do not match its shape and its neighbors")
         check_size(size_bytes, first_byte + end)
+        if excess_bytes := size_bytes - first_byte - end:
+            raise ValueError(f"the file has {excess_bytes:,} bytes after its last tensor; copy it again")
         return Tensors(by_name, metadata)
 
     def _source(self, shard: Location, first_byte: int, name: str, entry: _Entry) -> BlockSource:
@@ -137,12 +158,21 @@ class TensorReader(ExitStack):
 
 
 def write_safetensors(tensors: Tensors, write: Write) -> None:
-    """Tied tensors are written once, as by the library's `save_model`. Raises BadArgument for a type that it lacks."""
+    """PyTorch's tied tensors are written once, as by `save_model`. Raises BadArgument for an unsupported type."""
     if _METADATA in tensors.by_name:
         raise BadArgument(f"safetensors reserves the name {_METADATA!r}; save the value as .npz")
+    # A tie whose tensor was removed would bring that back.
+    removed = _ties(tensors)
+    metadata = {name: text for name, text in tensors.metadata.items() if name not in removed}
     names: dict[BlockSource, str] = {}
-    tied = {name: kept for name, one in tensors.by_name.items() if (kept := names.setdefault(one, name)) != name}
-    metadata = tensors.metadata | tied
+    for name, source in sorted(tensors.by_name.items(), key=lambda item: item[0] in metadata):
+        if (kept := names.setdefault(source, name)) == name:
+            continue
+        # Only the library's reader for PyTorch restores ties.
+        if name != _FORMAT and metadata.get(name, kept if source.torch_dtype else None) == kept:
+            metadata[name] = kept
+        else:
+            names[replace(source)] = name
     header: dict[str, object] = {_METADATA: metadata} if metadata else {}
     # Larger elements come first, so that all are aligned.
     stored, end = sorted(names, key=lambda source: -source.dtype.itemsize), 0
@@ -158,6 +188,12 @@ def write_safetensors(tensors: Tensors, write: Write) -> None:
         write_elements(
             replace(source, blocks=partial(_swapped, source)) if source.dtype.byteorder == ">" else source, write
         )
+
+
+def _ties(tensors: Tensors) -> dict[str, str]:
+    """`save_model` stores tied weights once, and maps their other names to that one among the user's metadata."""
+    stored, metadata = tensors
+    return {name: kept for name, kept in metadata.items() if kept in stored and name not in stored and name != _FORMAT}
 
 
 def _swapped(source: BlockSource) -> Iterator[Block]:

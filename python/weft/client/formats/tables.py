@@ -1,15 +1,24 @@
 """Parquet and Arrow IPC files, which pyarrow reads and writes in batches of rows."""
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.dataset as ds
 import pyarrow.parquet as pq
 
 from weft.client.formats import blocks
 from weft.client.formats.location import Location, WriteOnlyFile
+from weft.client.formats.recognition import UnsupportedFormatError, format_of
+from weft.client.formats.table_schemas import (
+    common_schema,
+    parquet_schema,
+    partition_columns,
+    typed_keys,
+    warn_of_lost_index,
+    with_pandas_types,
+    with_wide_indices,
+)
 from weft.client.objects.file_target import Write
 from weft.model.errors import BadArgument
 
@@ -31,26 +40,29 @@ class TableSource(NamedTuple):
     chunks: Callable[[], Iterator[Any]]
 
 
-def read_parquet(parts: Sequence[Location], folder: Location | None = None) -> TableSource:
-    """The rows of all parts. Folders named `key=value` below `folder` add columns, and missing columns are null."""
-    schemas = []
-    for part in parts:
-        with part.open() as file:
-            try:
-                schemas.append(pq.ParquetFile(file).schema_arrow)
-            except pa.ArrowInvalid as error:
-                raise ValueError(f"{part.name} is truncated, or not a Parquet file: {error}") from None
-    is_uniform = all(one.equals(schemas[0]) for one in schemas)
-    schema = schemas[0] if is_uniform else pa.unify_schemas(schemas, promote_options="permissive")
-    keys = [{}] if folder is None else _partition_keys(parts, folder)
-    for name in (name for name in dict.fromkeys(name for one in keys for name in one) if name not in schema.names):
-        schema = schema.append(pa.field(name, next(one[name].type for one in keys if name in one)))
+def read_parquet(parts: Mapping[str, Location]) -> TableSource:
+    """The rows of all parts. Folders named `key=value` in their relative paths add columns; missing ones are null."""
+    schemas = [_footer(name, part).schema_arrow for name, part in parts.items()]
+    schema, keys = common_schema(schemas), partition_columns(parts)
+    for name in [name for name in keys if name not in schema.names]:
+        keys[name] = typed_keys(name, keys[name])
+        schema = schema.append(pa.field(name, keys[name].type))
+    schema = with_pandas_types(schema, schemas)
+    warn_of_lost_index(schemas)
 
     def batches() -> Iterator[Any]:
-        for part, constants in zip(parts, keys, strict=True):
-            yield from (_conformed(batch, schema, constants) for batch in _parquet_batches(part))
+        for number, part in enumerate(parts.values()):
+            constants = {name: column.slice(number, 1) for name, column in keys.items()}
+            yield from (_conformed(batch, schema, constants) for batch in _parquet_batches(part, schemas[number]))
 
     return TableSource(schema, lambda: _chunks(batches(), schema))
+
+
+def listed_parts(summary: Location) -> set[str]:
+    """The relative paths in a `_metadata` file, which Dask and Spark can write."""
+    metadata = _footer(summary.name, summary).metadata
+    groups = map(metadata.row_group, range(metadata.num_row_groups))
+    return {group.column(0).file_path for group in groups if group.num_columns} - {""}
 
 
 def read_ipc(location: Location) -> TableSource:
@@ -80,13 +92,14 @@ def save_table(value: Any, target: Location, suffix: str, advance: Callable[[flo
 
 
 def _write_table(table: Any, suffix: str, advance: Callable[[float], object], write: Write) -> None:
+    table = with_wide_indices(table)
     if suffix not in (".parquet", ".arrows"):
         table = table.unify_dictionaries()  # The file format allows only one for each column.
     open_writer = {".parquet": pq.ParquetWriter, ".arrows": pa.ipc.new_stream}.get(suffix, pa.ipc.new_file)
-    done = 0
-    with open_writer(pa.PythonFile(WriteOnlyFile(partial(_write_copy, write)), mode="w"), table.schema) as writer:
+    done, schema = 0, parquet_schema(table.schema) if suffix == ".parquet" else table.schema
+    with open_writer(pa.PythonFile(WriteOnlyFile(partial(_write_copy, write)), mode="w"), schema) as writer:
         for rows in _slices(table, blocks.BLOCK_BYTES * (_BLOCKS_PER_ROW_GROUP if suffix == ".parquet" else 1)):
-            writer.write_table(rows)
+            writer.write_table(rows if rows.schema == schema else rows.cast(schema))
             advance((done := done + len(rows)) / len(table))
 
 
@@ -106,9 +119,24 @@ def _ipc_reader(file: Any) -> Any:
         raise ValueError(f"the Arrow file is truncated or damaged: {error}") from None
 
 
-def _parquet_batches(part: Location) -> Iterator[Any]:
+def _footer(name: str, part: Location) -> Any:
+    with part.open() as file:
+        try:
+            return pq.ParquetFile(file)
+        except pa.ArrowInvalid as error:
+            damage = f"it is truncated or damaged ({error}); copy it again"
+    try:
+        cause = damage if format_of(part) == "parquet" else "it is not a Parquet file; load it separately"
+    except UnsupportedFormatError as error:
+        cause = str(error)
+    raise ValueError(f"{name}: {cause}")
+
+
+def _parquet_batches(part: Location, schema: Any) -> Iterator[Any]:
     with part.open() as file:
         reader = pq.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False, page_checksum_verification=True)
+        if not reader.schema_arrow.equals(schema):
+            raise ValueError(f"{part.name} has changed while it was read; load it again")
         # Encoded sizes miss the expansion of dictionaries, and a sample misses later rows.
         groups = map(reader.metadata.row_group, range(reader.num_row_groups))
         row_bytes = max((group.total_byte_size // group.num_rows for group in groups if group.num_rows), default=0)
@@ -119,23 +147,6 @@ def _parquet_batches(part: Location) -> Iterator[Any]:
         yield from reader.iter_batches(min(rows, _TEXT_ROWS_MAX) if has_texts else rows)
 
 
-def _partition_keys(parts: Sequence[Location], folder: Location) -> list[dict[str, Any]]:
-    """For each part, the values that its folders name, as scalars of the dictionary types that pyarrow gives them."""
-    found = ds.dataset(
-        [part.path for part in parts],
-        filesystem=folder.filesystem,
-        format="parquet",
-        partitioning=ds.HivePartitioning.discover(infer_dictionary=True),
-        partition_base_dir=folder.path,
-    )
-    keys = [ds.get_partition_keys(fragment.partition_expression) for fragment in found.get_fragments()]
-    columns = {
-        name: pa.array([one.get(name) for one in keys], found.schema.field(name).type.value_type).dictionary_encode()
-        for name in dict.fromkeys(name for one in keys for name in one)
-    }
-    return [{name: column[number] for name, column in columns.items()} for number in range(len(keys))]
-
-
 def _conformed(batch: Any, schema: Any, constants: dict[str, Any]) -> Any:
     if batch.schema.equals(schema):
         return batch
@@ -144,7 +155,7 @@ def _conformed(batch: Any, schema: Any, constants: dict[str, Any]) -> Any:
         if field.name in batch.schema.names:
             return batch.column(field.name).cast(field.type)
         if (constant := constants.get(field.name)) is not None:
-            return pa.DictionaryArray.from_arrays(pa.repeat(constant.index, len(batch)), constant.dictionary)
+            return constant.cast(field.type).take(pa.repeat(0, len(batch)))
         return pa.nulls(len(batch), field.type)
 
     return pa.RecordBatch.from_arrays(list(map(column, schema)), schema=schema)

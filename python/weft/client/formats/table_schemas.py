@@ -1,0 +1,131 @@
+"""The one schema of a table whose parts or chunks differ."""
+
+import json
+import re
+import warnings
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Any, Final
+from urllib.parse import unquote
+
+import pyarrow as pa
+
+_NULL_KEY: Final = "__HIVE_DEFAULT_PARTITION__"
+
+
+def partition_columns(paths: Iterable[str]) -> dict[str, Any]:
+    """For each key of the folders named `key=value`, an array of strings with its value for each path."""
+    pairs = ((folder.partition("=") for folder in path.split("/")[:-1]) for path in paths)
+    keys = [{unquote(key): unquote(text, errors="strict") for key, sign, text in one if sign} for one in pairs]
+    return {
+        name: pa.array([None if one.get(name) == _NULL_KEY else one.get(name) for one in keys], pa.string())
+        for name in dict.fromkeys(name for one in keys for name in one)
+    }
+
+
+def typed_keys(name: str, texts: Any) -> Any:
+    """A partition column as pyarrow infers it, except that distinct keys stay distinct."""
+    distinct = texts.drop_null().unique()
+    try:
+        numbers = distinct.cast(pa.int32())
+    except pa.ArrowInvalid:
+        return texts.dictionary_encode()
+    if len(numbers.unique()) < len(distinct):
+        return texts.dictionary_encode()
+    for text, number in zip(distinct.to_pylist(), numbers.to_pylist(), strict=True):
+        # Months, days and hours are usually padded to two digits.
+        if text != str(number) and not re.fullmatch(r"0\d", text):
+            message = f"the partition {name}={text} is loaded as {number}; to keep the text, store it in the parts too"
+            warnings.warn(message, RuntimeWarning, stacklevel=1)
+            break
+    return texts.cast(pa.int32()).dictionary_encode()
+
+
+def common_schema(schemas: Sequence[Any]) -> Any:
+    """A schema that holds the values of all. Raises ValueError if there is none."""
+    if all(one.equals(schemas[0]) for one in schemas):
+        return schemas[0]
+    is_encoded, is_null = pa.types.is_dictionary, pa.types.is_null
+    plain = {field.name for one in schemas for field in one if not (is_encoded(field.type) or is_null(field.type))}
+    everywhere = set.intersection(*(set(one.names) for one in schemas))
+
+    def relaxed(field: Any) -> Any:
+        kind = field.type.value_type if field.name in plain and is_encoded(field.type) else field.type
+        return field.with_type(kind).with_nullable(field.nullable or field.name not in everywhere)
+
+    try:
+        each = [pa.schema(map(relaxed, one), one.metadata) for one in schemas]
+        return pa.unify_schemas(each, promote_options="permissive")
+    except (pa.ArrowInvalid, pa.ArrowTypeError) as error:
+        raise ValueError(f"its parts have no common schema ({error}); load them separately") from None
+
+
+def with_pandas_types(schema: Any, parts: Sequence[Any]) -> Any:
+    """Correct the dtypes in the first part's metadata, to which `to_pandas` would narrow the columns."""
+    if schema.equals(parts[0]) or (metadata := schema.pandas_metadata) is None:
+        return schema
+    types = dict(zip(schema.names, schema.types, strict=True))
+    valid: dict[str, Any] = {}
+    for part in reversed(parts):
+        unchanged = {field.name for field in part if field.type == types[field.name]}
+        described = (part.pandas_metadata or {}).get("columns", [])
+        valid |= {_field_name(column): column for column in described if _field_name(column) in unchanged}
+    inferred = {"pandas_type": "object", "numpy_type": "object", "metadata": None}
+    columns = {_field_name(column): column | inferred for column in metadata.get("columns", [])} | valid
+    return schema.with_metadata(schema.metadata | {b"pandas": json.dumps(metadata | {"columns": [*columns.values()]})})
+
+
+def warn_of_lost_index(parts: Sequence[Any]) -> None:
+    """pandas stores an index of evenly spaced integers only in the metadata, which describes one part."""
+    for part in parts if len(parts) > 1 else ():
+        for index in (part.pandas_metadata or {}).get("index_columns", []):
+            if isinstance(index, dict) and index.get("name") is not None:
+                message = (
+                    f"the pandas index {index['name']!r} is not a column; write the parts with index=True to keep it"
+                )
+                warnings.warn(message, RuntimeWarning, stacklevel=1)
+                return
+
+
+def with_wide_indices(table: Any) -> Any:
+    """The table with dictionary indices that can count the values of all chunks, which a file merges."""
+
+    def widen(kind: Any) -> Any:
+        return pa.dictionary(pa.int32(), kind.value_type, kind.ordered) if kind.index_type.bit_width < 32 else kind
+
+    for number, (field, column) in enumerate(zip(table.schema, table.columns, strict=True)):
+        if (wide := _map_dictionaries(widen, field)) != field:
+            try:
+                pa.chunked_array([chunk[:0] for chunk in column.chunks], field.type).unify_dictionaries()
+            except pa.ArrowInvalid:
+                table = table.set_column(number, wide, column.cast(wide.type))
+    return table
+
+
+def parquet_schema(schema: Any) -> Any:
+    """pyarrow cannot write dictionaries of string views, as Polars has them, to Parquet."""
+
+    def convert(kind: Any) -> Any:
+        is_view = str(kind.value_type) == "string_view"
+        return pa.dictionary(kind.index_type, pa.string(), kind.ordered) if is_view else kind
+
+    return pa.schema([_map_dictionaries(convert, field) for field in schema], schema.metadata)
+
+
+def _map_dictionaries(change: Callable[[Any], Any], field: Any) -> Any:
+    kind, inner = field.type, partial(_map_dictionaries, change)
+    if pa.types.is_dictionary(kind):
+        return field.with_type(change(kind))
+    if pa.types.is_struct(kind):
+        return field.with_type(pa.struct(map(inner, kind)))
+    if pa.types.is_map(kind):
+        return field.with_type(pa.map_(inner(kind.key_field), inner(kind.item_field), kind.keys_sorted))
+    if pa.types.is_large_list(kind):
+        return field.with_type(pa.large_list(inner(kind.value_field)))
+    if pa.types.is_list(kind) or pa.types.is_fixed_size_list(kind):
+        return field.with_type(pa.list_(inner(kind.value_field), getattr(kind, "list_size", -1)))
+    return field
+
+
+def _field_name(column: dict[str, Any]) -> str:
+    return str(column.get("field_name", column["name"]))
