@@ -14,6 +14,7 @@ from weft.client import Client, Cluster
 from weft.client import connect as connect_to
 from weft.model.errors import ClusterNotFound, NodeNotFound
 from weft.model.region import REGION_REPLICAS_MAX
+from weft.model.url_redaction import redact
 
 coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--coordinator",
@@ -59,7 +60,8 @@ def end_without_nodes(cluster: Cluster) -> Iterator[None]:
         yield
     except ClusterNotFound:
         click.echo(
-            f"the coordinator at {cluster.url} is running but has no nodes yet; add one with `weft node --lend SIZE`"
+            f"the coordinator at {redact(cluster.url)} is running but has no nodes yet; add one with "
+            "`weft node --lend SIZE`"
         )
         raise Exit(0) from None
 

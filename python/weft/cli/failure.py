@@ -7,12 +7,16 @@ from contextlib import contextmanager
 import click
 
 from weft.model.errors import Misconfigured, RegionNotFound, Unreachable, WeftError
+from weft.model.url_redaction import redact
 
 
 class CommandFailed(click.ClickException):
     """A command failed; the message is shown to the user."""
 
     exit_code = 1
+
+    def __init__(self, message: str) -> None:
+        super().__init__(redact(message))
 
     def show(self, file: object = None) -> None:  # noqa: ARG002 - click's signature
         """Print the message without decoration."""

@@ -17,6 +17,7 @@ from weft.cli.up.messages import invitation_lines, tls_lines
 from weft.client import Cluster
 from weft.dataplane.own_address import own_address
 from weft.model.constants import COORDINATOR_PORT
+from weft.model.url_redaction import redact
 
 
 @click.command()
@@ -37,7 +38,7 @@ def join(cluster: Cluster, lend: str) -> None:
         for line in invitation_lines(directory, machine):
             click.echo(line)
         return
-    url = cluster.url
+    url = redact(cluster.url)
     secret_file = config.data_directory(os.environ) / config.SECRET_FILE
     secret_known = config.find_secret(os.environ) is not None
     host = urlsplit(url).hostname or ""

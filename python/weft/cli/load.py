@@ -11,6 +11,7 @@ from weft.client import Cluster
 from weft.client.objects.file_target import own_descriptor
 from weft.model.errors import RegionExists, WeftError
 from weft.model.sizes import format_size
+from weft.model.url_redaction import redact
 
 
 @click.command()
@@ -55,7 +56,7 @@ def save(name: str, file: str, cluster: Cluster) -> None:
     found = cluster.shared_values()[name] if description.descr is None else cluster.array(name)
     with _file_errors(file):
         found.save(file)
-    click.echo(f"saved {name} to {file}", err=own_descriptor(file) is not None)
+    click.echo(f"saved {name} to {redact(file)}", err=own_descriptor(file) is not None)
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from weft import config
 from weft.cli.connection import with_cluster
 from weft.client import Cluster
 from weft.dataplane.own_address import own_address
+from weft.model.url_redaction import redact
 
 
 @click.command()
@@ -16,7 +17,7 @@ def ui(cluster: Cluster) -> None:
     """Print the dashboard's URL."""
     cluster.health()
     token = config.client_token(os.environ)
-    link = f"{_reached_from_elsewhere(cluster.url)}/ui"
+    link = f"{redact(_reached_from_elsewhere(cluster.url))}/ui"
     click.echo(link + (f"#token={token}" if token is not None else ""))
     if token is not None:
         click.echo("The URL contains a token that gives access to the cluster. Keep it private.", err=True)

@@ -37,6 +37,7 @@ from weft.model.grant import http_token
 from weft.model.ids import parse_region_name
 from weft.model.object import REPLICA_COUNT
 from weft.model.sizes import parse_size
+from weft.model.url_redaction import redact
 
 if TYPE_CHECKING:
     import io
@@ -361,13 +362,13 @@ class Cluster(Session):
         return _reconnect, (self._url, self._secret, *self._given, origin_of(self._url, self._secret))
 
     def __repr__(self) -> str:
-        return f"<Cluster at {self._url}>"
+        return f"<Cluster at {redact(self._url)}>"
 
     def _repr_html_(self) -> str | None:
         from weft.client.named_data import as_html
 
         try:
-            return as_html(self._url, self.ask(self.coordinator.regions(_DISPLAY_PATIENCE_S)))
+            return as_html(redact(self._url), self.ask(self.coordinator.regions(_DISPLAY_PATIENCE_S)))
         except WeftError:
             return None
 

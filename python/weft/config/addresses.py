@@ -112,8 +112,10 @@ def parse_web_address(text: str, name: str) -> str:
     address = clean(text)
     full = address if "://" in address else f"http://{address}"
     if not is_web_url(full):
+        # In a malformed URL, nothing delimits the login or the query.
+        shown = f": {text!r}" if set(text).isdisjoint("@?") else ""
         raise Misconfigured(
-            f"{name} is not an address: {text!r}; use http://HOST:PORT or HOST:PORT, with an IPv6 address in brackets",
+            f"{name} is not an address{shown}; use http://HOST:PORT or HOST:PORT, with an IPv6 address in brackets",
             variable=name,
         )
     return full.rstrip("/")

@@ -11,7 +11,6 @@ request id if the first attempt may have arrived.
 """
 
 import os
-import re
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final, Self
 
@@ -29,6 +28,7 @@ from weft.coordinator_client.system_clock import AsyncSystemClock, SyncSystemClo
 from weft.coordinator_client.token_source import TokenSource
 from weft.model.durations import seconds_of
 from weft.model.errors import WeftError
+from weft.model.url_redaction import redact
 from weft.runtime.closing import Closeable
 
 _CLOSED: Final = "the client was closed while it streamed events; keep it open until the iteration ends"
@@ -195,7 +195,7 @@ def _call_flow(operation: str, values: dict[str, Any], body: Any, token: str | N
 
 def _describe(client: object, url: str | None) -> str:
     """A client as a notebook shows it. A user and a password in the URL are left out."""
-    return f"<{type(client).__name__} of the coordinator at {re.sub('//[^/]*@', '//', str(url))}>"
+    return f"<{type(client).__name__} of the coordinator at {redact(url)}>"
 
 
 def _base_url(url: str | None) -> str:

@@ -17,6 +17,7 @@ from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.coordinator_client.encryption import PROBE, CoordinatorEncryption
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.url_redaction import redact
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.https import causes_of, common_authorities, tls_failure
 from weft.runtime.httpx_import import httpx
@@ -125,7 +126,9 @@ class SyncHttpxHttp:
         return self._pools
 
     def _new_client(self, security: _Security) -> httpx.Client:
-        return httpx.Client(base_url=self._url, transport=self._transport, **_settings(security, self._encryption))
+        return httpx.Client(
+            base_url=_split_login(self._url)[0], transport=self._transport, **_settings(security, self._encryption)
+        )
 
 
 class AsyncHttpxHttp:
@@ -183,7 +186,9 @@ class AsyncHttpxHttp:
         pools = self._pools.setdefault(asyncio.get_running_loop(), {})
         if security not in pools:
             settings = _settings(security, self._encryption)
-            connect = partial(httpx.AsyncClient, base_url=self._url, transport=self._transport, **settings)
+            connect = partial(
+                httpx.AsyncClient, base_url=_split_login(self._url)[0], transport=self._transport, **settings
+            )
             pools[security] = HttpPool(connect, _CONNECTIONS_MAX)
         return pools[security]
 
@@ -222,22 +227,32 @@ def _map_errors(url: str, request: Request, timeout_s: float, security: _Securit
         if attempt.is_answered and not isinstance(error, httpx.HTTPError):
             # The caller's own error while it reads the answer, as from a full disk.
             raise
-        if security == "cluster" and (refusal := _cluster_tls_failure(error, request.at or url)) is not None:
+        shown = redact(request.at or url)
+        if security == "cluster" and (refusal := _cluster_tls_failure(error, shown)) is not None:
             raise refusal from error
-        raise _failure(error, request, request.at or url, timeout_s) from error
+        raise _failure(error, request, shown, timeout_s) from error
 
 
 def _call(url: str, request: Request, timeout_s: float, security: _Security) -> dict[str, Any]:
     """The arguments that httpx takes."""
+    url, login = _split_login(url)
     address = _address(url, request)
     return {
         "method": request.method,
         "url": _as_https(request.at or url) + request.target if security == "cluster" else address,
+        "auth": None if request.at else login,
         "headers": dict(request.headers),
         "content": request.body,
         # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
         "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 2.0)),
     }
+
+
+def _split_login(url: str) -> tuple[str, tuple[str, str] | None]:
+    """The URL without its user and password, and these. httpx logs the URL of each request."""
+    if "@" not in url or not (parsed := httpx.URL(url)).userinfo:
+        return url, None
+    return str(parsed.copy_with(userinfo=b"")), (parsed.username, parsed.password)
 
 
 def _address(url: str, request: Request) -> str:
@@ -248,8 +263,8 @@ def _address(url: str, request: Request) -> str:
     """
     if request.at is not None and url.lower().startswith("https://") and not request.at.startswith("https://"):
         raise Unreachable(
-            f"the coordinator at {url} names {request.at} as the writer, which does not use TLS, so the request is not "
-            "sent there: set an https:// address in WEFT_ADVERTISE",
+            f"the coordinator at {redact(url)} names {request.at} as the writer, which does not use TLS, so the "
+            "request is not sent there: set an https:// address in WEFT_ADVERTISE",
             url=request.at,
         )
     return (request.at or "") + request.target

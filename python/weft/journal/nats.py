@@ -56,6 +56,7 @@ from weft.model.digest_encoding import NO_DIGEST, Digest
 from weft.model.errors import JournalDamaged, JournalFailed, Misconfigured, PositionTaken
 from weft.model.ids import Position
 from weft.model.journal_address import JournalPlace
+from weft.model.url_redaction import redact
 from weft.runtime.httpx_import import httpx
 
 MESSAGE_SPARE_BYTES: Final = 4 * KIB
@@ -459,7 +460,7 @@ async def _check_sync(place: JournalPlace) -> None:
         always = shown["jetstream"]["config"].get("sync_always", False)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError, KeyError, TypeError, AttributeError) as error:
         raise JournalFailed(
-            f"cannot read JetStream's settings at {place.monitor}/varz: {_reason(error)}", path=place.shown
+            redact(f"cannot read JetStream's settings at {place.monitor}/varz: {_reason(error)}"), path=place.shown
         ) from error
     if always is not True:
         raise Misconfigured(

@@ -69,7 +69,7 @@ def parse_journal(text: str, variable: str) -> JournalPlace:
         return _parse_nats(parts, variable)
     if parts.scheme in ("postgres", "postgresql"):
         return _parse_postgres(parts, variable)
-    kind = parts.scheme or parts.path
+    kind = parts.scheme or parts.path.partition("=")[0]  # libpq's `key=value` form may have a password.
     raise Misconfigured(
         f"{variable} must be memory, sqlite, nats://host:4222 or postgres://host/database, not {kind!r}",
         variable=variable,

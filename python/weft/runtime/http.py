@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from weft.model.constants import CONNECT_MS_MAX
 from weft.model.errors import Disconnected, Failed, TimedOut, Unreachable, WeftError
+from weft.model.url_redaction import redact
 from weft.runtime.http_pool import HttpPool
 from weft.runtime.interfaces import Answer
 
@@ -54,7 +55,7 @@ class HttpxHttp:
         """Send a request and read the whole answer. The timeout covers all of it, however slowly it arrives."""
         from weft.runtime.httpx_import import httpx
 
-        timeout_s = timeout_ms / 1_000
+        timeout_s, shown = timeout_ms / 1_000, redact(url)
         timeout = httpx.Timeout(timeout_s, connect=min(timeout_s, CONNECT_MS_MAX / 1_000))
         try:
             async with asyncio.timeout(timeout_s):
@@ -68,20 +69,20 @@ class HttpxHttp:
                         size_bytes += len(part)
                         if size_bytes > answer_bytes_max:
                             raise Disconnected(
-                                f"{url} responded to {method} with more than {answer_bytes_max} bytes", url=url
+                                f"{shown} responded to {method} with more than {answer_bytes_max} bytes", url=shown
                             )
                         parts.append(part)
                     lower = {name.lower(): value for name, value in got.headers.items()}
                     return Answer(got.status_code, MappingProxyType(lower), b"".join(parts))
         except TimeoutError as error:
-            raise TimedOut(f"{url} did not respond to {method} within {timeout_s:g} s", url=url) from error
+            raise TimedOut(f"{shown} did not respond to {method} within {timeout_s:g} s", url=shown) from error
         except (httpx.HTTPError, httpx.InvalidURL) as error:
-            raise _failure(error, method, url, timeout_s) from error
+            raise _failure(error, method, shown, timeout_s) from error
         except WeftError:
             raise
         except Exception as error:
             # httpx passes on errors of the libraries below it, such as anyio's AttributeError for an early reset.
-            raise Disconnected(f"the connection to {url} failed during {method}: {error!r}", url=url) from error
+            raise Disconnected(f"the connection to {shown} failed during {method}: {error!r}", url=shown) from error
 
     async def close(self) -> None:
         """Close all connection pools."""

@@ -29,6 +29,7 @@ from weft.client import connect
 from weft.dataplane import measure_memory, report_machine
 from weft.model.constants import PORT_FIRST, PORT_LAST
 from weft.model.errors import ClusterNotFound, WeftError
+from weft.model.url_redaction import redact
 
 _ROOT = Path("/")
 _MARKS = {"ok": "[green]ok     [/]", "limited": "[yellow]limited[/]", "missing": "[red]missing[/]"}
@@ -111,7 +112,7 @@ def check_coordinator(coordinator: str | None) -> Finding:
             meaning="regions cannot be created or attached from this machine",
             remedy="try another address with: weft doctor --coordinator URL",
         )
-    return ok("coordinator", f"{cluster.url} responds ({health.status}, version {health.version})")
+    return ok("coordinator", f"{redact(cluster.url)} responds ({health.status}, version {health.version})")
 
 
 def check_encryption(coordinator: str | None) -> list[Finding]:

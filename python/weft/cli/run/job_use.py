@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import Final
 
 from weft.client import JOB_COMMAND_LENGTH_MAX, JobUse
+from weft.model.url_redaction import redact
 
 _SENSITIVE_NAME: Final = r"[\w.-]*(?:pass|passwd|password|secret|token|(?:api|access|secret|private)[_-]?key)"
 _SECRET_OPTION: Final = re.compile(rf"--?{_SENSITIVE_NAME}", re.IGNORECASE)
 _SECRET_VALUE: Final = re.compile(
     rf"""(?<![\w.-])(?P<name>{_SENSITIVE_NAME}=|--?{_SENSITIVE_NAME}\s+)(?:"[^"]*"?|'[^']*'?|\S+)""", re.IGNORECASE
 )
-_URL_LOGIN: Final = re.compile(r"(?<=://)[^/\s]+(?=@)")
 _MASK: Final = "xxxxx"
 """Needs no shell quoting, unlike asterisks."""
 _ARGUMENT_LENGTH_MAX: Final = 4096
@@ -22,7 +22,7 @@ _ARGUMENT_LENGTH_MAX: Final = 4096
 
 
 def _masked(command: Sequence[str]) -> Iterator[str]:
-    """The arguments without URL logins and the values of options like `--password`, also inside `sh -c` scripts."""
+    """The arguments without URL secrets and the values of options like `--password`, also inside `sh -c` scripts."""
     for previous, argument in pairwise(command[: JOB_COMMAND_LENGTH_MAX + 1]):
         name, equals, _ = (argument := argument[:_ARGUMENT_LENGTH_MAX]).partition("=")
         if _SECRET_OPTION.fullmatch(previous[:_ARGUMENT_LENGTH_MAX]):
@@ -30,7 +30,7 @@ def _masked(command: Sequence[str]) -> Iterator[str]:
         elif equals and _SECRET_OPTION.fullmatch(f"-{name}"):
             yield f"{name}={_MASK}"
         else:
-            yield _URL_LOGIN.sub(_MASK, _SECRET_VALUE.sub(rf"\g<name>{_MASK}", argument))
+            yield redact(_SECRET_VALUE.sub(rf"\g<name>{_MASK}", argument))
 
 
 def command_line(command: Sequence[str]) -> str:

@@ -13,6 +13,7 @@ from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
 from weft.model.errors import Misconfigured, WeftError
+from weft.model.url_redaction import redact
 
 _LOOK_S = 1.0
 _TRIED_S = 5.0
@@ -44,7 +45,7 @@ def _other_coordinator(settings: config.MachineSettings) -> str | None:
         is_own = host == own_host or (settings.coordinator is None and config.is_own_address(host))
         if is_own and found.port == own.port:
             return None
-    return named
+    return redact(named)
 
 
 def _print_state(directory: Path, settings: config.MachineSettings) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from weft.coordinator.committee.messages import ID_BYTES, Describe, Post, Reply, Request, RequestRefused, read_reply
 from weft.model.errors import BadMessage, Failed, TimedOut, VoteRefused, WeftError
+from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Answer, Clock, Http, Random
 
 TRY_MS_MAX: Final = 1_000
@@ -66,7 +67,9 @@ class PeerReply(NamedTuple):
 class CommitteePeers:
     """The other coordinators, and how they answered lately."""
 
-    def __init__(self, post: Post, http: Http, clock: Clock, random: Random) -> None:
+    def __init__(self, post: Post, http: Http, clock: Clock, random: Random, urls: Iterable[str] = ()) -> None:
+        self._urls = {redact(url): url for url in urls}
+        """The configured URL of each address. Addresses are in the log, so they have no login."""
         self._post = post
         self._http = http
         self._clock = clock
@@ -75,7 +78,7 @@ class CommitteePeers:
 
     def status_of(self, address: str) -> PeerHealth:
         """How a peer answered lately."""
-        return self._known.get(address, PeerHealth())
+        return self._known.get(redact(address), PeerHealth())
 
     async def ping(self, addresses: Iterable[str]) -> None:
         """Ask all of these once whether they run, so that their status is up to date."""
@@ -92,6 +95,10 @@ class CommitteePeers:
 
         Raises `VoteRefused` if the peer refuses, `BadMessage` if another coordinator answers, and `TimedOut`.
         """
+        # The log of an earlier version may have a login.
+        if (shown := redact(address)) != address:
+            self._urls.setdefault(shown, address)
+            address = shown
         ends_ms = self._clock.monotonic_ms() + within_ms
         request_id = self._random.draw(ID_BYTES)
         envelope = self._post.close(request, public_key, request_id, self._clock.now_ms(), is_reply=False)
@@ -114,7 +121,7 @@ class CommitteePeers:
         """Send one request. Raises `Failed` without an answer, and `BadMessage` if the peer refuses the envelope."""
         answer = await self._http.send(
             "POST",
-            f"{address}/peer/message",
+            f"{self._urls.get(address, address)}/peer/message",
             headers={"content-type": "application/json"},
             body=msgspec.json.encode({"envelope": base64.b64encode(envelope).decode()}),
             timeout_ms=timeout_ms,

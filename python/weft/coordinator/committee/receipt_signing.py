@@ -25,6 +25,7 @@ from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import WeftError
 from weft.model.receipt import Claim, Committee, Member, SignedRun, Statement
 from weft.model.receipt_file import OptimisticReceipt
+from weft.model.url_redaction import redact
 from weft.receipts import SEED_BYTES, Domain, SigningKey
 from weft.receipts.optimistic import issue_optimistic
 from weft.receipts.verification import tree_of
@@ -76,13 +77,13 @@ class Receipts:
         self._changes = changes
         self._clock = clock
         self._log = log
-        self._http, self._addresses = ports.http, tuple(ports.peers)
+        self._http, self._addresses = ports.http, tuple(map(redact, ports.peers))
         seed = _read_identity(ports.vault, random)
         self._post = Post(SigningKey(seed, Domain.PEER), secret)
         self._vouching = SigningKey(seed, Domain.OPTIMISTIC)
         own = Member(public_key=self._post.key.public, address=address)
-        self.peers = CommitteePeers(self._post, ports.http, clock, random)
-        keys = PeerKeys(self.peers, ports.peers, own)
+        self.peers = CommitteePeers(self._post, ports.http, clock, random, ports.peers)
+        keys = PeerKeys(self.peers, self._addresses, own)
         self.member = CommitteeMember(
             self._post, ports.vault, clock, random, self._judge, keys, address=address, threshold_min=ports.threshold
         )

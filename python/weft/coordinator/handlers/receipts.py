@@ -26,6 +26,7 @@ from weft.model.ids import Cause
 from weft.model.merkle import MerkleTree
 from weft.model.receipt import Committee, workload_id
 from weft.model.receipt_file import SignedReceipt
+from weft.model.url_redaction import redact
 from weft.receipts.verification import make_receipt, tree_of
 from weft.serve import Call
 
@@ -180,7 +181,7 @@ class ReceiptHandlers:
                 CommitteeMemberInfo(
                     number=number,
                     public_key=member.public_key.hex(),
-                    address=member.address,
+                    address=redact(member.address),
                     state="self" if is_self else status.state.value,
                     last_seen_ms=status.last_seen_ms,
                     fault=fault,

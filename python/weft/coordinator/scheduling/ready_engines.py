@@ -16,6 +16,7 @@ from weft.core.state import Draft
 from weft.model.engine_pool import PoolSnapshot, Seat
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId
+from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock
 from weft.telemetry import Log
 
@@ -74,4 +75,4 @@ class Bindings:
 
 
 def _fields(node_id: NodeId | None, binding: Binding) -> dict[str, str | None]:
-    return {"node_id": node_id, "pool": binding.pool_id, "replica": binding.replica_id, "url": binding.url}
+    return {"node_id": node_id, "pool": binding.pool_id, "replica": binding.replica_id, "url": redact(binding.url)}

@@ -3,6 +3,7 @@
 # ruff: noqa: N818 — errors name the situation, and the situation is not called "error".
 
 from weft.model.errors.tree import Failed, Invalid, NotFound, Rejected, Unauthorized
+from weft.model.url_redaction import redact
 
 
 class RouteNotFound(NotFound, code="ROUTE_NOT_FOUND"):
@@ -59,6 +60,10 @@ class BadSignature(Rejected, code="bad_signature"):
 
 class Misconfigured(Rejected, code="misconfigured"):
     """A setting is invalid; the message names the variable. Facts: variable."""
+
+    def __init__(self, message: str, /, **facts: object) -> None:
+        # Many messages repeat the setting, which may be a URL.
+        super().__init__(redact(message), **facts)
 
 
 class NotReached(Failed, code="NOT_REACHED", temporary=True):
