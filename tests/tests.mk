@@ -201,8 +201,8 @@ $(ARRAYS)/made: tests/process/array_engines.txt constraints.txt pyproject.toml $
 	@ln -sf "$(CURDIR)/$(VENV)/bin/weft" $(ARRAYS)/bin/weft
 	@touch $@
 
-test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine; as root
-	@$(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py
+test-arrays: build $(ARRAYS)/made  ## arrays and shared values with Dask, Ray, joblib and PyTorch, whose workers are on a second machine, and SEEDS=1000 random files against their usual readers; as root
+	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) SEED=$(SEED) $(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/arrays/test_array_engines.py tests/process/arrays/test_shared_values.py tests/process/arrays/test_loading*.py tests/process/cluster/test_url_credentials.py tests/process/arrays/test_large_files.py tests/client/test_stored_values.py
 
 $(BUILD)/sources:
 	@$(call NEED,command -v sshfs && command -v socat && command -v rclone && test -x /usr/lib/openssh/sftp-server,sshfs socat rclone openssh-sftp-server,the dataset cache)

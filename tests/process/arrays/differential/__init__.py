@@ -1,0 +1,1 @@
+"""Random files from the usual writers, and the comparison of Weft with their readers."""
