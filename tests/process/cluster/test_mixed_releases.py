@@ -89,9 +89,9 @@ def test_arrays_leave_out_an_earlier_lender(mixed: Mixed) -> None:
         assert set(lenders_of(cluster.array("x", 8 << 20, "u1").region.layout)) == {"b"}
 
 
-@pytest.fixture
-def last_release() -> Path:
-    return python_of("8dc9413c")
+@pytest.fixture(params=["8dc9413c", "02248c6c"])
+def last_release(request: pytest.FixtureRequest) -> Path:
+    return python_of(request.param)
 
 
 def test_arrays_work_throughout_a_rolling_upgrade(last_release: Path) -> None:

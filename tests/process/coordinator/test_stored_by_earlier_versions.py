@@ -2,7 +2,7 @@
 
 Each archive in tests/data was written by processes of the commit that it is named for, which were then killed.
 
-`answers.json` has the last answers of its coordinator.
+`answers.json` has the last answers of its coordinator, and `saved/` the files of `programs/written_for_*.py`.
 """
 
 import json
@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 import weft
+from tests.process.conftest import Pool
 from tests.process.ledger.test_witnesses import blobs_of, emergency_layer, run_with_http, start_witness
 from tests.process.object_cluster import ObjectCluster, start_coordinator
 from weft.cli.demo.cluster import OWN_SETTINGS
@@ -21,8 +22,15 @@ from weft.runtime.http import HttpxHttp
 
 pytestmark = pytest.mark.process
 
-ARCHIVES = sorted((Path(__file__).parents[2] / "data").glob("*.tar.xz"))
+DATA = Path(__file__).parents[2] / "data"
+ARCHIVES = sorted(DATA.glob("*.tar.xz"))
 SECRET = "5ec2e7" * 8
+
+
+def extract(archive: Path, folder: Path) -> None:
+    with tarfile.open(archive) as stored:
+        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
+        stored.extractall(folder)
 
 
 def described(regions):
@@ -31,9 +39,7 @@ def described(regions):
 
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda path: path.name.partition(".")[0])
 def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
-    with tarfile.open(archive) as stored:
-        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
-        stored.extractall(tmp_path)
+    extract(archive, tmp_path)
     answers = json.loads((tmp_path / "answers.json").read_text())
     with Crew({"WEFT_SECRET": SECRET}, without=OWN_SETTINGS) as crew:
         for path in (tmp_path / "coordinator").iterdir():
@@ -60,3 +66,19 @@ def test_data_of_earlier_version_opens(archive: Path, tmp_path: Path) -> None:
 
         _, witness = start_witness(crew, "emergency", tmp_path / "witness")
         run_with_http(read)
+
+
+def test_files_saved_by_02248c6c_load(pool: Pool, tmp_path: Path) -> None:
+    extract(DATA / "02248c6c.tar.xz", tmp_path)
+    half, model, sales = (pool.cluster.load(path, tensors="numpy") for path in sorted((tmp_path / "saved").iterdir()))
+    assert (half.dtype.name, half[2].tolist()) == ("bfloat16", [8, 9, 10, 11])
+    assert {name: one.sum() for name, one in model.open(copy=True).items()} == {"embed.weight": 66, "head.weight": 66}
+    assert sales.open(copy=True).to_pydict() == {"n": [1, 2], "month": [1, 12]}
+
+
+def test_program_written_for_02248c6c_runs(pool: Pool, tmp_path: Path) -> None:
+    program = pool.run("written_for_02248c6c", tmp_path)
+    status = program.wait(100)
+    for cache in pool.cluster.caches():
+        pool.command("cache", "delete", cache.name)
+    assert (status, program.lines) == (0, ["right"])
