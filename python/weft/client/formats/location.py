@@ -60,12 +60,14 @@ class Location:
         return posixpath.basename(str(self).rstrip("/"))
 
     def __str__(self) -> str:
-        return redact(self.path)
+        return redact(self._without_query())
+
+    def _without_query(self) -> str:
+        return self.path.partition("?")[0] if self.path.startswith(("http://", "https://")) else self.path
 
     def sibling(self, name: str) -> "Location":
         """A file in the same folder. A query, such as a signature, is valid only for its own file."""
-        path = self.path.partition("?")[0] if self.path.startswith(("http://", "https://")) else self.path
-        return replace(self, path=posixpath.join(posixpath.dirname(path), name))
+        return replace(self, path=posixpath.join(posixpath.dirname(self._without_query()), name))
 
     def forget_listings(self) -> None:
         """Make changes by other clients visible. fsspec caches listings for the life of the process."""

@@ -102,7 +102,7 @@ class TensorReader(ExitStack):
             except ValueError as error:
                 raise ValueError(f"{shard.name}: {error}" if len(shards) > 1 else error) from None
             if repeated := by_name.keys() & found.by_name.keys():
-                raise ValueError(f"several files have the tensor {min(repeated)!r}; load one file, or a model's index")
+                raise ValueError(f"several files have the tensor {min(repeated)!r}; load the files separately")
             by_name, metadata = by_name | found.by_name, metadata | found.metadata
         ties = _ties(Tensors(by_name, metadata))
         if doubtful := [name for name, kept in ties.items() if name.rpartition(".")[2] != kept.rpartition(".")[2]]:
