@@ -22,6 +22,9 @@ static char *volatile cached;
 static int card[2];
 
 static void on_release(void *at, size_t len, void *data, bool is_allocator) {
+    /* A hook may use the allocator that has called it (https://github.com/jemalloc/jemalloc/issues/500). */
+    void *volatile record = malloc(100);
+    free(record);
     if ((char *)at <= cached && cached < (char *)at + len) cached = 0;
 }
 

@@ -30,7 +30,7 @@ def compare(pool, program, seeds, hidden=""):
     assert len(native) == len(seeds)
     # Forked writers can exceed so small a limit.
     gated = [line for line in output_of(pool, *command, hidden=hidden) if "limit is exceeded" not in line]
-    assert gated == native
+    assert gated == native, "\n".join(sorted(set(gated) ^ set(native)))
 
 
 def test_random_io_gives_native_results(pool, program):

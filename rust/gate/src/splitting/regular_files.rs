@@ -9,9 +9,10 @@ use super::file_queue::{self, Access};
 use super::transfer::{Form, PIECE_BYTES, Transfer};
 use crate::assembly::system_call;
 use crate::files::{self, File};
-use crate::program_memory::ProgramMemory;
+use crate::program_memory::{PAGE, ProgramMemory};
 use crate::thread::Thread;
 
+const MISALIGNED: i64 = -(libc::EINVAL as i64);
 const KNOWN_FLAGS: c_int = RWF_APPEND | RWF_DSYNC | RWF_HIPRI | RWF_NOWAIT | RWF_SYNC;
 
 /// Transfers up to `total` bytes, and returns the call's result. `None` if the call must be made whole.
@@ -62,10 +63,17 @@ fn perform_pieces(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, 
         Form::AtOffset(offset) if !transfer.reads => total.min(files::size_limit().saturating_sub(offset).max(1)),
         _ => total,
     };
+    // Direct I/O of a misaligned length fails as a whole. So a write begins with the remainder. A read tries its last piece first,
+    // which succeeds in a hole or beyond the end.
+    let remainder = if is_direct { total % PIECE_BYTES } else { 0 };
+    let tries_end = transfer.reads && !remainder.is_multiple_of(PAGE) && transfer.form != Form::AtPosition;
+    if tries_end && transfer.perform_piece(thread, memory, total - remainder, remainder) == MISALIGNED {
+        return MISALIGNED;
+    }
     let mut done = 0;
     while done < total {
-        // Direct I/O begins with the remainder, so that a misaligned length fails before anything is transferred.
-        let len = if is_direct { (total - done - 1) % PIECE_BYTES + 1 } else { (total - done).min(PIECE_BYTES) };
+        let len =
+            if done == 0 && remainder > 0 && !transfer.reads { remainder } else { (total - done).min(PIECE_BYTES) };
         match transfer.perform_piece(thread, memory, done, len) {
             moved if moved == len.cast_signed() => done += len,
             result if done == 0 => return result,
