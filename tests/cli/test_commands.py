@@ -24,6 +24,8 @@ def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("WEFT_COORDINATOR", UNREACHABLE)
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path))
     monkeypatch.delenv("WEFT_SECRET", raising=False)
+    # The advice differs while another user runs Weft on this machine.
+    monkeypatch.setattr("weft.config.other_user._owner", lambda _: None)
     # The commands retry for a while, but the tests need not wait.
     monkeypatch.setattr("weft.cli.connection.PATIENCE_S", 0.1)
 

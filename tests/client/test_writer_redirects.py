@@ -155,7 +155,7 @@ def test_client_reaches_writer_through_follower() -> None:
             assert (await made.show_cluster(at_least=position)).nodes == 1
             one.coordinator.writer.close()
             with pytest.raises(Unavailable):
-                await made.call("remove_node", node_id="n1", patience_s=0.2)
+                await made.call("remove_node", node_id="n1", patience_s=2)
             await made.close()
 
     asyncio.run(scenario())

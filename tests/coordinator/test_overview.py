@@ -73,7 +73,9 @@ async def test_slow_viewer_gets_whole_summary_again(client: ApiClient) -> None:
     async with watching(client, "/overview", accept="text/event-stream") as viewer:
         await parts(viewer, 1)
         viewer.receiving.clear()
-        await asyncio.sleep(0.05)
+        # One long sleep could pass while the whole process is stalled. Each of these lets the summary's timer fire.
+        for _ in range(10):
+            await asyncio.sleep(0.006)
         seen = len(viewer.events)
         viewer.receiving.set()
         assert "nodes" in (await part_with(viewer, "nodes", seen))
