@@ -24,7 +24,8 @@ def main():
         run = f"{sys.executable} -m weft.cli run --local 400MiB --remote 0 --"
         job = f"{AS_USER} env {SETTINGS} {run} mpirun.{library} -n 2 {program} 4 12 /tmp/{library}.data"
         steps += [f"{job} | tee /tmp/out", "grep -qx '2 ranks, 0 wrong words' /tmp/out"]
-    return 0 if run_guests([" && ".join(steps)]) else 1
+    # Polling ranks starve each other on two emulated CPUs.
+    return 0 if run_guests([" && ".join(steps)], cpus=1) else 1
 
 
 if __name__ == "__main__":

@@ -23,7 +23,7 @@ DEADLINE_S = 1_200
 """For the guests of one run. With two idle CPUs, they take a fifth of it."""
 
 
-def run_guests(commands: Sequence[str]) -> bool:
+def run_guests(commands: Sequence[str], cpus: int = 2) -> bool:
     """Run each command on a machine of its own, and return whether all ended with 0."""
     guests: list[subprocess.Popen[str]] = []
     endings: list[str] = []
@@ -57,7 +57,7 @@ def run_guests(commands: Sequence[str]) -> bool:
                 folder = Path(name, str(number))
                 guests.append(
                     start_guest(
-                        script, folder, modules=MODULES, cpus=2 // len(commands), memory_mib=768, qemu_flags=flags
+                        script, folder, modules=MODULES, cpus=cpus // len(commands), memory_mib=768, qemu_flags=flags
                     )
                 )
                 readers.append(threading.Thread(target=show, args=(number, guests[-1])))

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tikv_jemalloc_sys as jemalloc;
 
-use crate::{mapping_calls, own_mappings, ranges_outside_room, releasing_calls, reserved_range};
+use crate::{announced_forks, mapping_calls, own_mappings, ranges_outside_room, releasing_calls, reserved_range};
 
 /// Most arenas: threads that allocate at the same time rarely wait for each other with so many.
 const ARENAS_MAX: usize = 8;
@@ -88,9 +88,16 @@ unsafe extern "C" fn empty_extent(
     len: usize,
     _: c_uint,
 ) -> bool {
+    let at = at.wrapping_byte_add(offset);
+    // A hook may replace this library's `madvise`, which would do this.
+    let _no_fork = announced_forks::exclude();
     // SAFETY: jemalloc has no use for the content of this part of its extent.
-    releasing_calls::would_bypass_hooks()
-        || unsafe { mapping_calls::discard(at.byte_add(offset), len, libc::MADV_DONTNEED) != 0 }
+    unsafe {
+        match releasing_calls::programs_madvise() {
+            Some(madvise) => madvise(at, len, libc::MADV_DONTNEED) != 0,
+            None => releasing_calls::would_bypass_hooks() || mapping_calls::discard(at, len, libc::MADV_DONTNEED) != 0,
+        }
+    }
 }
 
 unsafe extern "C" fn split_extent(
@@ -207,5 +214,5 @@ unsafe extern "C" fn __wrap_madvise(at: *mut c_void, len: usize, advice: c_int) 
         return -1;
     }
     // SAFETY: the caller's promise.
-    unsafe { (releasing_calls::functions().madvise)(at, len, advice) }
+    unsafe { releasing_calls::programs_madvise().unwrap_or(own_mappings::madvise)(at, len, advice) }
 }

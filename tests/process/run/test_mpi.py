@@ -41,8 +41,11 @@ def test_ranks_are_paged_and_give_native_results(library):
     assert compare(library, "mpi_exchange.c", 2, "64 12 data") == "2 ranks, 0 wrong words\n"
 
 
-@pytest.mark.parametrize(("hooks", "may_serve_faults"), [("openmpi", False), ("ucx", True)])
-def test_registration_cache_sees_each_release(hooks, may_serve_faults):
-    links = "-lopen-pal -lucm -lucs"
+@pytest.mark.parametrize(
+    ("hooks", "may_serve_faults", "first"), [("openmpi", False, ""), ("ucx", True, ""), ("ucx", False, "-lc")]
+)
+def test_registration_cache_sees_each_release(hooks, may_serve_faults, first):
+    """If the C library is loaded `first`, as with MPICH, the hooks patch Weft's functions instead."""
+    links = f"{first} -lopen-pal -lucm -lucs"
     lines = compare("openmpi", "released_pages.c", 1, hooks, links=links, may_serve_faults=may_serve_faults)
     assert lines.count(": current") == 6
