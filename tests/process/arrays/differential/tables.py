@@ -84,6 +84,8 @@ class Dask(Pandas):
         import dask.dataframe as dd
 
         frame = table.to_pandas(types_mapper={pa.uint64(): pd.UInt64Dtype()}.get)
+        if "kind" in frame and frame.kind.cat.categories.empty:  # Dask could not read its own file.
+            frame["kind"] = frame.kind.cat.set_categories(["unused"])
         dd.from_pandas(frame, npartitions=random.choice([1, 2] if keys else [1, 3, 12])).to_parquet(
             path,
             partition_on=keys,
