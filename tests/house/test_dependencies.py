@@ -10,7 +10,7 @@ PROJECT = tomllib.loads((PACKAGE.parents[1] / "pyproject.toml").read_text())["pr
 MODULES = {"pynacl": "nacl", "nats-py": "nats", "cuda-core": "cuda"}
 """Distributions whose module has another name."""
 OPTIONAL = {
-    "fsspec": ("client/datasets/filesystem.py", "client/filesystem.py", "client/formats/location.py"),
+    "fsspec": ("client/datasets/", "client/filesystem.py", "client/formats/location.py"),
     "journals": ("journal/nats", "journal/postgres"),
     "tables": ("client/formats/table", "client/sharing/arrow_", "client/sharing/pandas_"),
     "torch": ("client/sharing/tensors.py",),

@@ -11,8 +11,11 @@ from weft.cli.connection import coordinator_option
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.output import format_count
 from weft.client import connect
-from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset, locate
+from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
+from weft.client.datasets.source_selection import locate
+from weft.client.datasets.url_source import LayeredSource
 from weft.client.datasets.warming import find_files, warm
+from weft.client.url_redaction import redact
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size
 from weft.runtime.progress import progress_bar
@@ -42,6 +45,9 @@ immutable_option: Decorator = click.option(
 def open_dataset(source: str, coordinator: str | None, cache: str, ttl: float, immutable: bool) -> tuple[Dataset, str]:
     """The dataset of a path or a URL, and that path in it."""
     located, root = locate(source)
+    if isinstance(located, LayeredSource):
+        advice = "to cache the files below it, put weftcache:: before their URL"
+        click.echo(f"weft: {redact(source)} does not report changes, so it is not shared; {advice}", err=True)
     return Dataset(located, partial(connect, coordinator), cache=cache, ttl_s=ttl, immutable=immutable), root
 
 
@@ -53,7 +59,7 @@ def source_errors(source: str) -> Iterator[None]:
     except (WeftError, click.ClickException):
         raise
     except Exception as error:
-        raise CommandFailed(f"cannot read {source}: {_cause(error)}") from error
+        raise CommandFailed(f"cannot read {redact(source)}: {_cause(error)}") from None
 
 
 @click.command("warm")
@@ -71,7 +77,7 @@ def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinat
 
     def failed(path: str, error: OSError) -> None:
         if path not in failures:
-            click.echo(f"weft: {path}: {_cause(error)}", err=True)
+            click.echo(f"weft: {redact(path)}: {_cause(error)}", err=True)
         failures.add(path)
 
     with failures_as_sentences(), source_errors(source):
@@ -79,7 +85,7 @@ def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinat
         if not dataset.store.has_lenders:
             raise CommandFailed("no lender is available, so nothing can be cached; see `weft status`")
         sizes, done_bytes = find_files(dataset, root, threads, failed), 0
-        with progress_bar(f"warming {source}", sum(sizes.values())) as advance:
+        with progress_bar(f"warming {redact(source)}", sum(sizes.values())) as advance:
             for size_bytes in warm(dataset, sizes, threads, failed):
                 advance(done_bytes := done_bytes + size_bytes)
     count = format_count(len(sizes.keys() - failures), "file")
@@ -88,5 +94,7 @@ def warm_cache(source: str, cache: str, immutable: bool, threads: int, coordinat
         raise CommandFailed(f"{format_count(len(failures), 'path')} could not be read")
 
 
-def _cause(error: Exception) -> object:
-    return getattr(error, "strerror", None) or ("No such file" if isinstance(error, FileNotFoundError) else error)
+def _cause(error: Exception) -> str:
+    return redact(
+        getattr(error, "strerror", None) or ("No such file" if isinstance(error, FileNotFoundError) else error)
+    )

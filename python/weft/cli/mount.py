@@ -19,6 +19,7 @@ from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.mount import mount as show_files
 from weft.client.mount import mount_source
+from weft.client.url_redaction import redact
 from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.runtime.container import in_container, in_pod
 from weft.runtime.privileges import may_administer, may_setuid_programs_administer
@@ -84,7 +85,8 @@ def mount(
                 dataset, root = open_dataset(source, coordinator, cache, ttl, immutable)
                 mounted = stack.enter_context(mount_source(dataset, root, folder, allow_other=allow_other))
         keys = "" if background else "Ctrl-C or "
-        click.echo(f"{folder} shows {source or name or 'regions/ and objects/'}; {keys}`umount {folder}` unmounts it")
+        shown = redact(source) if source else name or "regions/ and objects/"
+        click.echo(f"{folder} shows {shown}; {keys}`umount {folder}` unmounts it")
         sys.stdout.flush()
         if ready is not None:
             ready()

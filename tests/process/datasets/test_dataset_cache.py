@@ -19,7 +19,7 @@ from fsspec.tests import abstract
 
 from tests.process.conftest import MIB, Pool, content_of
 from tests.waiting import wait_until
-from weft.client.datasets import filesystem, local_source
+from weft.client.datasets import filesystem, local_source, mount_table
 from weft.client.datasets.file_version import BLOCK_BYTES
 from weft.client.datasets.filesystem import WeftCacheFileSystem
 from weft.client.datasets.local_source import LocalSource
@@ -118,7 +118,7 @@ def test_warm_immutable_source_gets_no_request(pool: Pool, tmp_path: Path, calls
     calls.clear()
     assert (epoch(cached(pool, immutable=True, fo=tmp_path)), +calls) == (first, {})
     epoch(cached(pool))
-    assert (calls["open"], calls["bytes"]) == (21, 7), "only the link has blocks of its own"
+    assert (calls["open"], calls["bytes"]) == (21, 0)
 
 
 def test_new_dataset_beside_an_immutable_one_is_found(pool: Pool, tmp_path: Path) -> None:
@@ -340,15 +340,19 @@ def test_warm_command_reads_everything_once(pool: Pool, file: Path, calls: Count
         ("8:1 / /data rw - ext4 /dev/sda1 rw", "8:1 / /data rw - ext4 /dev/sda1 rw", False),
         ("0:9 / /data rw - nfs localhost:/x rw", "0:9 / /data rw - nfs localhost:/x rw", False),
         ("0:9 / /data rw - fuse.s3fs s3fs rw", "0:9 / /data rw - fuse.s3fs s3fs rw", False),
+        ("0:9 / /data rw - fuse.rclone remote:x rw", "0:9 / /data rw - fuse.rclone remote:x rw", False),
+        ("0:9 / /data rw - fuse.sshfs nas:x rw", "0:9 / /data rw - fuse.sshfs nas:x rw", False),
+        ("0:9 / /data rw - fuse.sshfs nas:/x rw", "0:7 / /data rw - fuse.sshfs nas:/x rw", True),
+        ("0:9 / /data rw - ceph nas:/ mds_namespace=a", "0:9 / /data rw - ceph nas:/ mds_namespace=b", False),
     ],
 )
 def test_path_is_the_same_file_on_two_hosts_only_on_the_same_server(
     monkeypatch: pytest.MonkeyPatch, first: str, second: str, is_same: bool
 ) -> None:
     def name_on(host: str, mount: str) -> bytes:
-        monkeypatch.setattr(local_source, "machine_id", lambda: host)
+        monkeypatch.setattr(mount_table, "machine_id", lambda: host)
         monkeypatch.setattr(Path, "read_bytes", lambda _: f"1 0 8:0 / / rw - ext4 /dev/root rw\n2 1 {mount}\n".encode())
-        return LocalSource().identify("/data/train/file")
+        return mount_table.MountTable().place("/data/train/file").name
 
     assert (name_on("ada", first) == name_on("bob", second)) == is_same
 

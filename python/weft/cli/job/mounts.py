@@ -8,13 +8,16 @@ from weft.cli.failure import CommandFailed
 from weft.cli.mount import find_mount_obstacle
 from weft.client.datasets.dataset import DEFAULT_CACHE
 from weft.client.mount import mount_source
+from weft.client.url_redaction import redact
 
 
 def parse_mount(text: str) -> str:
     """`SOURCE:FOLDER` with absolute paths. Raises CommandFailed."""
     source, _, folder = text.rpartition(":")
-    if not source or not folder or folder.startswith("//"):
-        raise CommandFailed(f"--mount {text} is not SOURCE:FOLDER; an example is --mount /nfs/imagenet:/tmp/data")
+    if not source or not folder or folder.startswith("//") or ("://" in source and "@" in folder.partition("/")[0]):
+        raise CommandFailed(
+            f"--mount {redact(text)} is not SOURCE:FOLDER; an example is --mount /nfs/imagenet:/tmp/data"
+        )
     source = source if "://" in source else str(Path(source).expanduser().absolute())
     return f"{source}:{Path(folder).expanduser().absolute()}"
 

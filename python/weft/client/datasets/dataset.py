@@ -1,19 +1,15 @@
 """`Dataset`: a source's files and metadata, read through a cache in the pool. Any failure of the pool is a miss."""
 
 import math
-import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from weft.client.datasets.file_version import FileVersion
-from weft.client.datasets.local_source import LocalSource
 from weft.client.datasets.metadata import Metadata
 from weft.client.datasets.reader import Reader
 from weft.client.datasets.shared_store import SharedStore
 from weft.client.datasets.source import Source
-from weft.client.datasets.url_source import UrlSource
 from weft.client.regions import forked_children
 from weft.client.session import Session
 from weft.model.errors import BadArgument
@@ -56,13 +52,3 @@ class Dataset:
             return self._threads.submit(load)
         except RuntimeError:  # Python is exiting, or no thread can be started.
             return None
-
-
-def locate(path_or_url: str, storage_options: Mapping[str, Any] | None = None) -> tuple[Source, str]:
-    """The source of a local path or an fsspec URL, and the path in it."""
-    from weft.client.formats.location import Location
-
-    location = Location.of(path_or_url, storage_options)
-    if location.filesystem is not None:
-        return UrlSource(location.filesystem), location.path.rstrip("/")
-    return LocalSource(), os.fspath(Path(location.path).resolve())

@@ -9,11 +9,14 @@ import errno
 import os
 import stat
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from weft.client.datasets.buffers import take_buffer
 from weft.client.datasets.shared_store import SharedStore
-from weft.client.datasets.source import Info, Source, SourceFile, digest
+from weft.client.datasets.source import UNKNOWN_NS, Info, Source, SourceFile, digest, warn_once
+from weft.client.url_redaction import redact, redacted_errors
 from weft.dataplane import block_checksum
 
 BLOCK_BYTES: Final = 256 << 10
@@ -39,8 +42,10 @@ class FileVersion:
             self.info = listed or self._opened().stat(is_exact=False)
             if not stat.S_ISREG(self.info.mode):
                 number = errno.EISDIR if stat.S_ISDIR(self.info.mode) else errno.ENXIO
-                raise OSError(number, os.strerror(number), path)
-            self._key = digest("blocks", 1, source.identify(path), self.info.version)
+                raise OSError(number, os.strerror(number), redact(path))
+            self._key = digest("blocks", 2, self.info.version)
+            if not (listed or self.info.modified_ns) and self.info.changed_ns == UNKNOWN_NS:
+                warn_once("files without an ETag or a modification time are not cached, unless declared immutable")
         except BaseException:
             self.close()
             raise
@@ -58,8 +63,9 @@ class FileVersion:
 
         def fetch(numbers: range) -> None:
             into = content[numbers.start * BLOCK_BYTES : numbers.stop * BLOCK_BYTES]
-            count = self._opened().read_into(start + numbers.start * BLOCK_BYTES, into)
-            self._check(info, is_whole=count == len(into))
+            with self._read_errors():
+                count = self._opened().read_into(start + numbers.start * BLOCK_BYTES, into)
+                self._check(info, is_whole=count == len(into))
 
         if self._is_immutable or info.is_settled:
             self._store.fill([self._key + number.to_bytes(8) for number in blocks], _blocks_of(content), fetch)
@@ -77,13 +83,15 @@ class FileVersion:
         """Read from the source, after VersionChanged. Raises OSError if that would mix two contents."""
         first, file = offset // BLOCK_BYTES, self._opened()
         start, end = first * BLOCK_BYTES, -(-(offset + size_bytes) // BLOCK_BYTES) * BLOCK_BYTES
-        with self._lock:
+        with self._lock, self._read_errors():
             self.has_changed = True
             for _ in range(_ATTEMPTS_MAX):
                 before = file.stat()
                 content = _read(file, start, min(end, before.size) - start)
                 if before.version != self.info.version and not self._is_still_the_same(file, before):
                     break
+                if len(content) < min(end, before.size) - start:
+                    continue
                 after = file.stat()
                 # A file that is being appended to never has the same version twice.
                 if after.version == before.version or (
@@ -93,13 +101,23 @@ class FileVersion:
                     self.info = before
                     self._checksums |= _checksums(first, content)
                     return content[offset - start :][:size_bytes]
-        raise OSError(errno.ESTALE, "the file was overwritten while it was read; open it again", self._path)
+        raise OSError(errno.ESTALE, "the file was overwritten while it was read; open it again", redact(self._path))
 
     def close(self) -> None:
         """Release the source's file. Reads in progress may fail."""
         self._is_closed = True
         if self._file is not None:
             self._file.close()
+
+    @contextmanager
+    def _read_errors(self) -> Iterator[None]:
+        """Readers such as zarr take FileNotFoundError to mean that there never was any data."""
+        try:
+            with redacted_errors():
+                yield
+        except FileNotFoundError:
+            message = "the file has disappeared from the source since it was opened or listed"
+            raise OSError(errno.ESTALE, message, redact(self._path)) from None
 
     def _opened(self) -> SourceFile:
         if self._file is None:
@@ -116,11 +134,12 @@ class FileVersion:
         if not self._is_immutable:
             raise VersionChanged
         # A new owner or hard link changes the version too.
-        if not (is_whole and info.changed_ns and (now.size, now.modified_ns) == (info.size, info.modified_ns)):
+        may_be_same = info.changed_ns == UNKNOWN_NS or (info.changed_ns and now.modified_ns == info.modified_ns)
+        if not (is_whole and may_be_same and now.size == info.size):
             message = (
                 "the source is declared immutable, but this file has changed; run `weft cache clear` and start again"
             )
-            raise OSError(errno.ESTALE, message, self._path)
+            raise OSError(errno.ESTALE, message, redact(self._path))
 
     def _is_still_the_same(self, file: SourceFile, now: Info) -> bool:
         """After one append, further growth is checked only at both ends, or reading a log would take quadratic time."""

@@ -5,24 +5,26 @@ pandas.read_parquet("weftcache::s3://bucket/sales")
 
 import atexit
 import errno
-import io
 import os
-import stat
-from datetime import UTC, datetime
+from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, NoReturn
 
 import fsspec
-from fsspec.implementations.local import LocalFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.utils import tokenize
 
 from weft.client.cluster import connect
 from weft.client.datasets.arrow_exit import wait_for_arrow_threads
+from weft.client.datasets.cached_file import CachedFile
+from weft.client.datasets.cached_view import CachedView
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
-from weft.client.datasets.local_source import LocalSource
+from weft.client.datasets.http_source import unmask_http_failure
 from weft.client.datasets.reader import Reader
-from weft.client.datasets.source import Info
-from weft.client.datasets.url_source import UrlSource
+from weft.client.datasets.source import Uncacheable, warn_once
+from weft.client.datasets.source_selection import source_of
+from weft.client.datasets.url_source import LayeredSource, UrlSource, protocols_of
+from weft.client.url_redaction import redacted_errors
 from weft.model.errors import BadArgument
 
 try:
@@ -33,7 +35,11 @@ except ImportError:
     ) from None
 
 _DATASETS_MAX: Final = 16
-_BUFFER_BYTES: Final = 32 << 10
+_TUNING_OPTIONS: Final = frozenset(
+    {"autocommit", "batch_size", "block_size", "cache_options", "cache_type", "chunk_size", "chunksize", "fill_cache"}
+    | {"max_concurrency", "size"}
+)
+"""Arguments of a source's methods that do not affect the result."""
 
 atexit.register(wait_for_arrow_threads)
 
@@ -43,12 +49,15 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
 
     Its blocks are kept in the cluster's `cache`. Changes of the source appear within `ttl` seconds. With `immutable`,
     they never do, and cached files need no request to the source. `url` and `secret` are those of `weft.connect`.
+
+    A call that the cache cannot answer, such as one with a `version_id` or `headers`, is passed to the source.
     """
 
     protocol = "weftcache"
     # fsspec makes one for each URL, whose path is `fo`. They share their `Dataset` instead.
     cachable = False
 
+    @redacted_errors()
     def __init__(
         self,
         target_protocol: str | None = None,
@@ -72,41 +81,110 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         self.root_marker, self._parent = self.fs.root_marker, self.fs._parent  # noqa: SLF001
         # fsspec calls this on the class for the first link of a chain, and on the instance for paths.
         self._strip_protocol = self._target_path
-        self._root = None if fo is None else f"{self._target_path(fo).rstrip('/')}/"
-        self._dataset = _dataset(_Target(self.fs), url, secret, cache, ttl, immutable)
+        self._direct = UrlSource(self.fs)
+        self._view: CachedView | None = None
+        if isinstance(source_of(self.fs), LayeredSource):
+            layer = min(protocols_of(self.fs))
+            warn_once(f"{layer} does not report changes, so it is not cached; put weftcache:: after it in the URL")
+        else:
+            self._dataset = _dataset(_Target(self.fs), url, secret, cache, ttl, immutable)
+            self._view = CachedView(self._dataset, self.fs, None if fo is None else self._target_path(fo))
 
-    def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
+    def ls(self, path: str, detail: bool = True, **options: Any) -> Any:
         """The entries of a folder, or a file itself."""
-        path = self._target_path(path)
-        if (own := self.info(path))["type"] != "directory":
-            return [own if detail else path]
-        listed = [
-            (f"{path.rstrip('/')}/{name}" if path else name, info)
-            for name, info in self._dataset.metadata.listing(path)
-        ]
-        return [self._described(name, info) if detail else name for name, info in listed]
+        return self._call("ls", path, options, detail=detail)
 
-    def info(self, path: str, **_: Any) -> dict[str, Any]:
+    def info(self, path: str, **options: Any) -> Any:
         """The name, type, size and modification time. Links are followed."""
-        path = self._target_path(path)
-        return self._described(path, self._dataset.metadata.resolve(path, is_below_root=self._is_below_root(path))[1])
+        return self._call("info", path, options)
 
-    def modified(self, path: str) -> datetime:
+    def modified(self, path: str, **options: Any) -> Any:
         """When the content last changed."""
-        return datetime.fromtimestamp(self.info(path)["mtime"], UTC)
+        return self._call("modified", path, options)
 
-    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+    def created(self, path: str) -> Any:
+        """When the file was created. This is not cached."""
+        return self._call_source("created", path)
+
+    def exists(self, path: str, **options: Any) -> Any:
+        """Whether anything is at a path. A failure of the source is raised."""
+        return self._call("exists", path, options)
+
+    def lexists(self, path: str, **options: Any) -> Any:
+        """Like `exists`, but true for a broken link."""
+        return self._call("lexists", path, options)
+
+    def isdir(self, path: str, **options: Any) -> Any:
+        """Whether a path is a folder. A failure of the source is raised."""
+        return self._call("isdir", path, options)
+
+    def isfile(self, path: str, **options: Any) -> Any:
+        """Whether a path is a file. A failure of the source is raised."""
+        return self._call("isfile", path, options)
+
+    def find(
+        self, path: str, maxdepth: int | None = None, withdirs: bool = False, detail: bool = False, **options: Any
+    ) -> Any:
+        """Everything at or below a path."""
+        return self._call("find", path, options, maxdepth=maxdepth, withdirs=withdirs, detail=detail)
+
+    def glob(self, path: str, maxdepth: int | None = None, *, detail: bool = False, **options: Any) -> Any:
+        """The paths that match a pattern."""
+        return self._call("glob", path, options, maxdepth=maxdepth, detail=detail)
+
+    def walk(
+        self, path: str, maxdepth: int | None = None, topdown: bool = True, on_error: Any = None, **options: Any
+    ) -> Any:
+        """Like `os.walk`. By default, a failure of the source is raised."""
+        default = "omit" if self._view is None else self._view.raise_unless_absent
+        return super().walk(path, maxdepth, topdown, on_error or default, **options)
+
+    @redacted_errors()
+    def expand_path(self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any) -> Any:
+        """The paths that patterns stand for. `cat` and `get` also pass the options that are meant for reading."""
+        own = {name: value for name, value in options.items() if name == "assume_literal"}
+        return super().expand_path(path, recursive, maxdepth, **own)
+
+    def cat_file(self, path: str, start: int | None = None, end: int | None = None, **options: Any) -> Any:
         """The bytes of a file, or a slice of them."""
-        with self._raw(path) as file:
-            first, last, _step = slice(start, end).indices(file.size)
-            file.seek(first)
-            return file.readall() if end is None else file.read(max(0, last - first))
+        return self._call("cat_file", path, options, start=start, end=end)
 
-    def _open(self, path: str, mode: str = "rb", **_: Any) -> "CachedFile":
+    def get_file(self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, **options: Any) -> None:
+        """Copy a file to a local path or into an open file."""
+        self._call("get_file", rpath, options, options.pop("outfile", None) or lpath, callback=callback)
+
+    def invalidate_cache(self, path: str | None = None) -> None:  # noqa: ARG002
+        """Show the current listings and attributes of all paths, unless the source is immutable."""
+        if self._view is not None:
+            self._dataset.metadata.invalidate()
+
+    def unstrip_protocol(self, name: str) -> str:
+        """The URL of a path."""
+        return f"weftcache::{self.fs.unstrip_protocol(self._target_path(name))}"
+
+    def _open(self, path: str, mode: str = "rb", **options: Any) -> Any:
         if mode != "rb":
             self._refuse(path)
-        return CachedFile(self._raw(path), self, path)
+        opened = self._call("_open", path, options)
+        return CachedFile(opened, self, path) if isinstance(opened, Reader) else opened
 
+    def _call(self, method: str, path: str, options: dict[str, Any], *arguments: Any, **known: Any) -> Any:
+        """Answer from the cache if it understands all arguments, and otherwise from the source."""
+        options = {name: value for name, value in options.items() if value is not None}
+        if self._view is not None and options.keys() <= _TUNING_OPTIONS:
+            with redacted_errors(), suppress(Uncacheable):
+                return getattr(self._view, method)(_target_url(path), *arguments, **known)
+        return self._call_source(method.lstrip("_"), path, *arguments, **known, **options)
+
+    @redacted_errors()
+    def _call_source(self, method: str, path: str, *arguments: Any, **options: Any) -> Any:
+        (source := self._direct.filesystem).invalidate_cache()
+        try:
+            return getattr(source, method)(_target_url(path), *arguments, **options)
+        except FileNotFoundError as error:
+            raise unmask_http_failure(error) from None
+
+    @redacted_errors()
     def _refuse(self, path: str, *_: Any, **__: Any) -> NoReturn:
         raise OSError(errno.EROFS, "weftcache is read-only; write to the source's own URL", path)
 
@@ -115,32 +193,19 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     def _target_path(self, path: Any) -> Any:
         if isinstance(path, list):
             return list(map(self._target_path, path))
-        path = os.fspath(path).removeprefix("weftcache::").removeprefix("weftcache://")
-        return self.fs._strip_protocol(path)  # noqa: SLF001
+        return self.fs._strip_protocol(_target_url(path))  # noqa: SLF001
 
-    def _raw(self, path: str) -> "_RawFile":
-        path = self._target_path(path)
-        return _RawFile(self._dataset.reader(self._dataset.open(path, is_below_root=self._is_below_root(path))))
 
-    def _is_below_root(self, path: str) -> bool:
-        return self._root is not None and path.startswith(self._root)
-
-    def _described(self, path: str, info: Info) -> dict[str, Any]:
-        if is_link := stat.S_ISLNK(info.mode):
-            try:
-                info = self._dataset.metadata.resolve(path)[1]
-            except OSError:
-                return {"name": path, "type": "other", "size": 0, "islink": True}
-        kind = "directory" if stat.S_ISDIR(info.mode) else "file" if stat.S_ISREG(info.mode) else "other"
-        described = {"name": path, "type": kind, "size": info.size, "mtime": info.modified_ns / 1e9}
-        return described | {"islink": is_link, "version": info.version.hex()}
+def _target_url(path: str) -> str:
+    return os.fspath(path).removeprefix("weftcache://::").removeprefix("weftcache::").removeprefix("weftcache://")
 
 
 class _Target:
     """A file system that equals others with the same options."""
 
     def __init__(self, fs: Any) -> None:
-        self.fs, self._key = fs, (type(fs), tokenize(fs.storage_args, fs.storage_options))
+        archive = getattr(getattr(fs, "of", None), "path", None)  # Its option may be a relative path.
+        self.fs, self._key = fs, (type(fs), archive, tokenize(fs.storage_args, fs.storage_options))
 
     def __hash__(self) -> int:
         return hash(self._key)
@@ -153,69 +218,5 @@ class _Target:
 def _dataset(
     target: _Target, url: str | None, secret: str | None, cache: str, ttl_s: float, immutable: bool
 ) -> Dataset:
-    source = LocalSource() if isinstance(target.fs, LocalFileSystem) else UrlSource(target.fs)
+    source = source_of(target.fs)
     return Dataset(source, partial(connect, url, secret=secret), cache=cache, ttl_s=ttl_s, immutable=immutable)
-
-
-class _RawFile(io.RawIOBase):
-    def __init__(self, reader: Reader) -> None:
-        self._reader, self._position = reader, 0
-
-    @property
-    def size(self) -> int:
-        return self._reader.version.info.size
-
-    def readable(self) -> bool:
-        return True
-
-    def seekable(self) -> bool:
-        return True
-
-    def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        if (position := offset + (0, self._position, self.size)[whence]) < 0:
-            raise OSError(errno.EINVAL, "seek before the start of the file")
-        self._position = position
-        return position
-
-    def readinto(self, buffer: Any) -> int:
-        into, done = memoryview(buffer).cast("B"), 0
-        for piece in self._reader.read(self._position, len(into)):
-            into[done : (done := done + len(piece))] = piece
-        self._position += done
-        return done
-
-    def readall(self) -> bytes:
-        pieces = self._reader.read(self._position, 2**63)
-        # Unlike `join`, this does not hold all pieces besides the result.
-        with io.BytesIO() as content:
-            content.writelines(pieces)
-            self._position += content.tell()
-            return content.getvalue()
-
-    def close(self) -> None:
-        self._reader.close()
-        self._reader.version.close()
-        super().close()
-
-
-class CachedFile(io.BufferedReader):
-    """An open file, with the attributes that libraries expect of fsspec's."""
-
-    mode = "rb"
-
-    def __init__(self, raw: _RawFile, fs: WeftCacheFileSystem, path: str) -> None:
-        super().__init__(raw, _BUFFER_BYTES)
-        self.fs, self.path, self._raw = fs, path, raw
-
-    @property
-    def size(self) -> int:
-        """The size in bytes."""
-        return self._raw.size
-
-    def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
-        return _reopen, (self.fs, self.path, self.tell())
-
-
-def _reopen(fs: WeftCacheFileSystem, path: str, position: int) -> Any:
-    (file := fs.open(path)).seek(position)
-    return file

@@ -9,10 +9,11 @@ import os
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from itertools import accumulate
 from typing import Final
 
-from weft.client.datasets.source import VERSION_BYTES, Info
+from weft.client.datasets.source import IRREGULAR, VERSION_BYTES, Info
 
 _NUMBER: Final = struct.Struct("<I")
 _BOUNDS: Final = struct.Struct("<II")
@@ -21,7 +22,7 @@ _NS_MAX: Final = 2**63 - 1
 
 
 def encode_listing(entries: Iterable[tuple[str, Info]]) -> bytes:
-    """Of two entries with one name, as a bucket may have, the last counts."""
+    """The block for these names and attributes."""
 
     def fields(info: Info) -> bytes:
         times = (max(-_NS_MAX - 1, min(ns, _NS_MAX)) for ns in (info.modified_ns, info.changed_ns))
@@ -40,6 +41,11 @@ class Listing:
         self.content = content
         (self._count,) = _NUMBER.unpack_from(content)
 
+    @cached_property
+    def is_complete(self) -> bool:
+        """See `IRREGULAR`."""
+        return self.find(IRREGULAR) is None
+
     def find(self, name: str) -> Info | None:
         """The entry of a name."""
         wanted = os.fsencode(name)
@@ -47,7 +53,8 @@ class Listing:
         return self._info(number) if number < self._count and self._name(number) == wanted else None
 
     def __iter__(self) -> Iterator[tuple[str, Info]]:
-        return ((os.fsdecode(self._name(number)), self._info(number)) for number in range(self._count))
+        entries = ((os.fsdecode(self._name(number)), self._info(number)) for number in range(self._count))
+        return (entry for entry in entries if entry[0] != IRREGULAR)
 
     def _name(self, number: int) -> bytes:
         start = _NUMBER.unpack_from(self.content, _NUMBER.size * (number + 1))[0] + _FIELDS.size

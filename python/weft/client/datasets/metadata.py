@@ -8,12 +8,11 @@ import stat
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
 from typing import Final
 
 from weft.client.datasets.listing import Listing, encode_listing
 from weft.client.datasets.shared_store import SharedStore
-from weft.client.datasets.source import Info, Source, digest
+from weft.client.datasets.source import Info, Source, Uncacheable, digest
 from weft.client.regions import forked_children
 
 KERNEL_PART: Final = 0.2
@@ -26,12 +25,17 @@ _LINKS_MAX: Final = 40
 _ITSELF: Final = "."
 
 
+class _Linked(Exception):  # noqa: N818 - it never leaves this module.
+    """A path leads through a link. The argument is the real path."""
+
+
 class Metadata:
     """A source is *immutable* if `ttl_s` is infinite."""
 
     def __init__(self, source: Source, store: SharedStore, ttl_s: float) -> None:
         self._source, self._store, self._ttl_s = source, store, ttl_s
         self._records: OrderedDict[tuple[str, str], tuple[float, Listing]] = OrderedDict()
+        self._bypasses_pool_until_s = 0.0
         self.inherit()
         forked_children.remember(self)
 
@@ -40,39 +44,49 @@ class Metadata:
         self._lock = threading.Lock()
         self._size_bytes = sum(len(listing.content) + _RECORD_BYTES for _, listing in self._records.values())
 
+    def invalidate(self) -> None:
+        """Use nothing that has been cached so far, unless the source is immutable."""
+        if not math.isinf(self._ttl_s):
+            with self._lock:
+                self._records.clear()
+                self._size_bytes, self._bypasses_pool_until_s = 0, time.monotonic() + _OWN_PART * self._ttl_s
+
     def listing(self, folder: str) -> Listing:
         """The entries of a folder."""
-        return self._local("list", folder) or self._shared("list", folder, lambda: self._source.list(folder))
+        return self._local("list", folder) or self._shared("list", folder)
 
-    def entry(self, path: str, *, is_below_root: bool = True) -> Info:
-        """What is at a path. A link is not followed.
+    def entry(self, path: str, *, is_below_root: bool = True, prefers_folder: bool = False) -> Info:
+        """See `Source.stat`.
 
         Outside the dataset's root, a listing does not prove that a name is missing: the next dataset may appear there.
         """
-        if (own := self._local("stat", path)) is not None:
+        kind = "tree" if prefers_folder else "stat"
+        if (own := self._local(kind, path)) is not None:
             return next(iter(own))[1]
-        if (listing := self._listing_above(path)) is not None:
+        if (listing := self._listing_above(path)) is not None and (prefers_folder or listing.is_complete):
             if (found := listing.find(posixpath.basename(path))) is not None:
                 return found
-            if is_below_root:
+            if is_below_root and not {"?", "#"} & set(path):  # These may select a version of an object.
                 raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
         if math.isinf(self._ttl_s):
-            return next(iter(self._shared("stat", path, lambda: [(_ITSELF, self._source.stat(path))])))[1]
+            return next(iter(self._shared(kind, path)))[1]
         began_s = time.monotonic()
-        self.note(path, info := self._source.stat(path), began_s)
+        self.note(path, info := self._source.stat(path, prefers_folder), began_s, prefers_folder=prefers_folder)
         return info
 
-    def resolve(self, path: str, *, is_below_root: bool = True) -> tuple[str, Info]:
+    def resolve(self, path: str, *, is_below_root: bool = True, prefers_folder: bool = False) -> tuple[str, Info]:
         """The path that links lead to, and what is there."""
         for _ in range(_LINKS_MAX):
-            if not stat.S_ISLNK((info := self.entry(path, is_below_root=is_below_root)).mode):
+            info = self.entry(path, is_below_root=is_below_root, prefers_folder=prefers_folder)
+            if not stat.S_ISLNK(info.mode):
                 return path, info
             path, is_below_root = posixpath.join(posixpath.dirname(path), os.fsdecode(info.target)), False
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
 
-    def note(self, path: str, info: Info, seen_s: float) -> None:
+    def note(self, path: str, info: Info, seen_s: float, *, prefers_folder: bool) -> None:
         """Remember what the source has said of a path."""
-        self._remember("stat", path, Listing(encode_listing([(_ITSELF, info)])), seen_s + 2 * _OWN_PART * self._ttl_s)
+        kind = "tree" if prefers_folder else "stat"
+        self._remember(kind, path, Listing(encode_listing([(_ITSELF, info)])), seen_s + 2 * _OWN_PART * self._ttl_s)
 
     def _listing_above(self, path: str) -> Listing | None:
         """An immutable folder is listed, since that serves all of its files on every host. Others only if they were."""
@@ -81,15 +95,30 @@ class Metadata:
             return None
         try:
             return self.listing(folder) if math.isinf(self._ttl_s) else self._local("list", folder)
-        except PermissionError:
+        except (PermissionError, Uncacheable):
             return None
 
-    def _shared(self, kind: str, path: str, fetch: Callable[[], Iterable[tuple[str, Info]]]) -> Listing:
-        key, lifetime_s = digest(kind, 1, self._ttl_s, self._source.identify(path)), _OWN_PART * self._ttl_s
-        expires_s = time.monotonic() + lifetime_s
-        listing = Listing(self._store.record(key, lifetime_s, lambda: encode_listing(fetch())))
-        self._remember(kind, path, listing, expires_s)
+    def _shared(self, kind: str, path: str) -> Listing:
+        began_s, lifetime_s = time.monotonic(), _OWN_PART * self._ttl_s
+        try:
+            if began_s < self._bypasses_pool_until_s:
+                listing = Listing(self._fetch(kind, path))
+            else:
+                key = digest(kind, 2, self._ttl_s, self._source.identify(path))
+                listing = Listing(self._store.record(key, lifetime_s, lambda: self._fetch(kind, path)))
+        except _Linked as linked:
+            listing = self._shared(kind, *linked.args)
+        self._remember(kind, path, listing, began_s + lifetime_s)
         return listing
+
+    def _fetch(self, kind: str, path: str) -> bytes:
+        """The pool has records only for real paths: a link may lead elsewhere later, or on another host."""
+        folder = path if kind == "list" else posixpath.dirname(path)
+        if (real := self._source.real_path(folder)) != folder:
+            raise _Linked(real if kind == "list" else posixpath.join(real, posixpath.basename(path)))
+        if kind == "list":
+            return encode_listing(self._source.list(path))
+        return encode_listing([(_ITSELF, self._source.stat(path, kind == "tree"))])
 
     def _local(self, kind: str, path: str) -> Listing | None:
         with self._lock:

@@ -1,34 +1,49 @@
 """A source behind an fsspec file system, such as a bucket."""
 
+import errno
 import os
+import posixpath
 import re
+import secrets
 import stat
 from collections.abc import Iterator, Mapping
-from datetime import datetime
+from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from weft.client.datasets.source import UNKNOWN_NS, VERSION_BYTES, Info, digest, machine_id
-
-_NETWORK_PROTOCOLS: Final = frozenset(
-    {"abfs", "ftp", "gs", "gcs", "hdfs", "hf", "http", "https", "s3", "sftp", "smb", "webhdfs"}
+from weft.client.datasets.source import (
+    FOLDER,
+    IRREGULAR,
+    UNKNOWN_NS,
+    VERSION_BYTES,
+    Info,
+    Source,
+    SourceFile,
+    Uncacheable,
+    digest,
+    machine_id,
 )
-"""Their endpoint and a path name a file. Any other may depend on this machine's files, as an archive does."""
+from weft.client.url_redaction import redact
+
+_NETWORK_PROTOCOLS: Final = frozenset({"abfs", "ftp", "gs", "gcs", "hdfs", "hf", "s3", "sftp", "smb", "webhdfs"})
+"""Their endpoint and a path name a file. Any other may depend on this machine's files."""
 _ENDPOINT_FIELDS: Final = ("account_name", "base", "endpoint", "host", "port")
 _PER_USER_PROTOCOLS: Final = frozenset({"ftp", "sftp"})
-_IS_CREDENTIAL: Final = re.compile(r"auth|credential|header|key|passw|secret|token", re.IGNORECASE)
-_NAMES_THIS_HOST: Final = re.compile(r"\blocalhost\b|\b127(\.\d+){3}\b|::1\b")
+_OBJECT_STORES: Final = frozenset({"abfs", "gs", "gcs", "s3"})
+NAMES_THIS_HOST: Final = re.compile(r"\blocalhost\b|\b127(\.\d+){3}\b|::1\b")
 _TAGS: Final = ("ETag", "etag", "generation", "blob_id", "hash", "Content-MD5", "Digest")
-_TIMES: Final = ("LastModified", "last_modified", "mtime", "modificationTime", "updated", "modify", "created")
+_TIMES: Final = ("LastModified", "last_modified", "mtime", "modificationTime", "updated", "modify")
+_PROGRAM_ID: Final = secrets.token_hex()
+"""Process IDs are reused."""
 
 
-class UrlSource:
+class UrlSource(Source):
     """See `Source`."""
 
     def __init__(self, filesystem: Any) -> None:
         self._filesystem, self._process = filesystem, os.getpid()
-        self._protocols = {filesystem.protocol} if isinstance(filesystem.protocol, str) else set(filesystem.protocol)
-        self.lists_all = not self._protocols & {"http", "https"}
+        self._protocols = protocols_of(filesystem)
         self._endpoint: str | None = None
 
     @property
@@ -42,41 +57,74 @@ class UrlSource:
     def identify(self, path: str) -> bytes:
         """The protocol, the endpoint and the path."""
         self._endpoint = self._endpoint or self._find_endpoint()
-        is_local = not self.lists_all and _NAMES_THIS_HOST.search(path)
-        return digest(self._endpoint, machine_id() if is_local else None, path)
+        return digest(self._endpoint, path)
 
-    def stat(self, path: str) -> Info:
+    def stat(self, path: str, prefers_folder: bool = False) -> Info:
         """See `Source`."""
-        self.filesystem.invalidate_cache(path)
-        return _info(self.filesystem.info(path))
+        # Many clients answer from a listing of the parent.
+        for cached in (path, posixpath.dirname(path)):
+            self.filesystem.invalidate_cache(cached)
+        entry = self.filesystem.info(path)
+        may_be_both = entry["type"] != "directory" and self._protocols & _OBJECT_STORES
+        return FOLDER if prefers_folder and may_be_both and self.filesystem.isdir(path) else self._info(path, entry)
 
     def list(self, folder: str) -> Iterator[tuple[str, Info]]:
-        """See `Source`."""
+        """See `Source`. A folder hides an object of the same name."""
         self.filesystem.invalidate_cache(folder)
-        for entry in self.filesystem.ls(folder, detail=True):
-            # A bucket may have an empty object with the folder's name.
-            if (path := entry["name"].rstrip("/")) != folder.rstrip("/"):
-                is_complete = entry["type"] == "directory" or entry.get("size") is not None
-                yield path.rpartition("/")[2], _info(entry) if is_complete else self.stat(path)
+        entries: dict[str, Info] = {}
+        for entry in sorted(self.filesystem.ls(folder, detail=True), key=lambda one: one["type"] != "directory"):
+            path, is_folder = entry["name"].rstrip("/"), entry["type"] == "directory"
+            name = "" if path == folder.rstrip("/") else path.rpartition("/")[2]
+            if name in ("", ".", "..") or name in entries:
+                if name or is_folder or entry.get("size"):  # Otherwise it is only the folder's marker.
+                    entries[IRREGULAR] = FOLDER
+            elif is_folder or (entry["type"] == "file" and entry.get("size") is not None):
+                entries[name] = self._info(self.join(folder, name), entry)
+            else:
+                with suppress(FileNotFoundError):
+                    entries[name] = self.stat(self.join(folder, name))
         self.filesystem.invalidate_cache(folder)  # Its own copy of the listing is ten times as large.
+        return iter(entries.items())
 
-    def open(self, path: str) -> "_UrlFile":
+    def open(self, path: str) -> SourceFile:
         """See `Source`."""
         return _UrlFile(self, path)
+
+    def _info(self, path: str, entry: Mapping[str, Any]) -> Info:
+        if entry["type"] == "directory":
+            return FOLDER
+        if (size := entry.get("size")) is None:
+            raise Uncacheable(f"the source does not report the size of {redact(path)}")
+        tag = next((str(entry[name]).strip('"') for name in _TAGS if entry.get(name)), None)
+        modified_ns = _time_ns(next((entry[name] for name in _TIMES if entry.get(name)), None))
+        version = digest(self.identify(path), size, tag or modified_ns, size=VERSION_BYTES)
+        changed_ns = 0 if tag else modified_ns or UNKNOWN_NS
+        return Info(stat.S_IFREG | 0o444, size, modified_ns or _time_ns(entry.get("created")), changed_ns, version)
 
     def _find_endpoint(self) -> str:
         system, options = self.filesystem, self.filesystem.storage_options
         if not self._protocols & _NETWORK_PROTOCOLS:
-            process = os.getpid() if "memory" in self._protocols else None
+            process = (_PROGRAM_ID, os.getpid()) if "memory" in self._protocols else None
+            # Credentials count too, because they may select the account.
             return ascii(
-                (min(self._protocols), machine_id(), process, str(Path.cwd()), system.storage_args, _public(options))
+                (type(system), machine_id(), process, Path.cwd(), system.storage_args, sorted(options.items()))
             )
         # Only the client knows the endpoint that configuration files and the environment have chosen.
         found = [system.s3.meta.endpoint_url] if "s3" in self._protocols else list(system.storage_args)
         found += [getattr(system, name, None) or options.get(name) for name in _ENDPOINT_FIELDS]
-        found += [options.get("username")] if self._protocols & _PER_USER_PROTOCOLS else []
+        found += [options.get("username") or os.getuid()] if self._protocols & _PER_USER_PROTOCOLS else []
         endpoint = ascii((min(self._protocols), [one for one in found if isinstance(one, str | int)]))
-        return endpoint + machine_id() if _NAMES_THIS_HOST.search(endpoint) else endpoint
+        return endpoint + machine_id() if NAMES_THIS_HOST.search(endpoint) else endpoint
+
+
+class LayeredSource(UrlSource):
+    """A file system on top of other files, whose changes it does not report. It shares nothing with other sources."""
+
+    def _info(self, path: str, entry: Mapping[str, Any]) -> Info:
+        return super()._info(path, entry)._replace(changed_ns=UNKNOWN_NS)
+
+    def _find_endpoint(self) -> str:
+        return secrets.token_hex()
 
 
 class _UrlFile:
@@ -95,6 +143,9 @@ class _UrlFile:
                 raise
             return 0
         if len(data) > len(into):
+            if len(data) != self.stat().size:
+                message = "the content does not have the reported size; read the URL directly"
+                raise OSError(errno.EIO, message, redact(self._path))
             data = data[offset : offset + len(into)]  # The server has ignored the range.
         into[: len(data)] = data
         return len(data)
@@ -103,24 +154,18 @@ class _UrlFile:
         pass
 
 
-def _info(entry: Mapping[str, Any]) -> Info:
-    if entry["type"] == "directory":
-        return Info(stat.S_IFDIR | 0o555)
-    if (size := entry.get("size")) is None:
-        raise OSError(
-            f"the size of {entry['name'].partition('?')[0]} is unknown, so it cannot be cached; read it directly"
-        )
-    tag = next((str(entry[name]).strip('"') for name in _TAGS if entry.get(name)), None)
-    modified = next((entry[name] for name in _TIMES if entry.get(name)), None)
-    seconds = modified.timestamp() if isinstance(modified, datetime) else modified
-    modified_ns = int(seconds * 1e9) if isinstance(seconds, int | float) and abs(seconds) < 9e9 else 0
-    changed_ns = 0 if tag else modified_ns if modified else UNKNOWN_NS
-    return Info(
-        stat.S_IFREG | 0o444, size, modified_ns, changed_ns, digest(size, tag or str(seconds), size=VERSION_BYTES)
-    )
+def protocols_of(filesystem: Any) -> set[str]:
+    """The URL schemes of an fsspec file system."""
+    return {filesystem.protocol} if isinstance(filesystem.protocol, str) else set(filesystem.protocol)
 
 
-def _public(options: Any) -> Any:
-    if not isinstance(options, Mapping):
-        return options
-    return sorted((name, _public(value)) for name, value in options.items() if not _IS_CREDENTIAL.search(name))
+def _time_ns(value: object) -> int:
+    """0 if the format is unknown."""
+    if isinstance(value, str):
+        with suppress(ValueError):
+            parsed = datetime.fromisoformat(re.sub(r"^\d{8}(?=\d{6})", r"\g<0>T", value))  # FTP omits the T.
+            value = parsed.replace(tzinfo=parsed.tzinfo or UTC)
+    value = value.timestamp() if isinstance(value, datetime) else value
+    if not isinstance(value, int | float):
+        return 0
+    return int(value * (1e9 if abs(value) < 9e9 else 1e6 if abs(value) < 9e12 else 0))  # WebHDFS counts milliseconds.

@@ -24,6 +24,7 @@ from weft.client.mount.objects import ObjectsFolder
 from weft.client.mount.regions import RegionsFolder
 from weft.client.mount.source_folder import SourceFolder
 from weft.client.regions.array_link import RegionKey
+from weft.client.url_redaction import redact
 from weft.dataplane import Mount
 from weft.model.errors import BadArgument
 
@@ -195,15 +196,16 @@ def mount_source(
 ) -> Iterator[Mount]:
     """Show a folder of a dataset, read-only, until the block ends. Raises as `mount` does, and the source's errors."""
     target = _free_folder(Path(folder))
-    if not stat.S_ISDIR((top := dataset.source.stat(root)).mode):
-        raise BadArgument(f"{root} is not a folder; mount the folder that contains it")
+    if not stat.S_ISDIR((top := dataset.source.stat(root, prefers_folder=True)).mode):
+        raise BadArgument(f"{redact(root)} is not a folder; mount the folder that contains it")
     # The mount would wait for itself.
     if isinstance(dataset.source, LocalSource) and (
         target.resolve().is_relative_to(root) or Path(root).is_relative_to(target.resolve())
     ):
         raise BadArgument(f"{folder} and the source contain each other; choose a folder elsewhere")
     mirror = (_IMMUTABLE_KNOWN_S, False) if dataset.is_immutable else (KERNEL_PART * dataset.ttl_s, True)
-    mounted = Mount(target, SourceFolder(dataset, root, top), allow_other=allow_other, threads=_THREADS, mirror=mirror)
+    shown = SourceFolder(dataset, root, top, target.resolve())
+    mounted = Mount(target, shown, allow_other=allow_other, threads=_THREADS, mirror=mirror)
     try:
         yield mounted
     finally:

@@ -18,15 +18,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cache
+from pathlib import Path
 from typing import Final
 
 from weft.client.datasets.dataset import Dataset
 from weft.client.datasets.file_version import FileVersion
-from weft.client.datasets.source import Info
+from weft.client.datasets.source import Info, warn_once
 from weft.client.mount.errors_and_attributes import FOLDER_IDENTITY, Entry
+from weft.client.mount.source_links import SourceLinks
+from weft.client.url_redaction import redact
 
-_REUSED_S: Final = 0.5
-"""The kernel repeats an `open` only once if the identity has changed. So a version is used for this long unchecked."""
+_RETRY_S: Final = 0.5
+"""The kernel repeats an `open` only once if the identity has changed. So a new identity lasts at least this long."""
 _TYPES_MAX: Final = 16
 """Lower identities are the types of files that have not changed while they were open."""
 
@@ -42,6 +45,9 @@ class _Shared:
     is_size_final: bool = False
     lock: threading.Lock = field(default_factory=threading.Lock)
 
+    def is_version(self, info: Info) -> bool:
+        return self.version.info.version == info.version and not self.version.has_changed
+
     def size_after_read(self, *, has_reached_end: bool) -> int:
         """The size for the kernel, which follows the source while it still may."""
         with self.lock:
@@ -54,11 +60,13 @@ class _Shared:
 class SourceFolder:
     """The folder `root` of a dataset, whose attributes are `top`. Several threads may call it."""
 
-    def __init__(self, dataset: Dataset, root: str, top: Info) -> None:
-        self._dataset, self._root, self._top = dataset, root.rstrip("/"), top
-        self._lock = threading.Lock()
+    def __init__(self, dataset: Dataset, root: str, top: Info, mount_point: Path) -> None:
+        self._dataset, self._root, self._top = dataset, root, top
+        self._links = SourceLinks(dataset, root, mount_point)
+        self._lock = threading.Condition()
         self._open: dict[str, _Shared] = {}
-        self._identities: dict[str, int] = {}
+        self._identities: dict[str, tuple[int, float]] = {}
+        """For each file that changed while it was open: its identity, and until when that must last."""
         self._new_identities = itertools.count(_TYPES_MAX)
 
     def entry(self, path: str) -> Entry:
@@ -66,22 +74,30 @@ class SourceFolder:
         if not path:
             return _entry(self._top, FOLDER_IDENTITY)
         with _errors_as_numbers(path):
-            info = self._dataset.metadata.entry(self._path(path))
+            info = self._shown(path)
         with self._lock:
-            if (shared := self._current(path, info)) is not None:
+            if (shared := self._open.get(path)) is not None and (shared.is_version(info) or self._retire(path)):
                 return _entry(shared.info, shared.identity)
             return _entry(info, self._identity(path, info))
 
     def list(self, folder: str) -> list[tuple[str, Entry]]:
         """The names in a folder. The kernel takes only the types from it."""
         with _errors_as_numbers(folder):
-            listing = self._dataset.metadata.listing(self._path(folder))
-        return [(os.fsencode(name).decode("latin-1"), _of_type(stat.S_IFMT(info.mode))) for name, info in listing]
+            listing = self._dataset.metadata.listing(path := self._path(folder))
+            modes = {
+                name: self._links.shown(self._dataset.source.join(path, name), info).mode for name, info in listing
+            }
+        if not listing.is_complete:
+            warn_once(f"{redact(path)} has objects that a mount cannot show; read them with weftcache::")
+        return [(os.fsencode(name).decode("latin-1"), _of_type(stat.S_IFMT(mode))) for name, mode in modes.items()]
 
     def read_link(self, path: str) -> str:
         """Where a symbolic link leads."""
         with _errors_as_numbers(path):
-            return self._dataset.metadata.entry(self._path(path)).target.decode("latin-1")
+            target = self._shown(path).target
+        if not target:  # The kernel then looks the name up again.
+            raise OSError(errno.ESTALE, "the link was replaced")
+        return target.decode("latin-1")
 
     def space(self, _path: str) -> tuple[int, int]:
         """Nothing can be written."""
@@ -90,18 +106,18 @@ class SourceFolder:
     def open(self, path: str, _writes: bool, _truncates: bool) -> "_OpenFile":
         """Open the current version of a file."""
         began_s = time.monotonic()
-        with _errors_as_numbers(path):
-            version = self._dataset.open(self._path(path))
-        if not self._dataset.is_immutable:
-            self._dataset.metadata.note(self._path(path), version.info, began_s)
-        with self._lock:
-            if (shared := self._current(path, version.info)) is None:
-                identity = self._identity(path, version.info)
-                shared = self._open[path] = _Shared(version, version.info, identity, time.monotonic())
-            shared.users += 1
-        if shared.version is not version:
-            version.close()
-        return _OpenFile(self, path, shared)
+        # This ends, because only calls that began earlier can put an outdated version in the way.
+        while True:
+            checked_s = time.monotonic()
+            with _errors_as_numbers(path):
+                version = self._dataset.open(self._path(path))
+            if not self._dataset.is_immutable:
+                self._dataset.metadata.note(self._path(path), version.info, checked_s, prefers_folder=True)
+            shared = self._share(path, version, began_s, checked_s)
+            if shared is None or shared.version is not version:
+                version.close()
+            if shared is not None:
+                return _OpenFile(self, path, shared)
 
     def release(self, path: str, shared: _Shared) -> None:
         """A program has closed a file."""
@@ -111,27 +127,43 @@ class SourceFolder:
                 return
             if self._open.get(path) is shared:
                 del self._open[path]
+                self._lock.notify_all()
         shared.version.close()
 
-    def _current(self, path: str, info: Info) -> _Shared | None:
-        """The open version of a path, unless `info` shows that it is outdated."""
-        if (shared := self._open.get(path)) is None:
-            return None
-        is_recent = time.monotonic() < shared.checked_s + _REUSED_S
-        if is_recent or (shared.version.info.version == info.version and not shared.version.has_changed):
+    def _share(self, path: str, version: FileVersion, began_s: float, checked_s: float) -> _Shared | None:
+        """A version that was current at or after `began_s`. None after waiting for an older one to be closed."""
+        with self._lock:
+            shared = self._open.get(path)
+            if shared is None or not (shared.is_version(version.info) or shared.checked_s >= began_s):
+                if shared is not None and (wait_s := self._retire(path)):
+                    self._lock.wait_for(lambda: self._open.get(path) is not shared, wait_s)
+                    return None
+                shared = self._open[path] = _Shared(
+                    version, version.info, self._identity(path, version.info), checked_s
+                )
+            shared.users += 1
             return shared
+
+    def _retire(self, path: str) -> float:
+        """Detach the open version from its path and return 0, or return the seconds until that is allowed."""
+        if (wait_s := self._identities.get(path, (0, 0.0))[1] - time.monotonic()) > 0:
+            return wait_s
         del self._open[path]
-        self._identities[path] = next(self._new_identities)
-        return None
+        self._identities[path] = next(self._new_identities), time.monotonic() + _RETRY_S
+        return 0
+
+    def _shown(self, path: str) -> Info:
+        path = self._path(path)
+        return self._links.shown(path, self._dataset.metadata.entry(path, prefers_folder=True))
 
     def _identity(self, path: str, info: Info) -> int:
         if stat.S_ISDIR(info.mode):
             return FOLDER_IDENTITY
         kind = stat.S_IFMT(info.mode) >> 12
-        return self._identities.get(path, kind) if stat.S_ISREG(info.mode) else kind
+        return self._identities.get(path, (kind, 0.0))[0] if stat.S_ISREG(info.mode) else kind
 
     def _path(self, path: str) -> str:
-        return f"{self._root}/{os.fsdecode(path.encode('latin-1'))}" if path else self._root or "/"
+        return self._dataset.source.join(self._root, os.fsdecode(path.encode("latin-1"))) if path else self._root
 
 
 class _OpenFile:
@@ -190,5 +222,5 @@ def _errors_as_numbers(path: str) -> Iterator[None]:
         )
         number = getattr(error, "errno", None) or known or errno.EIO
         if known is None:
-            print(f"weft: {path}: {error}", file=sys.stderr, flush=True)  # noqa: T201
-        raise OSError(number if isinstance(number, int) and number > 0 else errno.EIO, str(error)) from error
+            print(f"weft: {path}: {redact(error)}", file=sys.stderr, flush=True)  # noqa: T201
+        raise OSError(number if isinstance(number, int) and number > 0 else errno.EIO, redact(error)) from None
