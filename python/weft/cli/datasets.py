@@ -15,9 +15,9 @@ from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
 from weft.client.datasets.source_selection import locate
 from weft.client.datasets.url_source import LayeredSource
 from weft.client.datasets.warming import find_files, warm
-from weft.client.url_redaction import redact
 from weft.model.errors import WeftError
 from weft.model.sizes import format_size
+from weft.model.url_redaction import redact
 from weft.runtime.progress import progress_bar
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]

@@ -19,8 +19,8 @@ from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S
 from weft.client.mount import mount as show_files
 from weft.client.mount import mount_source
-from weft.client.url_redaction import redact
 from weft.coordinator_client.coordinator_api import PATIENCE_S
+from weft.model.url_redaction import redact
 from weft.runtime.container import in_container, in_pod
 from weft.runtime.privileges import may_administer, may_setuid_programs_administer
 

@@ -8,7 +8,7 @@ from weft.cli.failure import CommandFailed
 from weft.cli.mount import find_mount_obstacle
 from weft.client.datasets.dataset import DEFAULT_CACHE
 from weft.client.mount import mount_source
-from weft.client.url_redaction import redact
+from weft.model.url_redaction import redact
 
 
 def parse_mount(text: str) -> str:

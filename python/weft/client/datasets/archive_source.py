@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing
 from typing import Any
 
+from weft.client.datasets.http_source import unmasked_http_failures
 from weft.client.datasets.source import UNKNOWN_NS, Info, Source, SourceFile, digest
 from weft.client.datasets.url_source import UrlSource
 from weft.client.regions import forked_children
@@ -43,6 +44,7 @@ class ArchiveSource(Source):
         with closing(self._container.open(self._path)) as file:
             return file.stat(is_exact=False)
 
+    @unmasked_http_failures()
     def _current(self) -> "_Index":
         now, index = self.stat_archive(), self._index
         is_settled = now.is_settled

@@ -16,8 +16,8 @@ from typing import Final
 from weft.client.datasets.buffers import take_buffer
 from weft.client.datasets.shared_store import SharedStore
 from weft.client.datasets.source import UNKNOWN_NS, Info, Source, SourceFile, digest, warn_once
-from weft.client.url_redaction import redact, redacted_errors
 from weft.dataplane import block_checksum
+from weft.model.url_redaction import redact, redacted_errors
 
 BLOCK_BYTES: Final = 256 << 10
 """What a small random read costs. Most images fit into one, and so need one round trip."""

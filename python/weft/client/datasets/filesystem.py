@@ -19,13 +19,13 @@ from weft.client.datasets.arrow_exit import wait_for_arrow_threads
 from weft.client.datasets.cached_file import CachedFile
 from weft.client.datasets.cached_view import CachedView
 from weft.client.datasets.dataset import DEFAULT_CACHE, DEFAULT_TTL_S, Dataset
-from weft.client.datasets.http_source import unmask_http_failure
+from weft.client.datasets.http_source import unmasked_http_failures
 from weft.client.datasets.reader import Reader
 from weft.client.datasets.source import Uncacheable, warn_once
 from weft.client.datasets.source_selection import source_of
 from weft.client.datasets.url_source import LayeredSource, UrlSource, protocols_of
-from weft.client.url_redaction import redacted_errors
 from weft.model.errors import BadArgument
+from weft.model.url_redaction import redacted_errors
 
 try:
     from fsspec.implementations.chained import ChainedFileSystem
@@ -58,6 +58,7 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     cachable = False
 
     @redacted_errors()
+    @unmasked_http_failures()
     def __init__(
         self,
         target_protocol: str | None = None,
@@ -179,10 +180,8 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
     @redacted_errors()
     def _call_source(self, method: str, path: str, *arguments: Any, **options: Any) -> Any:
         (source := self._direct.filesystem).invalidate_cache()
-        try:
+        with unmasked_http_failures():
             return getattr(source, method)(_target_url(path), *arguments, **options)
-        except FileNotFoundError as error:
-            raise unmask_http_failure(error) from None
 
     @redacted_errors()
     def _refuse(self, path: str, *_: Any, **__: Any) -> NoReturn:

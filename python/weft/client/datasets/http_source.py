@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from email.utils import mktime_tz, parsedate_tz
 from typing import IO, Any, Final, TypeVar
 from urllib.parse import quote, unquote
@@ -31,7 +31,7 @@ from weft.client.datasets.source import (
 )
 from weft.client.datasets.url_source import NAMES_THIS_HOST, UrlSource
 from weft.client.regions import forked_children
-from weft.client.url_redaction import redact
+from weft.model.url_redaction import redact
 
 T = TypeVar("T")
 
@@ -222,11 +222,16 @@ class _HttpFile:
         return OSError(errno.ESTALE, "the server sent two versions of the file; open it again", redact(self._url))
 
 
-def unmask_http_failure(error: FileNotFoundError) -> OSError:
-    """The error itself, unless fsspec has raised it for a failed request."""
-    cause = error.__cause__
-    is_failure = isinstance(cause, TimeoutError) or type(cause).__module__.startswith("aiohttp")
-    return _request_error(cause, str(error)) if is_failure else error
+@contextmanager
+def unmasked_http_failures() -> Iterator[None]:
+    """Raise the real cause where fsspec reports a failed request as FileNotFoundError."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        cause = error.__cause__
+        if isinstance(cause, TimeoutError) or type(cause).__module__.startswith("aiohttp"):
+            raise _request_error(cause, str(error)) from None
+        raise
 
 
 def _request_error(cause: BaseException | None, url: str) -> OSError:

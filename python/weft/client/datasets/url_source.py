@@ -24,7 +24,7 @@ from weft.client.datasets.source import (
     digest,
     machine_id,
 )
-from weft.client.url_redaction import redact
+from weft.model.url_redaction import redact
 
 _NETWORK_PROTOCOLS: Final = frozenset({"abfs", "ftp", "gs", "gcs", "hdfs", "hf", "s3", "sftp", "smb", "webhdfs"})
 """Their endpoint and a path name a file. Any other may depend on this machine's files."""

@@ -92,7 +92,10 @@ class Location:
                 for name in names
             ]
         else:
-            found = [path for path in self.filesystem.find(self.path) if path != self.path and not path.endswith("/")]
+            # pyarrow's call, for which `weftcache::` follows links to folders.
+            entries = self.filesystem.find(self.path, withdirs=True, detail=True)
+            below = (path for path in entries if path != self.path and not path.endswith("/"))
+            found = [path for path in below if entries[path]["type"] != "directory"]
         return {str(Path(path).relative_to(self.path)): replace(self, path=path) for path in sorted(found)}
 
     def first_bytes(self, count: int) -> bytes:

@@ -24,9 +24,9 @@ from weft.client.mount.objects import ObjectsFolder
 from weft.client.mount.regions import RegionsFolder
 from weft.client.mount.source_folder import SourceFolder
 from weft.client.regions.array_link import RegionKey
-from weft.client.url_redaction import redact
 from weft.dataplane import Mount
 from weft.model.errors import BadArgument
+from weft.model.url_redaction import redact
 
 _TOP_MODE: Final = stat.S_IFDIR | 0o555
 _IMMUTABLE_KNOWN_S: Final = 86_400.0

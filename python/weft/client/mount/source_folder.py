@@ -26,7 +26,7 @@ from weft.client.datasets.file_version import FileVersion
 from weft.client.datasets.source import Info, warn_once
 from weft.client.mount.errors_and_attributes import FOLDER_IDENTITY, Entry
 from weft.client.mount.source_links import SourceLinks
-from weft.client.url_redaction import redact
+from weft.model.url_redaction import redact
 
 _RETRY_S: Final = 0.5
 """The kernel repeats an `open` only once if the identity has changed. So a new identity lasts at least this long."""
