@@ -1,6 +1,6 @@
 # The checks and test suites. The Makefile at the root includes this file.
 
-.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload
@@ -53,6 +53,9 @@ $(BUILD)/capture:
 $(BUILD)/mpi:
 	@$(call NEED,command -v mpicc.openmpi && command -v mpicc.mpich && ls /usr/include/ucm,libopenmpi-dev libmpich-dev libucx-dev,MPI)
 
+$(BUILD)/datasets:
+	@$(call NEED,test -x /usr/sbin/nginx && command -v squashfuse && command -v mksquashfs,nginx-light squashfuse squashfs-tools,the dataset cache)
+
 $(BUILD)/allocators:
 	@$(call NEED,test $$(/sbin/ldconfig -p | grep -o 'lib\(jemalloc\|mimalloc\|tcmalloc_minimal\)\.so\.' | sort -u | wc -l) = 3,libjemalloc2 libmimalloc-dev libtcmalloc-minimal4,programs with their own allocator)
 
@@ -95,7 +98,7 @@ test: check  ## the checks, the unit tests, and one test on a real cluster for e
 	@echo "weft: Python tests"
 	@$(PYTEST) --suite short $(BY_FILE) --durations 10
 
-test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators mpi capture)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
+test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators mpi capture datasets)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
 	@echo "weft: the other Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run  # Python tests use the examples and libraries that this builds.
 	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(SLOW_UNIT_TESTS)
@@ -210,8 +213,15 @@ $(BUILD)/sources:
 
 WITH_SOURCES := PATH="$$PATH:$(CURDIR)/$(BUILD)/seaweedfs/bin"
 
-test-datasets: build $(ARRAYS)/made $(BUILD)/sources  ## the dataset cache on eight hosts, in front of S3 and sshfs, and under PyTorch, zarr and h5py; as root, needs micromamba
-	@$(WITH_SOURCES) $(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/datasets/test_dataset_*.py
+test-datasets: build $(ARRAYS)/made $(BUILD)/sources $(BUILD)/datasets  ## the dataset cache against its sources for SEEDS=1000, on eight hosts, in front of S3 and sshfs, and under PyTorch, zarr and h5py; as root, needs micromamba
+	@SEEDS=$(or $(SEEDS),$(if $(SEED),1,1000)) SEED=$(SEED) $(WITH_SOURCES) $(ARRAYS)/bin/python -m pytest -q -m 'long or not long' tests/process/datasets/test_dataset_*.py
+
+$(BUILD)/nfs:
+	@$(call NEED,test -x /usr/sbin/rpc.nfsd,nfs-kernel-server,NFS)
+
+test-nfs: build $(addprefix $(BUILD)/,tools guests modules nfs)  ## the dataset cache against the kernel's NFS server for SEEDS=5, in a guest
+	@$(PYTHON) -m compileall -q python/weft tests $(VENV)/lib >/dev/null || true  # An emulated CPU would need minutes for it.
+	@SEEDS=$(SEEDS) SEED=$(SEED) $(PYTHON) -m tests.kernels.nfs
 
 $(BUILD)/slurm:
 	@$(call NEED,command -v slurmctld && command -v slurmd && command -v sbatch,slurmctld slurmd slurm-client,batch jobs)

@@ -49,6 +49,8 @@ class Guest:
     cpus: int = 1
     memory_mib: int = 4096
     deadline_s: float = 1800
+    modules: Sequence[str] = ()
+    """Further kernel modules to load."""
 
     def run(self, command: Sequence[str], prefix: str = "") -> int:
         """Boot the guest, print the command's lines after `prefix`, and return its status."""
@@ -59,7 +61,7 @@ class Guest:
             with start_guest(
                 self._script(command),
                 Path(name),
-                modules=_MODULES,
+                modules=[*_MODULES, *self.modules],
                 cpus=self.cpus,
                 memory_mib=self.memory_mib,
                 qemu_flags=flags,

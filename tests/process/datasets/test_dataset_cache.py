@@ -313,6 +313,18 @@ def test_libraries_read_through_it_and_cannot_write(pool: Pool, tmp_path: Path) 
     assert [path.name for path in tmp_path.iterdir()] == ["sales"]
 
 
+def test_linked_folder_is_scanned_as_without_the_cache(pool: Pool, tmp_path: Path) -> None:
+    import pyarrow.parquet
+
+    (tmp_path / "a").mkdir()
+    (tmp_path / "b").symlink_to("a")
+    pyarrow.parquet.write_table(pyarrow.table({"n": [1]}), tmp_path / "a/part.parquet")
+    assert cached(pool).find(tmp_path) == fsspec.filesystem("file").find(tmp_path)
+    assert pyarrow.parquet.read_table(str(tmp_path), filesystem=cached(pool)) == pyarrow.parquet.read_table(tmp_path)
+    options = {"weftcache": {"url": pool.url, "secret": pool.secret}}
+    assert len(pool.cluster.load(f"weftcache://::file://{tmp_path}", "linked", storage_options=options).open()) == 2
+
+
 def test_exit_waits_until_arrow_has_released_its_files(pool: Pool, tmp_path: Path) -> None:
     import pyarrow.parquet
 

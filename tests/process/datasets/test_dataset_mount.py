@@ -4,18 +4,20 @@ import itertools
 import mmap
 import os
 import random
+import shutil
 import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from tests.process.conftest import MIB, Pool, content_of
+from tests.process.datasets.test_dataset_cache import cached
 from tests.waiting import wait_until
 from weft.cli.mount import find_mount_obstacle
 
@@ -245,3 +247,38 @@ def test_no_read_is_wrong_or_fails_while_files_change_and_the_cluster_dies(
         print(counts := [one.result() for one in reads], "reads")
         assert min(counts) > 0
         wait_until(lambda: subprocess.run(["diff", "--recursive", "--brief", source, one], check=False).returncode == 0)
+
+
+def test_file_opened_right_after_its_replacement_is_new(pool: Pool, source: Path) -> None:
+    with mounted(pool, source) as data, ExitStack() as held:
+        for number in range(100):
+            (source / "new").write_text(f"{number:03}")
+            (source / "new").replace(source / "file")
+            assert (data / "file").read_text() == f"{number:03}"
+            if number < 3:
+                held.enter_context((data / "file").open("rb")).read()
+
+
+def test_links_that_leave_the_source_are_read_through_the_mount(pool: Pool, source: Path) -> None:
+    (snapshot := source / "snapshot").mkdir()
+    (blobs := source / "blobs").mkdir()
+    (blobs / "abc").write_text("weights")
+    for name, target in {"model": "../blobs/abc", "near": "../blobs", "far": blobs, "cycle": ".."}.items():
+        (snapshot / name).symlink_to(target)
+    with mounted(pool, snapshot) as data:
+        files = {Path(folder, name) for folder, _, names in os.walk(data) for name in names}
+        assert files == {data / "model", data / "near/abc", data / "far/abc"}
+        assert {(one.read_text(), one.stat().st_dev) for one in files} == {("weights", data.stat().st_dev)}
+
+
+@pytest.mark.skipif(not all(map(shutil.which, ("squashfuse", "mksquashfs"))), reason="needs squashfuse and mksquashfs")
+def test_images_with_one_device_number_share_nothing(pool: Pool, source: Path, tmp_path: Path) -> None:
+    (point := tmp_path / "point").mkdir()
+    for name in ("train", "valid"):
+        (source / "labels").write_text(name)
+        subprocess.run(["mksquashfs", source, tmp_path / name, "-quiet", "-all-time", "1"], check=True, timeout=60)
+        subprocess.run(["squashfuse", tmp_path / name, point], check=True, timeout=60)
+        try:
+            assert {cached(pool, immutable=one).read_text(point / "labels") for one in (False, True)} == {name}
+        finally:
+            subprocess.run(["umount", point], check=True, timeout=60)
