@@ -1,6 +1,7 @@
 """The dataset cache in front of nginx, S3 and file systems that are layered on other files."""
 
 import gzip
+import io
 import os
 import secrets
 import traceback
@@ -8,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import fsspec
+import numpy as np
 import pytest
 
 from tests.process.conftest import MIB, Pool, content_of
@@ -93,6 +95,16 @@ def test_index_page_is_a_folder(pool: Pool, nginx: Nginx) -> None:
     urls = [f"{nginx.url}/plain/{publish(nginx, b'n', f'set/{number}.csv')}" for number in range(3)]
     assert http(pool).glob(f"{nginx.url}/plain/set/*.csv") == urls
     assert "read 3 files" in pool.command("cache", "warm", f"{nginx.url}/plain/set/").stdout
+
+
+def test_load_needs_no_ranges_and_passes_a_query_to_shards(pool: Pool, nginx: Nginx) -> None:
+    from safetensors.numpy import save
+
+    np.save(file := io.BytesIO(), np.arange(MIB))
+    assert pool.cluster.load(f"{nginx.url}/no-ranges/{publish(nginx, file.getvalue(), 'x.npy')}")[-1] == MIB - 1
+    publish(nginx, save({"w": np.ones(1)}), "s.safetensors")
+    index = publish(nginx, b'{"weight_map": {"w": "s.safetensors"}}', "m.safetensors.index.json")
+    assert list(pool.cluster.load(f"{nginx.url}/signed/{index}?sig=hunter2", "model").open(copy=True)) == ["w"]
 
 
 def test_signed_url_is_read_and_never_shown(pool: Pool, nginx: Nginx) -> None:

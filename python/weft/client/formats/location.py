@@ -5,8 +5,9 @@ import os
 import posixpath
 import re
 import secrets
+import tempfile
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -66,8 +67,12 @@ class Location:
         return self.path.partition("?")[0] if self.path.startswith(("http://", "https://")) else self.path
 
     def sibling(self, name: str) -> "Location":
-        """A file in the same folder. A query, such as a signature, is valid only for its own file."""
-        return replace(self, path=posixpath.join(posixpath.dirname(self._without_query()), name))
+        """A file in the same folder. It keeps the query, unless the server accepts that only for this file."""
+        path = posixpath.join(posixpath.dirname(self._without_query()), name)
+        with suppress(OSError):
+            if (query := self.path.removeprefix(self._without_query())) and self.filesystem.exists(path + query):
+                path += query
+        return replace(self, path=path)
 
     def forget_listings(self) -> None:
         """Make changes by other clients visible. fsspec caches listings for the life of the process."""
@@ -103,13 +108,30 @@ class Location:
         # An open file of an object store reads megabytes ahead, and an empty object has no range.
         if getattr(self.filesystem, "async_impl", False) and "://" not in self.path and self.filesystem.size(self.path):
             return bytes(self.filesystem.cat_file(self.path, start=0, end=count))
-        with self.open() as file:
-            return file.read(count)
+        with self.open() if self.filesystem is None else self.filesystem.open(self.path) as file:
+            return bytes(file.read(count))
 
     def open(self) -> BinaryIO:
-        """Open the file for reading."""
+        """Open the file for reading. From an HTTP server that ignores ranges, it is downloaded first."""
+        if self._lacks_ranges():
+            with ExitStack() as stack:
+                self.filesystem.get_file(self.path, copy := stack.enter_context(tempfile.TemporaryFile()))
+                copy.seek(0)
+                stack.pop_all()
+                return copy
         file: BinaryIO = Path(self.path).open("rb") if self.filesystem is None else self.filesystem.open(self.path)  # noqa: SIM115
         return file
+
+    def _lacks_ranges(self) -> bool:
+        if self.filesystem is None or "http" not in self.filesystem.protocol:
+            return False
+        with self.filesystem.open(self.path, cache_type="none") as file:
+            try:
+                file.seek(1)
+                file.read(1)
+            except ValueError:
+                return True
+        return False
 
     @redacted_errors()
     def write(self, produce: Produce) -> None:
