@@ -5,6 +5,7 @@ import io
 import os
 import secrets
 import traceback
+import zipfile
 from pathlib import Path
 from typing import Any
 
@@ -139,6 +140,16 @@ def test_earlier_version_of_an_object_is_read(pool: Pool, s3: Nginx, immutable: 
     assert system.cat_file(path := f"{bucket}/key") == contents[1]
     assert system.cat_file(path, version_id=old) == system.cat_file(f"{path}?versionId={old}") == contents[0]
     assert system.read_text(path, version_id=old, compression="gzip") == "the older text"
+
+
+def test_replaced_archive_is_read_again(pool: Pool, tmp_path: Path) -> None:
+    system = None
+    for content in (b"old", b"new"):
+        with zipfile.ZipFile(tmp_path / "new", "w") as archive:
+            archive.writestr(zipfile.ZipInfo("file"), content)
+        (tmp_path / "new").replace(tmp_path / "set.zip")
+        system = system or cached(pool, target_protocol="zip", target_options={"fo": f"{tmp_path}/set.zip"})
+        assert system.cat_file("file") == system.cat_file("file", refresh=True) == content
 
 
 def test_layered_source_is_read_through(pool: Pool, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

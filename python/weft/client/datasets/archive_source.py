@@ -23,6 +23,11 @@ class ArchiveSource(Source):
         self._url = given if "://" in str(given) else self._path
         self._index: _Index | None = None
 
+    @property
+    def filesystem(self) -> Any:
+        """The fsspec file system of the archive's current version."""
+        return self._current().filesystem
+
     def identify(self, path: str) -> bytes:
         """See `Source`."""
         return self._current().identify(path)

@@ -15,6 +15,7 @@ from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.utils import tokenize
 
 from weft.client.cluster import connect
+from weft.client.datasets.archive_source import ArchiveSource
 from weft.client.datasets.arrow_exit import wait_for_arrow_threads
 from weft.client.datasets.cached_file import CachedFile
 from weft.client.datasets.cached_view import CachedView
@@ -82,9 +83,10 @@ class WeftCacheFileSystem(ChainedFileSystem):  # type: ignore[misc]  # fsspec ha
         self.root_marker, self._parent = self.fs.root_marker, self.fs._parent  # noqa: SLF001
         # fsspec calls this on the class for the first link of a chain, and on the instance for paths.
         self._strip_protocol = self._target_path
-        self._direct = UrlSource(self.fs)
+        source = source_of(self.fs)
+        self._direct = source if isinstance(source, ArchiveSource) else UrlSource(self.fs)
         self._view: CachedView | None = None
-        if isinstance(source_of(self.fs), LayeredSource):
+        if isinstance(source, LayeredSource):
             layer = min(protocols_of(self.fs))
             warn_once(f"{layer} does not report changes, so it is not cached; put weftcache:: after it in the URL")
         else:
