@@ -89,8 +89,12 @@ class _Member:
         return self._file.stat()
 
     def read_into(self, offset: int, into: memoryview) -> int:
-        with self._index.lock:
-            return self._file.read_into(offset, into)
+        try:
+            with self._index.lock:
+                return self._file.read_into(offset, into)
+        except Exception:
+            self.stat()  # An overwritten archive looks damaged.
+            raise
 
     def close(self) -> None:
         self._file.close()
