@@ -16,7 +16,7 @@ use crate::program_memory::{BAD_ADDRESS, Lasting, paged_part};
 use crate::refusals;
 use crate::splitting::file_queue::{self, Access};
 use crate::splitting::{self, Course, Form, PIECE_BYTES, Transfer, streams};
-use crate::thread::{self, Thread};
+use crate::thread::Thread;
 
 const RSEQ_FLAG_UNREGISTER: u64 = 1;
 
@@ -98,10 +98,10 @@ impl Visit<'_> {
         self.frame.context.set(REG_RIP, assembly::stub().start);
     }
 
-    /// Waits for split calls on the call's file, or ends paging for an unknown device. A process that never had a second thread
-    /// needs neither.
+    /// Waits for other threads' split calls on the call's file, or ends paging for a write to an unknown device.
     fn prepare_file(&self, call: &Call, transfer: Option<Transfer>) {
-        if thread::all().nth(1).is_none() {
+        let may_end_paging = transfer.is_some_and(|transfer| !transfer.reads) && call_pins::watched_until() > 0;
+        if !may_end_paging && Thread::running_ids().nth(1).is_none() {
             return;
         }
         let Some(transfer) = transfer.filter(|it| matches!(it.form, Form::AtPosition | Form::AtOffset(_))) else {
@@ -110,7 +110,7 @@ impl Visit<'_> {
         let file = files::describe(transfer.file);
         match file.kind {
             Kind::Regular => file_queue::enter(self.thread, Access::to(file, &transfer)),
-            Kind::UnknownDevice if !transfer.reads && call_pins::watched_until() > 0 => {
+            Kind::UnknownDevice if may_end_paging => {
                 refusals::end_paging(Unknown::Write(transfer.file), &self.memory);
             }
             _ => {}

@@ -29,13 +29,14 @@ const ALLOCATING: [&CStr; 12] = [
     c"malloc_trim",
 ];
 /// Those that always must.
-const REPLACED: [&CStr; 16] = [
+const REPLACED: [&CStr; 17] = [
     c"mmap",
     c"mmap64",
     c"munmap",
     c"mremap",
     c"madvise",
     c"mprotect",
+    c"pkey_mprotect",
     c"pread",
     c"pread64",
     c"pwrite",

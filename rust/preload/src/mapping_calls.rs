@@ -239,6 +239,15 @@ unsafe extern "C" fn mprotect(at: *mut c_void, len: size_t, protection: c_int) -
 }
 
 #[unsafe(no_mangle)]
+unsafe extern "C" fn pkey_mprotect(at: *mut c_void, len: size_t, protection: c_int, key: c_int) -> c_int {
+    // As in the C library, -1 works on a kernel without keys too.
+    let number = if key == -1 { libc::SYS_mprotect } else { libc::SYS_pkey_mprotect };
+    // SAFETY: the caller's promise.
+    page_properties::protect_by(at, len, protection, || unsafe { libc::syscall(number, at, len, protection, key) }
+        as c_int)
+}
+
+#[unsafe(no_mangle)]
 unsafe extern "C" fn madvise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     // SAFETY: the caller's promise.
     unsafe { advise(at, len, advice) }

@@ -143,7 +143,11 @@ pub fn advise(at: *mut c_void, len: usize, advice: c_int) -> Option<c_int> {
 /// As in C.
 pub unsafe fn protect(at: *mut c_void, len: usize, protection: c_int) -> c_int {
     // SAFETY: the caller's promise.
-    let call = || unsafe { libc::syscall(libc::SYS_mprotect, at, len, protection) } as c_int;
+    protect_by(at, len, protection, || unsafe { libc::syscall(libc::SYS_mprotect, at, len, protection) } as c_int)
+}
+
+/// Makes a `call` that gives a range this protection, and records that.
+pub fn protect_by(at: *mut c_void, len: usize, protection: c_int, call: impl FnOnce() -> c_int) -> c_int {
     let failed = if protection & PROT_WRITE == 0 && reserved_range::has(at.cast()) {
         // A handler that jumps away would hold eviction back for ever.
         let signals = threads::block_signals();

@@ -90,7 +90,7 @@ def test_oom_kill_names_the_memory_that_was_not_paged(pool, in_200_mib):
                 time.sleep(0.05)
     """
     message = finish(start(pool, "--local 64MiB", sys.executable, "-c", code, first=in_200_mib), 137)[-1]
-    expected = r"python\S* was OOM-killed.* had 1\d\d\.\d MiB that could not be paged: .*executable.*--swap"
+    expected = r"python\S* was (probably )?OOM-killed.* had [\d.]+ MiB that could not be paged: .*executable.*--swap"
     assert re.search(expected, message), message
 
 

@@ -19,6 +19,7 @@ from weft.model.constants import MIB
 from weft.model.sizes import format_size
 
 _PAUSE_S: Final = 0.1
+_EXIT_S: Final = 3.0
 _SAMPLE_PART: Final = 100
 """Sampling takes at most this part of a CPU."""
 _ORDINARY_BYTES: Final = 32 * MIB
@@ -44,42 +45,40 @@ class OomWatch:
         self._counter = _find_counter()
         self._kills = self._count_kills()
         self._samples: dict[int, _Sample] = {}
-        self._has_reported = False
         self._lock = threading.Lock()
 
     def watch(self, has_ended: threading.Event) -> None:
         """Sample until the job `has_ended`. A kill is reported at once, because the others may wait for the victim."""
-        pause_s = _PAUSE_S
-        while not has_ended.wait(pause_s) and not self._has_reported:
-            began_s = time.thread_time()
-            served = self._served()
-            samples = {process: self._sample(process, served) for process in descendants(os.getpid())}
-            if self._count_kills() > self._kills:
-                # The victim needs time to exit. If none of these does, it belonged to another job.
-                has_ended.wait(10 * _PAUSE_S)
+        due_s = 0.0
+        while not has_ended.wait(_PAUSE_S):
+            samples = self._samples
+            if time.monotonic() >= due_s:
+                began_s, served = time.thread_time(), self._served()
+                uses = {process: measure_process(process) for process in descendants(os.getpid())}
+                due_s = time.monotonic() + _SAMPLE_PART * (time.thread_time() - began_s)
+                samples = {one: self._sample(one, use, served) for one, use in uses.items() if use.private_bytes}
+            # The victim needs time to exit, and the job may end with it.
+            if self._count_kills() > self._kills and not has_ended.wait(_EXIT_S):
                 self.conclude(None)
-            else:
-                self._samples = {process: sample for process, sample in samples.items() if sample.use.private_bytes}
-            pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
+            self._samples = samples if self._count_kills() == self._kills else self._samples
 
     def conclude(self, status: int | None) -> None:
         """Print the explanation if a process was OOM-killed. `status` is the job's, if it has ended."""
         with self._lock:
-            kills, samples = self._count_kills(), self._samples
+            before, self._kills, samples = self._kills, self._count_kills(), self._samples
+            if self._kills <= before:
+                return
             gone = [sample.use for process, sample in samples.items() if not measure_process(process).private_bytes]
-            if kills > self._kills and not self._has_reported and (gone or status == _KILLED):
-                self._has_reported = True
-                victim = max(gone, key=lambda use: use.private_bytes + use.shared_bytes).name if gone else "the program"
-                limit = format_size(measure_memory().total_bytes)
-                found = self._describe(list(samples.values()))
-                click.echo(
-                    f"weft: {victim} was OOM-killed; this machine or cgroup has {limit}. {found}. {_REMEDY}", err=True
-                )
-            elif samples:
-                self._kills = kills
+            victim = max(gone, key=_size_of, default=ProcessUse("the program", 0, 0))
+            # The counter includes other jobs in this cgroup. The kernel kills the largest process.
+            if status == _KILLED or _size_of(victim) > _ORDINARY_BYTES:
+                killed = "was OOM-killed" if status == _KILLED else "was probably OOM-killed"
+                limit, found = format_size(measure_memory().total_bytes), self._describe(list(samples.values()))
+                message = f"{victim.name} {killed}; this machine or cgroup has {limit}. {found}. {_REMEDY}"
+                click.echo(f"weft: {message}", err=True)
 
-    def _sample(self, process: int, served: Mapping[int, int]) -> _Sample:
-        use, before = measure_process(process), self._samples.get(process)
+    def _sample(self, process: int, use: ProcessUse, served: Mapping[int, int]) -> _Sample:
+        before = self._samples.get(process)
         unpaged_bytes = max(0, use.private_bytes - served.get(process, 0))
         cause, explained_bytes = (before.cause, before.explained_bytes) if before else (None, 0)
         if unpaged_bytes <= max(_ORDINARY_BYTES, self._local_bytes // 4):
@@ -110,6 +109,10 @@ class OomWatch:
         with suppress(OSError, IndexError):
             return int(self._counter.read_text().partition("\noom_kill ")[2].split()[0])
         return 0
+
+
+def _size_of(use: ProcessUse) -> int:
+    return use.private_bytes + use.shared_bytes
 
 
 def _find_counter() -> Path:

@@ -15,6 +15,8 @@ use crate::program_memory::{BAD_ADDRESS, ProgramMemory};
 use crate::thread::Thread;
 
 const PATH_BYTES: usize = libc::PATH_MAX as usize;
+/// Programs write to low descriptors that they have closed, and replace them with `dup2`. The first minimum that the limit allows is used.
+const DESCRIPTORS_MIN: [u64; 2] = [900, 20];
 
 /// Returns the call's result; `None` if no disk has room for the copy.
 pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64) -> Option<i64> {
@@ -59,7 +61,11 @@ impl TemporaryFile {
                 if file >= 0 && flags == O_CREAT {
                     system_call(libc::SYS_unlink, [path]);
                 }
-                (file >= 0).then(|| Self(file as c_int))
+                let file = u64::try_from(file).ok()?;
+                let duplicate = |least| system_call(libc::SYS_fcntl, [file, libc::F_DUPFD_CLOEXEC as u64, least]);
+                let high = DESCRIPTORS_MIN.into_iter().map(duplicate).find(|high| *high >= 0);
+                system_call(libc::SYS_close, [file]);
+                high.map(|high| Self(high as c_int))
             }
         };
         // NFS and Lustre lack `O_TMPFILE`.

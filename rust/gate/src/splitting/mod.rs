@@ -37,16 +37,17 @@ pub fn begin(thread: &Thread, memory: &ProgramMemory) -> Course {
     let Some(total) = transfer.paged_bytes(memory).filter(|total| *total > PIECE_BYTES) else { return Course::Whole };
     let fits = total <= (hooks::get().pinnable_bytes)() / Thread::running_ids().count().max(1) as u64;
     let file = files::describe(transfer.file);
-    let in_pieces = || streams::plan(&transfer, file, total, fits, memory).map_or(Course::Whole, Course::Pieces);
-    // Pieces spare a read the part of its buffer that is longer than the file.
-    let length = if file.kind == Kind::Regular && transfer.reads { files::length(transfer.file) } else { u64::MAX };
+    let in_pieces = |fits| streams::plan(&transfer, file, total, fits, memory).map_or(Course::Whole, Course::Pieces);
+    // Pieces spare a read the part of its buffer that lies beyond the end of the file.
+    let is_all_used =
+        || !transfer.reads || regular_files::bytes_left(&transfer).is_some_and(|left| total <= left + PIECE_BYTES);
     match file.kind {
         // The files of /proc have no length, and a read of one may wait for ever.
-        Kind::Regular if length == 0 => in_pieces(),
-        Kind::Regular if fits && total <= length.saturating_add(PIECE_BYTES) => Course::Whole,
+        Kind::Regular if transfer.reads && files::length(transfer.file) == 0 => in_pieces(false),
+        Kind::Regular if fits && is_all_used() => Course::Whole,
         Kind::Regular => {
             regular_files::perform(thread, memory, &transfer, file, total).map_or(Course::Whole, Course::Done)
         }
-        _ => in_pieces(),
+        _ => in_pieces(fits),
     }
 }

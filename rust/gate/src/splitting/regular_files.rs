@@ -32,7 +32,10 @@ pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, fil
     let mut reserved = *transfer;
     reserved.form = Form::AtOffset(offset);
     let result = perform_pieces(thread, memory, &reserved, len, is_direct);
-    advance(transfer.file, result.max(0) - len.cast_signed());
+    // If another process has written after the range, returning the unused part would let later writes overwrite that.
+    if transfer.reads || advance(transfer.file, 0) == Some(offset + len) {
+        advance(transfer.file, result.max(0) - len.cast_signed());
+    }
     Some(result)
 }
 
@@ -42,14 +45,19 @@ fn reserve(transfer: &Transfer, total: u64, is_direct: bool) -> Option<(u64, u64
     if transfer.form != Form::AtPosition {
         return None;
     }
-    let end = if transfer.reads { files::length(transfer.file) } else { files::size_limit() };
-    let left = end.saturating_sub(advance(transfer.file, 0)?);
+    let left = bytes_left(transfer)?;
     if left < PIECE_BYTES {
         return None;
     }
     // The length of a direct read must stay aligned.
     let len = if is_direct { total } else { total.min(left) };
     Some((advance(transfer.file, len.cast_signed())?.checked_sub(len)?, len))
+}
+
+/// How much lies before the end of the file, or for a write before `RLIMIT_FSIZE`. `None` if the file has no position.
+pub fn bytes_left(transfer: &Transfer) -> Option<u64> {
+    let offset = if let Form::AtOffset(offset) = transfer.form { offset } else { advance(transfer.file, 0)? };
+    Some(if transfer.reads { files::length(transfer.file) } else { files::size_limit() }.saturating_sub(offset))
 }
 
 fn advance(file: c_int, distance: i64) -> Option<u64> {
