@@ -271,6 +271,14 @@ def test_links_that_leave_the_source_are_read_through_the_mount(pool: Pool, sour
         assert {(one.read_text(), one.stat().st_dev) for one in files} == {("weights", data.stat().st_dev)}
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="--allow-other needs root or user_allow_other")
+def test_other_users_follow_a_link_out_of_the_source_themselves(pool: Pool, source: Path, tmp_path: Path) -> None:
+    (tmp_path / "private").write_text("outside")
+    (source / "link").symlink_to("../private")
+    with mounted(pool, source, "--allow-other") as data:
+        assert (data / "link").readlink() == source / "../private"
+
+
 @pytest.mark.skipif(not all(map(shutil.which, ("squashfuse", "mksquashfs"))), reason="needs squashfuse and mksquashfs")
 def test_images_with_one_device_number_share_nothing(pool: Pool, source: Path, tmp_path: Path) -> None:
     (point := tmp_path / "point").mkdir()

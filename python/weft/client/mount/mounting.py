@@ -204,7 +204,7 @@ def mount_source(
     ):
         raise BadArgument(f"{folder} and the source contain each other; choose a folder elsewhere")
     mirror = (_IMMUTABLE_KNOWN_S, False) if dataset.is_immutable else (KERNEL_PART * dataset.ttl_s, True)
-    shown = SourceFolder(dataset, root, top, target.resolve())
+    shown = SourceFolder(dataset, root, top, target.resolve(), is_shared=allow_other)
     mounted = Mount(target, shown, allow_other=allow_other, threads=_THREADS, mirror=mirror)
     try:
         yield mounted

@@ -60,9 +60,9 @@ class _Shared:
 class SourceFolder:
     """The folder `root` of a dataset, whose attributes are `top`. Several threads may call it."""
 
-    def __init__(self, dataset: Dataset, root: str, top: Info, mount_point: Path) -> None:
+    def __init__(self, dataset: Dataset, root: str, top: Info, mount_point: Path, *, is_shared: bool = False) -> None:
         self._dataset, self._root, self._top = dataset, root, top
-        self._links = SourceLinks(dataset, root, mount_point)
+        self._links = SourceLinks(dataset, root, mount_point, is_shared=is_shared)
         self._lock = threading.Condition()
         self._open: dict[str, _Shared] = {}
         self._identities: dict[str, tuple[int, float]] = {}

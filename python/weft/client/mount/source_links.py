@@ -1,7 +1,8 @@
 """Decides how a mount shows the symbolic links of its source.
 
 The kernel resolves a link relative to the mount, where one that leaves the source would dangle or bypass the cache.
-Such a link is shown as the file or folder that it leads to.
+Such a link is shown as the file or folder that it leads to. If other users have access, it becomes an absolute link
+instead, so that they follow it with their own permissions.
 """
 
 import errno
@@ -16,7 +17,8 @@ from weft.client.datasets.source import Info
 class SourceLinks:
     """The links below the real path `root`, which is mounted on `mount_point`."""
 
-    def __init__(self, dataset: Dataset, root: str, mount_point: PurePath) -> None:
+    def __init__(self, dataset: Dataset, root: str, mount_point: PurePath, *, is_shared: bool) -> None:
+        self._is_shared = is_shared
         self._dataset, self._root, self._mount_point = dataset, PurePath(root), mount_point
 
     def shown(self, path: str, info: Info) -> Info:
@@ -26,6 +28,8 @@ class SourceLinks:
         folder, target = PurePath(path).parent, PurePath(os.fsdecode(info.target))
         if self._stays_inside(folder, target):
             return info
+        if self._is_shared:
+            return _link_to(folder / target, info)
         if PurePath(os.path.normpath(folder / target)).is_relative_to(self._mount_point):
             return _link_to(folder / target, info)  # The mount must not wait for itself.
         try:
