@@ -9,29 +9,31 @@ use super::file_queue::{self, Access};
 use super::transfer::{Form, PIECE_BYTES, Transfer};
 use crate::assembly::system_call;
 use crate::files::{self, File};
-use crate::program_memory::{PAGE, ProgramMemory};
+use crate::program_memory::ProgramMemory;
 use crate::thread::Thread;
 
-const MISALIGNED: i64 = -(libc::EINVAL as i64);
+const SECTOR_BYTES: u64 = 512;
 const KNOWN_FLAGS: c_int = RWF_APPEND | RWF_DSYNC | RWF_HIPRI | RWF_NOWAIT | RWF_SYNC;
 
 /// Transfers up to `total` bytes, and returns the call's result. `None` if the call must be made whole.
 pub fn perform(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, file: File, total: u64) -> Option<i64> {
-    if matches!(transfer.form, Form::Socket(_)) || transfer.flags & !KNOWN_FLAGS != 0 {
+    let flags = files::status_flags(transfer.file);
+    let is_direct = flags & libc::O_DIRECT != 0;
+    // What such a call does depends on the file system, and on the extents of the whole range.
+    let is_misaligned = is_direct && !total.is_multiple_of(SECTOR_BYTES);
+    if is_misaligned || matches!(transfer.form, Form::Socket(_)) || transfer.flags & !KNOWN_FLAGS != 0 {
         return None;
     }
     let _turn = file_queue::enter_split(thread, Access::to(file, transfer));
-    let flags = files::status_flags(transfer.file);
     if !transfer.reads && (flags & libc::O_APPEND != 0 || transfer.flags & RWF_APPEND != 0) {
         return appends::perform(thread, memory, transfer, total);
     }
-    let is_direct = flags & libc::O_DIRECT != 0;
     let Some((offset, len)) = reserve(transfer, total, is_direct) else {
-        return Some(perform_pieces(thread, memory, transfer, total, is_direct));
+        return Some(perform_pieces(thread, memory, transfer, total));
     };
     let mut reserved = *transfer;
     reserved.form = Form::AtOffset(offset);
-    let result = perform_pieces(thread, memory, &reserved, len, is_direct);
+    let result = perform_pieces(thread, memory, &reserved, len);
     // If another process has written after the range, returning the unused part would let later writes overwrite that.
     if transfer.reads || advance(transfer.file, 0) == Some(offset + len) {
         advance(transfer.file, result.max(0) - len.cast_signed());
@@ -65,23 +67,15 @@ fn advance(file: c_int, distance: i64) -> Option<u64> {
     unsafe { system_call(libc::SYS_lseek, [file as u64, distance as u64, libc::SEEK_CUR as u64]) }.try_into().ok()
 }
 
-fn perform_pieces(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64, is_direct: bool) -> i64 {
+fn perform_pieces(thread: &Thread, memory: &ProgramMemory, transfer: &Transfer, total: u64) -> i64 {
     // The kernel shortens a write that crosses the limit, but sends SIGXFSZ for one that begins there.
     let total = match transfer.form {
         Form::AtOffset(offset) if !transfer.reads => total.min(files::size_limit().saturating_sub(offset).max(1)),
         _ => total,
     };
-    // Direct I/O of a misaligned length fails as a whole. So a write begins with the remainder. A read tries its last piece first,
-    // which succeeds in a hole or beyond the end.
-    let remainder = if is_direct { total % PIECE_BYTES } else { 0 };
-    let tries_end = transfer.reads && !remainder.is_multiple_of(PAGE) && transfer.form != Form::AtPosition;
-    if tries_end && transfer.perform_piece(thread, memory, total - remainder, remainder) == MISALIGNED {
-        return MISALIGNED;
-    }
     let mut done = 0;
     while done < total {
-        let len =
-            if done == 0 && remainder > 0 && !transfer.reads { remainder } else { (total - done).min(PIECE_BYTES) };
+        let len = (total - done).min(PIECE_BYTES);
         match transfer.perform_piece(thread, memory, done, len) {
             moved if moved == len.cast_signed() => done += len,
             result if done == 0 => return result,
