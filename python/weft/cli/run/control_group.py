@@ -154,11 +154,11 @@ def parent_group(own: str, mounts: str) -> Path:
                 if folder == Path(mount):
                     break
             raise NotSupported(
-                f"cannot create a memory cgroup in {mount}: that cgroup contains processes, as in containers. Move "
+                f"cannot create a memory cgroup in {mount}: that cgroup contains processes, as in containers; move "
                 f"them first: `mkdir {mount}/init && for p in $(cat {mount}/cgroup.procs); do echo $p "
                 f">{mount}/init/cgroup.procs; done; echo +memory >{mount}/cgroup.subtree_control`"
             )
-    raise NotSupported("this kernel has no cgroup memory controller")
+    raise NotSupported("this kernel has no cgroup memory controller; boot it with cgroup_enable=memory")
 
 
 def find_swap_limit(group: Path, swappiness: str, *, has_zswap: bool = False) -> str | None:

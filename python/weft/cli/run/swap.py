@@ -34,7 +34,7 @@ def find_swap_obstacle() -> str | None:
     if os.geteuid() != 0 and in_container() and not may_setuid_programs_administer():
         return "this container has no permission to add swap areas; start it with `--user 0 --privileged`"
     if os.geteuid() != 0:
-        return f"swapping to other machines requires root: `sudo {shutil.which('weft') or 'weft'} run …`"
+        return f"swapping to other machines requires root; run `sudo {shutil.which('weft') or 'weft'} run …`"
     if not may_administer():
         return (
             "this container has no permission to add swap areas; start it with `--privileged`, or run `weft run` on "
@@ -44,7 +44,7 @@ def find_swap_obstacle() -> str | None:
         if not os.access(device, os.R_OK | os.W_OK):
             return f"{device} is missing; run `modprobe {module}`, and in a container pass the device through"
     if not Path("/proc/swaps").exists():
-        return "this kernel has no swap support"
+        return "this kernel has no swap support; use one with CONFIG_SWAP"
     if shutil.which("mkswap") is None:
         return "`mkswap` is not installed; install the util-linux package"
     try:
