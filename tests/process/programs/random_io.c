@@ -128,6 +128,8 @@ static void calls_on_a_file(void) {
         printf(" [%s %d of %ld, flags %o%s]", reads ? "read" : "write", form, len, flags, is_bad ? ", bad page" : "");
         SHOW("result", result), SHOW("position", lseek(file, 0, SEEK_CUR)), SHOW("SIGXFSZ", signals[SIGXFSZ]);
         if (reads && result > 0) SHOW("digest", digest(at, result));
+        /* write(2): after a failed direct write, any part of the data may be in the file. */
+        if (!reads && result == -EINVAL && flags == O_DIRECT) CHECK(ftruncate(file, 0) == 0);
     }
     long len = lseek(file, 0, SEEK_END);
     char *content = mmap(0, len + 1, PROT_READ, MAP_SHARED, file, 0);
