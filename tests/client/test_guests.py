@@ -98,5 +98,8 @@ def test_copies_share_memory_only_with_those_of_the_same_user(user: int, is_shar
     with process_with_file(user) as other, MemoryFile.in_common("a-test", 4096, lambda: [other]) as file:
         if not is_shared and not os.access(f"/proc/{other}/exe", os.F_OK):
             pytest.skip("needs CAP_SYS_PTRACE to see the files of another user's process")
-        inodes = {path.stat().st_ino for path in Path(f"/proc/{other}/fd").iterdir()}
+        inodes = set()
+        for path in Path(f"/proc/{other}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                inodes.add(path.stat().st_ino)
         assert (file.path.stat().st_ino in inodes) == is_shared

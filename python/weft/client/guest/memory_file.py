@@ -97,4 +97,7 @@ def _find(name: str, process: int) -> int | None:
 
 
 def _is_called(path: Path, name: str) -> bool:
-    return str(path.readlink()) == f"/memfd:{name} (deleted)"
+    # The process may have closed the descriptor since it was listed.
+    with contextlib.suppress(FileNotFoundError):
+        return str(path.readlink()) == f"/memfd:{name} (deleted)"
+    return False
