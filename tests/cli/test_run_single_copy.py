@@ -11,6 +11,8 @@ def test_every_library_is_switched_off_by_default() -> None:
         "OMPI_MCA_smsc": "^cma,knem,xpmem",
         "UCX_TLS": "^cma,knem,xpmem",
         "UCX_WARN_INVALID_CONFIG": "n",
+        "UCX_TCP_PUT_ENABLE": "n",
+        "UCX_WARN_UNUSED_ENV_VARS": "n",
         "MPIR_CVAR_CH4_CMA_ENABLE": "0",
         "MPIR_CVAR_CH4_XPMEM_ENABLE": "0",
         "MPICH_SMP_SINGLE_COPY_MODE": "NONE",

@@ -15,6 +15,9 @@ _SWITCHES: Final = {
     "OMPI_MCA_btl_vader_single_copy_mechanism": "none",  # Open MPI 4
     # UCX 1.13 otherwise warns on standard output about denied transports that are not installed.
     "UCX_WARN_INVALID_CONFIG": "n",
+    # Without CMA, UCX would use TCP within a node. MPICH 4.0 can then hang in MPI_Finalize.
+    "UCX_TCP_PUT_ENABLE": "n",
+    "UCX_WARN_UNUSED_ENV_VARS": "n",
     "MPIR_CVAR_CH4_CMA_ENABLE": "0",  # MPICH
     "MPIR_CVAR_CH4_XPMEM_ENABLE": "0",
     "MPICH_SMP_SINGLE_COPY_MODE": "NONE",  # Cray MPICH
