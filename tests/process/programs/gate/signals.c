@@ -63,7 +63,7 @@ CASE(interrupted_and_restarted_calls) {
 
 static void *interrupt_fetch(void *buffer) {
     for (unsigned char is_resident = 0; !(is_resident & 1);) mincore(buffer, PAGE, &is_resident);
-    if (!getenv("WEFT_RUN")) await_call(&main_id, SYS_sendmsg);
+    if (!getenv("WEFT_RUN")) await_call(&main_id, SYS_sendmmsg);
     kill(getpid(), SIGUSR1);
     return 0;
 }
@@ -76,7 +76,8 @@ CASE(signal_during_the_fetch) {
     struct iovec vector = {evicted(6 * MIB), 6 * MIB};
     handle(SIGUSR1, count, 0), main_id = gettid();
     pthread_create(&thread, 0, interrupt_fetch, vector.iov_base + 2 * MIB);
-    SHOW(outcome(sendmsg(ends[0], &(struct msghdr){.msg_iov = &vector, .msg_iovlen = 1}, 0))), SHOW(arrived);
+    /* This call is never split, so its whole buffer is fetched first. */
+    SHOW(outcome(sendmmsg(ends[0], &(struct mmsghdr){{.msg_iov = &vector, .msg_iovlen = 1}}, 1, 0))), SHOW(arrived);
 }
 
 static void *call_for_ever(void *unused) {
