@@ -69,9 +69,12 @@ pub fn piece(transfer: &Transfer, thread: &Thread, memory: &ProgramMemory) -> Ca
         Form::Socket(header) if matches!(call.number, libc::SYS_sendmsg | libc::SYS_recvmsg) => {
             return message(call.number, header, transfer.flags);
         }
-        Form::AtPosition | Form::AtOffset(_) => return transfer.vectored(vector, progress.done),
-        Form::Socket(_) => call.arguments[1..3].copy_from_slice(&thread.vector[0].get()),
         Form::Random => call.arguments[0..2].copy_from_slice(&thread.vector[0].get()),
+        // These keep their numbers, which `/proc` and seccomp filters see.
+        _ if matches!(call.number, libc::SYS_read | libc::SYS_write | libc::SYS_recvfrom | libc::SYS_sendto) => {
+            call.arguments[1..3].copy_from_slice(&thread.vector[0].get());
+        }
+        _ => return transfer.vectored(vector, progress.done),
     }
     call
 }
