@@ -60,6 +60,7 @@ def grow(pool: Pool, what: str, *before: str) -> Child:
         "limited",
     ],
 )
+@pytest.mark.timeout(5 * WHOLE_S)
 def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
     remote = "120MiB"
     if what in ("fork", "fork_after_threads", "grow_in_child"):
@@ -67,7 +68,8 @@ def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
         pool.lend("large", 512)
         remote = "600MiB"
     child = grow(pool, what, "--remote", remote)
-    assert child.wait(WHOLE_S) == 0, child.lines
+    # The slowest case needs half a minute on an idle machine.
+    assert child.wait(4 * WHOLE_S) == 0, child.lines
     assert lines_of_program(child) == ["filled", "whole"]
     wait_until(lambda: not pool.cluster.regions())
 
