@@ -68,7 +68,7 @@ def test_program_finds_its_content_again(pool: Pool, what: str) -> None:
         pool.lend("large", 512)
         remote = "600MiB"
     child = grow(pool, what, "--remote", remote)
-    # The slowest case needs half a minute on an idle machine.
+    # The slowest case can take over a minute on a busy machine.
     assert child.wait(4 * WHOLE_S) == 0, child.lines
     assert lines_of_program(child) == ["filled", "whole"]
     wait_until(lambda: not pool.cluster.regions())
