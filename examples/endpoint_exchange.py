@@ -1,17 +1,20 @@
 """Register and discover node endpoints: TCP only, an upgrade to RDMA, and a mixed cluster.
 
-    weft coordinator &  python examples/endpoint_exchange.py
+    weft up  &&  python examples/endpoint_exchange.py
 
 Clients in other languages use the HTTP routes in the comments. `cluster.join` and `weft node` register automatically.
 """
 
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from itertools import combinations
 from typing import Any
 
 import weft
+from weft.errors import ClusterExists
 
-NODES = {0: "192.168.1.10", 1: "192.168.1.11", 2: "192.168.1.12"}
+# These addresses are reserved for documentation, so they belong to no real machine.
+NODES = {0: "192.0.2.10", 1: "192.0.2.11", 2: "192.0.2.12"}
 
 
 def transport_between(endpoints: Mapping[str, Any], one: str, other: str) -> str:
@@ -20,14 +23,15 @@ def transport_between(endpoints: Mapping[str, Any], one: str, other: str) -> str
     return "rdma" if both == {"rdma"} else "tcp"
 
 
-with weft.Client() as client:
-    # POST /cluster, then POST /nodes/{id}/endpoint from each node.
-    nodes = [
-        {"node_id": node, "hostname": f"node{node}", "ip_address": address, "cpu_count": 8, "memory_mb": 16384}
-        for node, address in NODES.items()
-    ]
-    client.found_cluster(name="exchange", nodes=nodes)
+with weft.Client() as client, ExitStack() as cleanup:
+    # POST /cluster, unless a node has done that.
+    with suppress(ClusterExists):
+        client.found_cluster(name="weft")
+
+    # POST /nodes and POST /nodes/{id}/endpoint from each node, and DELETE /nodes/{id} at the end.
     for node, address in NODES.items():
+        client.register_node(node_id=node, hostname=f"node{node}", ip_address=address, cpu_count=8, memory_mb=16384)
+        cleanup.callback(client.remove_node, node)
         client.register_endpoint(node_id=node, transport_type="tcp", tcp_addr=address, tcp_port=50051)
 
     # GET /nodes/1/endpoint: how node 0 finds node 1.
@@ -45,5 +49,5 @@ with weft.Client() as client:
 
     # GET /endpoints: node 2 has no RDMA NIC, so the cluster is mixed.
     endpoints = client.list_endpoints().endpoints
-    for one, other in combinations(sorted(endpoints), 2):
+    for one, other in combinations(map(str, NODES), 2):
         print(f"nodes {one} and {other}: {transport_between(endpoints, one, other)}")

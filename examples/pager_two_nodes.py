@@ -1,38 +1,26 @@
 """Use the low-level pager API: one node faults in a page that another node owns.
 
-    weft coordinator &  python examples/pager_two_nodes.py
+    weft up  &&  python examples/pager_two_nodes.py
 
 Both nodes run in one process for brevity. Normally each runs on its own machine.
 """
 
-import ctypes
 import mmap
-
-import httpx
+from contextlib import suppress
 
 import weft
+from weft.errors import ClusterExists
 
 PAGE, PAGES = 4096, 16
-URL = weft.connect().url
 
+# Only a bare `weft coordinator` needs this, because it has no cluster yet.
+with weft.Client() as client, suppress(ClusterExists):
+    client.found_cluster(name="weft")
 
-def fresh_memory() -> tuple[mmap.mmap, int]:
-    """Return a new anonymous mapping and its address."""
-    memory = mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
-    return memory, ctypes.addressof(ctypes.c_char.from_buffer(memory))
-
-
-nodes = [
-    {"node_id": node, "hostname": f"node{node}", "ip_address": "127.0.0.1", "cpu_count": 1, "memory_mb": 1}
-    for node in (0, 1)
-]
-httpx.post(f"{URL}/cluster", json={"name": "example", "nodes": nodes}, trust_env=False).raise_for_status()
-
-here, here_base = fresh_memory()
-there, there_base = fresh_memory()
+here, there = (mmap.mmap(-1, PAGE * PAGES, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) for _ in range(2))
 with (
-    weft.start_pager(there_base, PAGE * PAGES, 1, 2, URL) as owner,
-    weft.start_pager(here_base, PAGE * PAGES, 0, 2, URL) as borrower,
+    weft.start_pager(there, PAGE * PAGES, node_id=1, total_nodes=2) as owner,
+    weft.start_pager(here, PAGE * PAGES, node_id=0, total_nodes=2) as borrower,
 ):
     there[3 * PAGE : 3 * PAGE + 5] = b"hello"  # Node 1 touches page 3 first, so it owns it.
     borrower.set_owner(3, weft.Remote(1))

@@ -1,6 +1,6 @@
 """Write, seal and read a NumPy array in remote memory.
 
-weft coordinator &  weft node --lend 64MiB &  python examples/remote_array.py
+weft up  &&  python examples/remote_array.py
 """
 
 import numpy

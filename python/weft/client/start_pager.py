@@ -12,6 +12,7 @@ import logging
 import math
 import os
 import secrets
+import socket
 import time
 import warnings
 from typing import TYPE_CHECKING, Any, Self
@@ -21,6 +22,8 @@ from typing_extensions import Buffer
 
 from weft import config
 from weft.api.heartbeat import BEAT_WAIT_MS, BeatBody, Observations
+from weft.api.nodes import NodeBody
+from weft.client.announced_address import choose_addresses
 from weft.client.cluster import Cluster, connect
 from weft.client.periodic import PeriodicTasks
 from weft.client.regions.region_transports import LenderTransports
@@ -30,7 +33,15 @@ from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import FaultStats, Lender, PageOwner, Pager, RdmaRecord, prepare_rdma
 from weft.dataplane.rdma import OFF, RDMA_CHECK_MS
 from weft.model.constants import PAGE_BYTES, PORT_FIRST, PORT_LAST
-from weft.model.errors import BadArgument, IncarnationRetired, NotSupported, WeftError
+from weft.model.errors import (
+    BadArgument,
+    IncarnationRetired,
+    Misconfigured,
+    NodeExists,
+    NodeNotFound,
+    NotSupported,
+    WeftError,
+)
 from weft.model.ids import Incarnation, spell_incarnation
 
 if TYPE_CHECKING:
@@ -66,6 +77,7 @@ class PagerHandle:
         self._host = host
         self._incarnation = spell_incarnation(Incarnation(incarnation))
         self._is_retired = False
+        self._has_joined = False
         self._is_stopped = False
         _, only = transport_settings()
         self._transports = LenderTransports("", str(pager.node_id), only=only)
@@ -139,8 +151,15 @@ class PagerHandle:
         self._check_rdma()
         # First, because the heartbeat of a new process removes the RDMA half of its node's record.
         self._beat()
-        self._register()
-        self.learn_peers()
+        try:
+            try:
+                self._register()
+            except NodeNotFound:
+                self._join()
+            self.learn_peers()
+        except BaseException:
+            self._leave()
+            raise
         self._refresher.start()
         # A program may end without `stop`. Its connection to the coordinator is closed then.
         atexit.register(self._refresher.stop)
@@ -153,6 +172,7 @@ class PagerHandle:
         atexit.unregister(self._refresher.stop)
         self._refresher.stop()
         self._beat()
+        self._leave()
         self._pager.stop()
         self._memory.release()
         self._cluster.close()
@@ -174,6 +194,28 @@ class PagerHandle:
             if prepare_rdma(self._rdma_choice).device is not None:
                 with contextlib.suppress(NotSupported):  # The device gives this process no queue pair.
                     self._rdma, self._is_registered = self._lender.lend_rdma(), False
+
+    def _join(self) -> None:
+        """Add this node to the cluster. It adds no CPUs or memory, which its machine's `weft node` already counts."""
+        body = NodeBody(
+            node_id=self.node_id,
+            hostname=socket.gethostname(),
+            ip_address=self._host,
+            cpu_count=0,
+            memory_mb=0,
+            status="active",
+        )
+        with contextlib.suppress(NodeExists):
+            self._cluster.ask(self._cluster.coordinator.join(body))
+            self._has_joined = True
+        self._beat()
+        self._register()
+
+    def _leave(self) -> None:
+        """Remove the node that `_join` added, unless another process has taken over its number."""
+        if self._has_joined and not self._is_retired:
+            with contextlib.suppress(WeftError):
+                self._cluster.ask(self._cluster.coordinator.leave(str(self.node_id), _BEAT_S))
 
     def _register(self) -> None:
         """Register the address and the device, if the coordinator does not have them yet."""
@@ -280,9 +322,9 @@ def start_pager(
 ) -> PagerHandle:
     """Handle page faults in the first `size_bytes` bytes of `base`, as node `node_id` of `total_nodes`.
 
-    `base` is an mmap, an array or an address. The node must be in the cluster already (POST /cluster or POST /nodes).
+    `base` is an mmap, an array or an address. A node that is not in the cluster joins it until the pager stops.
     This call registers its endpoint: the first free port of the range, at `host` or the address that reaches the
-    coordinator. Raises NodeNotFound or ClusterNotFound when the node is missing, Unreachable without a coordinator, and
+    coordinator. Raises ClusterNotFound if there is no cluster yet, Unreachable without a coordinator, and
     NotSupported if this kernel cannot page it. After an error nothing is left running.
     """
     if not 0 <= node_id < total_nodes:
@@ -292,10 +334,10 @@ def start_pager(
         undo.callback(memory.release)
         cluster = undo.enter_context(connect(coordinator_url, secret=secret))
         cluster_id = cluster.ask(cluster.coordinator.cluster_id())
-        host = host or _address_towards(cluster.url)
+        listen_host, host = (host, host) if host else _default_addresses(cluster.url)
         incarnation = secrets.randbits(63) + 1
         lender = Lender.listen(
-            host=host,
+            host=listen_host,
             port_first=port_first,
             port_last=port_last,
             cluster_id=cluster_id,
@@ -319,6 +361,21 @@ def start_pager(
         handle.start()
         undo.pop_all()
     return handle
+
+
+def _default_addresses(url: str) -> tuple[str, str]:
+    """The address to bind, and the one to announce.
+
+    The first machine of a `weft up` cluster reaches its coordinator over loopback, which peers cannot use. There, the
+    pager has the addresses of that machine's node.
+    """
+    host = _address_towards(url)
+    if config.is_loopback(host):
+        with contextlib.suppress(Misconfigured):
+            machine = config.read_machine(config.data_directory(os.environ))
+            if machine is not None and machine.coordinator is None and machine.port == urlsplit(url).port:
+                return choose_addresses(machine.url, machine.host, None if machine.host else config.every_address())[:2]
+    return host, host
 
 
 def _address_towards(url: str) -> str:

@@ -75,8 +75,8 @@ def test_endpoint_exchange_example(crew: Crew) -> None:
     child = crew.start("example", str(EXAMPLES / "endpoint_exchange.py"), environment={COORDINATOR: url})
     assert child.wait(DEADLINE_S) == 0, child.lines
     assert child.lines == [
-        "node 1 is at 192.168.1.11:50051 by tcp",
-        "node 1 prefers rdma, and is still at 192.168.1.11:50051",
+        "node 1 is at 192.0.2.11:50051 by tcp",
+        "node 1 prefers rdma, and is still at 192.0.2.11:50051",
         "nodes 0 and 1: rdma",
         "nodes 0 and 2: tcp",
         "nodes 1 and 2: tcp",

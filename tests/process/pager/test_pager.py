@@ -80,11 +80,22 @@ def test_pager_spares_memory_of_node_with_its_number(pool: Pool) -> None:
     assert region.refresh().info.state == "ready"
 
 
-def test_unregistered_node_cannot_start_pager(pool: Pool) -> None:
-    child = pool.run("pager", 0, 2, pool.url)
+def test_pager_removes_only_the_node_that_it_added(pool: Pool) -> None:
+    register(pool, 1)
+    pagers = start_pager(pool, 0), start_pager(pool, 1)
+    assert ask(pagers[1], "peers 1", "peers") == "peers [0]"
+    for child in pagers:
+        child.say("stop")
+        assert child.wait(DEADLINE_S) == 0
+    assert [member.node_id for member in pool.cluster.describe().members] == [1, "a", "b"]
 
-    assert child.wait(DEADLINE_S) == 1
-    assert "NodeNotFound" in child.last_line
+
+def test_killed_pager_can_be_restarted(pool: Pool) -> None:
+    start_pager(pool, 1).kill()
+    owner, reader = start_pager(pool, 1), start_pager(pool, 0)
+    ask(owner, "own 0 1", "owned")
+    ask(reader, "remote 0 1", "remote")
+    assert ask(reader, "read 0", "bytes") == "bytes 101 101"
 
 
 def rust_example(name: str, package: str) -> Path:
