@@ -176,7 +176,7 @@ async def test_unknown_v2_path_has_v2_error_format(client: ApiClient, target: st
     assert set(answer.json()) - {"node_id"} == KEYS[family]
 
 
-@pytest.mark.parametrize("wrong", ["/", "/nope", "/cluster/", "/nodes/a/b/c", "/regions/a/attachments"])
+@pytest.mark.parametrize("wrong", ["/nope", "/cluster/", "/nodes/a/b/c", "/regions/a/attachments"])
 async def test_unknown_path_is_not_found(client: ApiClient, wrong: str) -> None:
     answer = await client("GET", wrong)
     assert answer.json()["code"] in ("ROUTE_NOT_FOUND", "METHOD_NOT_ALLOWED")
@@ -271,6 +271,16 @@ async def test_endless_body_times_out() -> None:
 
     with pytest.raises(TimedOut):
         await read_body(never_receive, 10, 1)
+
+
+async def test_static_pages_need_no_token_and_show_no_state() -> None:
+    async with running_coordinator(tokens=("right",)) as client:
+        pages = {page: (await client("GET", page)).content for page in ("/", "/ui", "/docs", "/openapi.json")}
+        assert pages["/"] == pages["/ui"]
+        await client.ok("POST", "/cluster", {"name": "private"}, authorization="Bearer right")
+        for page, content in pages.items():
+            answer = await client("GET", page, authorization="Bearer right")
+            assert (answer.status_code, answer.content) == (200, content)
 
 
 async def test_documentation_page_loads_nothing_external(client: ApiClient) -> None:

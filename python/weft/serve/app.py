@@ -324,7 +324,7 @@ def _error_headers(error: WeftError) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def _descriptions(service: Service) -> list[Bound]:
-    """The routes for the OpenAPI document and for the page that shows it."""
+    """The routes for the OpenAPI document and its page, and for `/`. They are static, so they need no token."""
     page = Content(PAGE.encode(), HTML)
 
     @cache
@@ -341,8 +341,9 @@ def _descriptions(service: Service) -> list[Bound]:
     return [
         Bound(_description("show_openapi", "/openapi.json"), show_document),
         Bound(_description("show_docs", "/docs"), show_page),
+        Bound(_description("show_root", "/"), service.handlers.get("show_ui", show_page)),
     ]
 
 
 def _description(operation: str, path: str) -> Route:
-    return Route(operation=operation, method="GET", path=path, summary="", family=Family.WEFT)
+    return Route(operation=operation, method="GET", path=path, summary="", family=Family.WEFT, open_to_all=True)

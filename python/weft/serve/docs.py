@@ -22,7 +22,8 @@ PAGE: Final = """<!doctype html>
 </style>
 <h1>Weft: HTTP interface</h1>
 <p>Read from <a href="/openapi.json">/openapi.json</a>. Every response carries <code>Weft-Position</code> and
-<code>Weft-Request-Id</code>.</p>
+<code>Weft-Request-Id</code>. If the server requires a token, send <code>Authorization: Bearer TOKEN</code>;
+<code>weft ui</code> prints a link that contains one.</p>
 <main id="routes"></main>
 <script>
 const make = (tag, text, className) => {
