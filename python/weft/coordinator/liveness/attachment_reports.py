@@ -62,6 +62,7 @@ class Faults:
     def on_merged(self, _: Draft, events: list[Event]) -> None:
         """Keep one report for each open attachment."""
         for event in events:
+            self.ended_jobs.see(event)
             if isinstance(event, AttachmentOpened):
                 self._open[event.attachment_id] = _Reported(FaultCounts(), self._clock.monotonic_ms())
             elif isinstance(event, AttachmentClosed):

@@ -1,15 +1,18 @@
 """Remembers the jobs of `weft run` that ended while their remote memory was lost or unreachable. Not in the log.
 
 A job usually dies of a lender's failure before the coordinator suspects that lender. So every ended job is kept for a
-while, and counts as failed once a lender turns out to have been silent already when it ended.
+while, and counts as failed once a lender turns out to have been silent already when it ended. A supervisor may
+restart the lender before it is suspected. Then the job has failed if its region still awaits deletion, which a live
+lender confirms at once.
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from weft.api.overview import FailedJob
 from weft.api.regions import JobUse
+from weft.model.events import Event, NodeIncarnated, RegionRemoved
 from weft.model.ids import NodeId
 from weft.model.region import Region
 from weft.runtime.interfaces import Clock
@@ -26,6 +29,8 @@ class _Ended:
     at_ms: int
     monotonic_ms: int
     cause: str | None
+    is_removed: bool = False
+    restarted: set[NodeId] = field(default_factory=set)
 
 
 class EndedJobs:
@@ -37,10 +42,22 @@ class EndedJobs:
 
     def note(self, job: JobUse, holder: str, region: Region, unusable: Collection[NodeId]) -> None:
         """Note that a job has detached one of its regions."""
-        cause = f"its memory was lost: {region.error}" if region.lost_extents else _unreachable(region, unusable)
+        lost = f"its memory was lost: {region.error}" if region.error else "its memory was lost"
+        cause = lost if region.lost_extents else _unreachable(region, unusable)
         self._ended.append(_Ended(job, holder, region, self._clock.now_ms(), self._clock.monotonic_ms(), cause))
         if len(self._ended) > _KEPT_MAX:
             del self._ended[next((place for place, one in enumerate(self._ended) if one.cause is None), 0)]
+
+    def see(self, event: Event) -> None:
+        """Follow the log, for lenders that restart between the end of a job and the removal of its region."""
+        if isinstance(event, RegionRemoved):
+            for one in self._ended:
+                one.is_removed |= one.region.region_id == event.region_id
+        elif isinstance(event, NodeIncarnated):
+            for one in self._ended:
+                if one.cause is None and not one.is_removed:
+                    one.restarted.add(event.node_id)
+                    one.cause = _unreachable(one.region, one.restarted)
 
     def failed(self, silent: Collection[NodeId], silence_ms: Callable[[NodeId], int | None]) -> list[FailedJob]:
         """The failed jobs, newest first."""
