@@ -1,6 +1,6 @@
 # The checks and test suites. The Makefile at the root includes this file.
 
-.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload
@@ -37,6 +37,9 @@ $(BUILD)/engines:
 
 $(BUILD)/browser:
 	@$(call NEED,command -v chromium chromium-browser google-chrome,chromium,the page at /ui)
+
+$(BUILD)/alerts:
+	@$(call NEED,command -v promtool,prometheus,the alert rules)
 
 $(BUILD)/terminal:
 	@$(call NEED,command -v tmux,tmux,screens)
@@ -98,7 +101,7 @@ test: check  ## the checks, the unit tests, and one test on a real cluster for e
 	@echo "weft: Python tests"
 	@$(PYTEST) --suite short $(BY_FILE) --durations 10
 
-test-all: test $(addprefix $(BUILD)/,tools engines gpu browser terminal bus guests allocators mpi capture datasets)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
+test-all: test $(addprefix $(BUILD)/,tools engines gpu browser alerts terminal bus guests allocators mpi capture datasets)  ## what CI runs: make test, then the other Rust and Python tests; as root, installs Debian packages
 	@echo "weft: the other Rust tests"
 	@cargo test --quiet $(TESTED_CRATES) --no-run  # Python tests use the examples and libraries that this builds.
 	@$(CARGO_TEST) $(TESTED_CRATES) --lib -- $(SLOW_UNIT_TESTS)
@@ -190,6 +193,14 @@ $(MODELS)/made: tests/engines/requirements.txt tests/engines/overrides.txt pypro
 
 test-engines: build $(MODELS)/made  ## two vLLM engines on CPUs share a cache through LMCache; SGLang's host pool; NIXL, after `make nixl`
 	@NIXL_PLUGIN_DIR="$(CURDIR)/$(NIXL)/plugins" $(MODELS)/bin/python -m tests.engines $(ENGINES)
+
+$(BUILD)/llama/made: $(BUILD)/short-tools
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$(BUILD)/llama --channel conda-forge 'llama.cpp=*=cpu*'
+	@$(PYTHON) $(INSTALL) --constraint constraints.txt gguf
+	@touch $@
+
+test-llama: build $(BUILD)/llama/made  ## job placement on a real llama-server; needs micromamba
+	@PATH="$$PATH:$(CURDIR)/$(BUILD)/llama/bin" $(PYTHON) -m pytest -q -m long tests/process/cluster/test_engine_placement.py
 
 ARRAYS := $(BUILD)/arrays
 

@@ -64,6 +64,7 @@ class Handoff(msgspec.Struct, frozen=True, kw_only=True):
     vram_free_bytes: Count = 0
     models_available: Annotated[list[Text], Meta(max_length=MODELS_MAX)] = []
     draining: bool = False
+    health_check: bool = True
     pid: Annotated[int, Meta(ge=1, le=2**31 - 1)] | None = None
 
 

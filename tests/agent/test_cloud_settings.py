@@ -65,7 +65,9 @@ def is_ready(node: PoolNodeInfo) -> bool:
 
 
 def engine(directory: Path, **fields: Any) -> Path:
-    return write_handoff(directory, Handoff(url="http://10.0.0.1:8081", pool_id="pool-0", slots_total=4, **fields))
+    return write_handoff(
+        directory, Handoff(url="http://10.0.0.1:8081", pool_id="pool-0", slots_total=4, health_check=False, **fields)
+    )
 
 
 async def test_cloud_node_registers_pools_and_lends_memory(local: LocalCluster, tmp_path: Path) -> None:

@@ -31,6 +31,7 @@ def engine(directory: Path, number: int, *, slots_free: int = 4, models: Iterabl
         slots_total=4,
         slots_free=slots_free,
         models_available=list(models),
+        health_check=False,
     )
     path = write_handoff(directory, handoff)
     assert path.stat().st_size < FILE_BYTES_MAX

@@ -21,10 +21,12 @@ from weft.telemetry import Log
 
 
 async def test_handoff_file_binds_its_pool(client: ApiClient, tmp_path: Path) -> None:
-    watch = HandoffWatch(HandoffDirectory(tmp_path), client.coordinator.bindings, lambda pid: True, 1_000)
+    watch = HandoffWatch(
+        HandoffDirectory(tmp_path), client.coordinator.take_local_pools, lambda pid: True, 1_000, print
+    )
     watch.check()
     assert (await client.ok("GET", "/engines"))["engines"] == []
-    path = write_handoff(tmp_path, Handoff(url="http://127.0.0.1:8081", pool_id="default"))
+    path = write_handoff(tmp_path, Handoff(url="http://127.0.0.1:8081", pool_id="default", health_check=False))
     watch.check()
     (bound,) = (await client.ok("GET", "/engines"))["engines"]
     assert (bound["node_id"], bound["pool"], bound["replica"]) == (None, "default", "r0")

@@ -34,6 +34,8 @@ async def test_placement_names_node_pool_and_replica(client: ApiClient) -> None:
         "pool_id": "pool-0",
         "replica_id": "r7",
         "node_address": "http://10.0.0.1:9200/a",
+        "url": None,
+        "lease_ms": None,
     }
     assert await client.ok("GET", f"/v2/placements/{job['placement_id']}") == job
 
@@ -144,6 +146,8 @@ async def test_home_profile_places_all_jobs_on_default_pool(client: ApiClient) -
         "pool_id": "default",
         "replica_id": "r0",
         "node_address": None,
+        "url": None,
+        "lease_ms": None,
     }
     assert await client.ok("GET", f"/v2/placements/{job['placement_id']}") == job
     assert (await client("DELETE", f"/v2/placements/{job['placement_id']}")).status_code == 204

@@ -12,6 +12,7 @@ from weft.agent.pool_report import PoolReport, PoolReporter
 from weft.api.engine_nodes import pool_to_body
 from weft.coordinator_client.interfaces import AsyncClock
 from weft.engine_files import EnginePools, HandoffDirectory, HandoffFile, process_is_alive
+from weft.engine_health import EngineHealth
 from weft.model.engine_pool import PoolSnapshot
 
 _VRAM_STEP: Final = 64 << 20
@@ -57,6 +58,7 @@ class Engines:
         self._read = read or HandoffDirectory(settings.runtime_dir, refuse).read
         self._reporter = PoolReporter(remark)
         self._pools = EnginePools(settings.pool_ids)
+        self._health = EngineHealth(changed, remark)
         self._interval_s = settings.watch_interval_ms / 1_000
         self._changed = changed
         self._clock = clock
@@ -65,14 +67,19 @@ class Engines:
 
     def check(self) -> None:
         """Read the files once."""
-        if self._pools.see(self._read(), self._is_alive):
+        files = self._read()
+        if self._pools.see(files, self._is_alive):
             self._changed()
+        self._health.follow(files, self._pools.snapshots())
 
     async def watch(self) -> None:
         """Read the files periodically until cancelled."""
-        while True:
-            self.check()
-            await self._clock.sleep(self._interval_s)
+        try:
+            while True:
+                self.check()
+                await self._clock.sleep(self._interval_s)
+        finally:
+            await self._health.stop()
 
     async def until_idle(self) -> None:
         """Return when no slot is busy according to the files."""
@@ -85,7 +92,7 @@ class Engines:
     def report(self, *, draining: bool) -> PoolReport:
         """The pools to describe in the next heartbeat: all, or as many as fit."""
         gpus = self._read_gpus()
-        pools = (with_free_vram(pool, gpus) for pool in self._pools.snapshots(draining=draining))
+        pools = (with_free_vram(self._health.apply(pool), gpus) for pool in self._pools.snapshots(draining=draining))
         return self._reporter.choose([pool_to_body(pool) for pool in pools])
 
     @property

@@ -137,6 +137,25 @@ class FailedJob(msgspec.Struct, frozen=True, kw_only=True):
     cause: str
 
 
+EngineState = Literal["ready", "draining", "unresponsive", "not ready", "offline"]
+
+
+class EngineOverview(msgspec.Struct, frozen=True, kw_only=True):
+    """An inference engine, with the slots that new jobs can get and its first few models.
+
+    `node_id` is null for an engine on the coordinator's machine.
+    """
+
+    node_id: str | None
+    pool_id: str
+    replica_id: str
+    state: EngineState
+    url: str | None
+    slots_free: int
+    slots_total: int
+    models: list[str]
+
+
 class LogLine(msgspec.Struct, frozen=True, kw_only=True):
     """An event of the log: its kind in words, and the name of what it is about."""
 
@@ -173,6 +192,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     failed_jobs: list[FailedJob] | None = None
     regions: list[RegionOverview] | None = None
     caches: list[CacheSummary] | None = None
+    engines: list[EngineOverview] | None = None
     log: list[LogLine] | None = None
     ledger: LedgerInfo | None = None
     receipts: ReceiptsOverview | None = None

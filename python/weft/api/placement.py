@@ -19,6 +19,8 @@ POOL_DEVICES_MAX: Final = 256
 WEIGHT_MAX: Final = 1e9
 """The largest weight of the scheduler. Five products of it with the largest figure that a node may report still add up
 to a finite number. Without a bound, scores could become infinite and their differences undefined."""
+SLOT_LEASE_MS_MAX: Final = 3_600_000
+"""The longest time for which a crashed caller can block a slot. Longer jobs renew their lease."""
 Amount = Annotated[float, Meta(ge=0)]
 Weight = Annotated[float, Meta(ge=0, le=WEIGHT_MAX)]
 StrategyName = Literal["round-robin", "least-loaded", "random"]
@@ -106,7 +108,8 @@ class JobBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
     `devices` are names or numbers of devices that the pool must run on. `session` keeps the jobs of one conversation on
     one node while it has room. Without a `strategy`, the coordinator's default is used. If no slot is free, the job
-    waits for one for up to `wait_ms`, interactive jobs before batch jobs.
+    waits for one for up to `wait_ms`, interactive jobs before batch jobs. With `lease_ms`, the job holds its slot
+    until it is released or the lease expires; otherwise only until the node's next report.
     """
 
     model: Name | None = None
@@ -117,16 +120,22 @@ class JobBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     strategy: StrategyName | None = None
     priority: Literal["interactive", "batch"] = "interactive"
     wait_ms: WaitMs = 0
+    lease_ms: Annotated[int, Meta(ge=1, le=SLOT_LEASE_MS_MAX)] | msgspec.UnsetType = msgspec.UNSET
 
 
 class JobPlaced(msgspec.Struct, frozen=True, kw_only=True):
-    """The slot of a job. In the home profile without registered pools, `node_id` and `node_address` are null."""
+    """The slot of a job. `url` is the engine's, if it is known. `lease_ms` is the lease's duration, if there is one.
+
+    `node_id` and `node_address` are null for an engine on the coordinator's machine, and for the default pool.
+    """
 
     placement_id: str
     node_id: str | None
     pool_id: str
     replica_id: str
     node_address: str | None
+    url: str | None = None
+    lease_ms: int | None = None
 
 
 class ModelAvailability(msgspec.Struct, frozen=True, kw_only=True):
@@ -191,7 +200,7 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         operation="place_job",
         method="POST",
         path="/v2/placements",
-        summary="Reserve a slot of an engine pool for a job, until the node's next report; with wait_ms, wait for one.",
+        summary="Select an engine for a job. With lease_ms, hold its slot; with wait_ms, wait for a free one.",
         family=Family.POOLS,
         body=JobBody,
         reply=JobPlaced,
@@ -213,6 +222,15 @@ PLACEMENT: Final[tuple[Route, ...]] = (
         family=Family.POOLS,
         reply=JobPlaced,
         errors=(errors.PlacementNotFound, errors.WorkerReset),
+    ),
+    Route(
+        operation="renew_job",
+        method="POST",
+        path="/v2/placements/{placement_id}/renew",
+        summary="Restart the lease of a job's slot.",
+        family=Family.POOLS,
+        reply=JobPlaced,
+        errors=(errors.PlacementNotFound, errors.WorkerReset, errors.Unavailable),
     ),
     Route(
         operation="end_job",

@@ -26,6 +26,7 @@ from weft.client import (
     Cluster,
     ClusterInfo,
     EndpointInfo,
+    EngineOverview,
     FailedJob,
     OverviewPart,
     PeerInfo,
@@ -34,7 +35,7 @@ from weft.client import (
 )
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
-from weft.model.errors import NotFound, Unavailable
+from weft.model.errors import ClusterNotFound, NotFound, Unavailable
 from weft.model.sizes import format_size
 
 
@@ -48,6 +49,7 @@ class Status(Struct, frozen=True, kw_only=True):
     troubles: list[str] = []
     suspect: list[str] = []
     failed_jobs: list[FailedJob] = []
+    engines: list[EngineOverview] = []
 
 
 @click.command()
@@ -55,7 +57,7 @@ class Status(Struct, frozen=True, kw_only=True):
 @with_cluster
 @json_option
 def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
-    """Show nodes, regions and caches."""
+    """Show nodes, regions, caches and inference engines."""
     with nullcontext() if as_json else end_without_nodes(cluster):
         caches = []
         # A coordinator of an earlier version has no such route.
@@ -64,14 +66,22 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         overview = OverviewPart()
         with suppress(NotFound, Unavailable):
             overview = cluster.ask(cluster.coordinator.overview())
+        try:
+            described = cluster.describe()
+        except ClusterNotFound:
+            # The engines of the coordinator's own machine need no node.
+            if overview.engines and not as_json:
+                console().print(_engine_table(overview.engines))
+            raise
         shown = Status(
-            cluster=cluster.describe(),
+            cluster=described,
             endpoints=cluster.endpoints().endpoints,
             regions=cluster.capacity(),
             caches=caches,
             troubles=overview.cluster.troubles if overview.cluster else [],
             suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
             failed_jobs=overview.failed_jobs or [],
+            engines=overview.engines or [],
         )
     if as_json:
         print_json(shown)
@@ -94,6 +104,8 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         out.print(_region_table(shown.regions.regions))
     if shown.caches:
         out.print(cache_table(shown.caches))
+    if shown.engines:
+        out.print(_engine_table(shown.engines))
     if peers:
         out.print(_peer_table(shown))
         for reason in _reasons(shown):
@@ -127,6 +139,19 @@ def _region_table(regions: Sequence[RegionInfo]) -> Table:
             region_state(info) + (", sealed" if info.sealed else ""),
             str(len(lenders)),
             ", ".join(f"{count} {mode}" for mode, count in sorted(modes.items())) or "-",
+        )
+    return table
+
+
+def _engine_table(engines: Sequence[EngineOverview]) -> Table:
+    table = new_table("engine", "state", ">free", "url", "models")
+    for engine in engines:
+        table.add_row(
+            "/".join(filter(None, (engine.node_id, engine.pool_id, engine.replica_id))),
+            engine.state,
+            f"{engine.slots_free}/{engine.slots_total}",
+            engine.url or "-",
+            ", ".join(engine.models) or "-",
         )
     return table
 

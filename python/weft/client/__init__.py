@@ -13,6 +13,7 @@ from weft.api.nodes import NodeMemoryInfo
 from weft.api.objects import ObjectInfo, ObjectList
 from weft.api.overview import (
     ClusterOverview,
+    EngineOverview,
     FailedJob,
     JobOverview,
     LogLine,
@@ -55,6 +56,7 @@ __all__ = [
     "ClusterOverview",
     "CommitteeInfo",
     "EndpointInfo",
+    "EngineOverview",
     "EventInfo",
     "ExtentInfo",
     "FailedJob",

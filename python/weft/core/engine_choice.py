@@ -46,6 +46,7 @@ class JobNeeds(msgspec.Struct, frozen=True, kw_only=True):
     pinned: NodeId | None = None
     preferred: NodeId | None = None
     avoided: NodeId | None = None
+    lease_ms: int | None = None
 
 
 class Promised(NamedTuple):
@@ -78,7 +79,11 @@ def find_candidates(
     within: Iterable[NodeId] = pools if needs.pinned is None else (needs.pinned,)
     alive = [(node_id, pool) for node_id in within if node_id not in aside for pool in pools[node_id].values()]
     if needs.model is not None and not any(needs.model in pool.models_available for _, pool in alive):
-        raise ModelNotAvailable(f"no schedulable node has the model {needs.model!r}", model=needs.model)
+        raise ModelNotAvailable(
+            f"no schedulable node has the model {needs.model!r}; an engine must list it at /v1/models, or in "
+            "models_available of its service discovery file (`weft status` shows the models)",
+            model=needs.model,
+        )
     found: list[Candidate] = []
     refused: Counter[str] = Counter()
     for node_id, pool in alive:
@@ -138,7 +143,7 @@ def find_models(pools: Pools, aside: Collection[NodeId]) -> list[ModelPlaces]:
 def _refusal(pool: PoolSnapshot, taken: Promised, needs: JobNeeds) -> str | None:
     """Why a pool cannot run the job, as a short phrase that is counted per pool, or None."""
     if not pool.ready:
-        return "not ready"
+        return "unresponsive" if pool.is_unresponsive else "not ready"
     if pool.draining:
         return "draining"
     if needs.model is not None and needs.model not in pool.models_available:

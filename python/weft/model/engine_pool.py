@@ -22,6 +22,8 @@ GPUS_MAX: Final = 256
 
 DEFAULT_POOL_ID: Final = "default"
 DEFAULT_REPLICA_ID: Final = "r0"
+LOCAL: Final = NodeId("")
+"""The owner of the engines on the coordinator's own machine, which belong to no node. No node can have this id."""
 
 
 class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,6 +54,11 @@ class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     def is_open(self) -> bool:
         """Whether the replica takes jobs, regardless of free slots."""
         return self.ready and not self.draining
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether the engine is running, but fails its health check."""
+        return not self.ready and self.url is not None
 
 
 Seat = tuple[str, str]

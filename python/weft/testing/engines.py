@@ -40,6 +40,7 @@ class Engine:
             models_available=list(self.models),
             device_mask="0",
             pid=self.pid,
+            health_check=False,
         )
 
 

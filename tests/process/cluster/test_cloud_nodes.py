@@ -86,7 +86,8 @@ class Cloud:
 
     def engine(self, name: str, **fields: Any) -> Path:
         return write_handoff(
-            self.engines(name), Handoff(url="http://127.0.0.1:8081", pool_id="pool-0", slots_total=4, **fields)
+            self.engines(name),
+            Handoff(url="http://127.0.0.1:8081", pool_id="pool-0", slots_total=4, health_check=False, **fields),
         )
 
     def ask(self, method: str, path: str, body: Any = None) -> httpx.Response:
@@ -271,7 +272,7 @@ def test_home_profile_rejects_v2_and_binds_local_engines(cloud: Cloud) -> None:
     cloud.environment = {"WEFT_SECRET": "s", "ORCHD_RUNTIME_DIR": str(engines)}
     coordinator = cloud.start_coordinator()
     assert cloud.ask("GET", "/v2/nodes").status_code == 503
-    write_handoff(engines, Handoff(url="http://127.0.0.1:8081"))
+    write_handoff(engines, Handoff(url="http://127.0.0.1:8081", health_check=False))
     coordinator.line_with("adapter bound", DEADLINE_S)
     assert len(cloud.ask("GET", "/engines").json()["engines"]) == 1
 

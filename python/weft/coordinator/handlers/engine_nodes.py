@@ -36,6 +36,7 @@ from weft.coordinator.writer.writer import Writer
 from weft.core.node import existing_node
 from weft.model.commands import RemoveNode
 from weft.model.constants import REQUEST_MS_MAX
+from weft.model.engine_pool import LOCAL, PoolSnapshot
 from weft.model.errors import BodyTooLarge, CloudProfileOff, InvalidField, NotFound, TimedOut, WeftError
 from weft.model.events import NodeRegistered
 from weft.model.ids import NodeId, parse_node_id
@@ -208,6 +209,11 @@ class PoolNodeHandlers:
         self._observations.store_pools(node_id, snapshots, report)
         self._bindings.see(node_id, snapshots)
         return False
+
+    def take_local_pools(self, pools: list[PoolSnapshot]) -> None:
+        """Store the engines of the coordinator's own machine."""
+        self._observations.store_pools(LOCAL, pools)
+        self._bindings.see(None, pools)
 
     def _take_part(self, node: Node, pools: list[PoolBody], seats: list[SeatBody]) -> bool:
         unregistered = self._leave_out(node, seats)

@@ -8,22 +8,24 @@ What if a viewer reads slowly? Nothing is queued for it: it misses some seconds,
 """
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final
 
 import msgspec
 
 from weft import __version__
-from weft.api.overview import ClusterOverview, NodeLoad
+from weft.api.overview import ClusterOverview, EngineOverview, NodeLoad
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.events import SSE, WATCHERS_MAX
 from weft.coordinator.handlers.ledger import AvailabilityHandlers
 from weft.coordinator.handlers.overview_history import Moment, Recorder
 from weft.coordinator.handlers.overview_rows import (
     OVERVIEW_LOG_MAX,
+    OVERVIEW_ROWS_MAX,
     NewestEvents,
     RegionRows,
     describe_busy,
+    describe_failed_jobs,
     describe_jobs,
     describe_lending,
     describe_loads,
@@ -83,6 +85,7 @@ class OverviewHandlers:
         receipts: ReceiptHandlers,
         caches: CacheHandlers,
         observations: NodeObservations,
+        engines: Callable[[], list[EngineOverview]],
         clock: Clock,
         metrics: Metrics,
     ) -> None:
@@ -96,6 +99,7 @@ class OverviewHandlers:
         self._receipts = receipts
         self._caches = caches
         self._observations = observations
+        self._engines = engines
         self.history = Recorder(self._read_rates)
         self._draining = False
         self._regions = RegionRows(faults)
@@ -192,14 +196,12 @@ class OverviewHandlers:
         nodes = self._describe_nodes()
         state, silent = self._writer.state, self._beats.silent()
         jobs, ledger = describe_jobs(state, self._faults), self._layers.describe_ledger()
-        running = {job.name for job in jobs}
-        failed = [
-            job for job in self._faults.ended_jobs.failed(silent, self._beats.silence_ms) if job.name not in running
-        ]
+        failed = describe_failed_jobs(self._faults, self._beats)
         regions = self._regions.describe(
             state, self._reachability.unusable(), region_traffic(self._beats.heard, silent)
         )
-        troubles = [*nodes.troubles, *other_troubles(regions, failed, ledger)]
+        engines = self._engines()
+        troubles = [*nodes.troubles, *other_troubles(regions, failed, engines, ledger)]
         lists: dict[str, Any] = {
             "cluster": self._describe_cluster(nodes, transfers, moved, troubles),
             "nodes": nodes.rows,
@@ -210,6 +212,7 @@ class OverviewHandlers:
             "failed_jobs": failed,
             "regions": regions,
             "caches": self._caches.summaries(),
+            "engines": engines[:OVERVIEW_ROWS_MAX],
             "log": [] if self._newest is None else self._newest.describe(),
             "ledger": ledger,
         }

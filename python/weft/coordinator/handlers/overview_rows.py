@@ -11,10 +11,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from weft.api.heartbeat import REGION_BYTES, Lending
-from weft.api.overview import BusyNode, JobOverview, LogLine, NodeLoad, NodeOverview, RegionOverview
+from weft.api.overview import BusyNode, FailedJob, JobOverview, LogLine, NodeLoad, NodeOverview, RegionOverview
 from weft.coordinator.handlers.regions import silent_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
-from weft.coordinator.liveness.heartbeats import LastHeartbeat
+from weft.coordinator.liveness.heartbeats import Heartbeats, LastHeartbeat
 from weft.core.state import Draft, State
 from weft.model.batch import Batch
 from weft.model.endpoint import Endpoint
@@ -180,6 +180,12 @@ def describe_jobs(state: State, faults: Faults) -> list[JobOverview]:
     return rows[:OVERVIEW_ROWS_MAX]
 
 
+def describe_failed_jobs(faults: Faults, beats: Heartbeats) -> list[FailedJob]:
+    """The jobs that failed lately, newest first. One that still reports for another region is not among them."""
+    running = {job.name for _, job in faults.jobs}
+    return [job for job in faults.ended_jobs.failed(beats.silent(), beats.silence_ms) if job.name not in running]
+
+
 class RegionRows:
     """The regions, with what their programs report."""
 
@@ -211,7 +217,7 @@ class RegionRows:
             if region.region_id in traffic:
                 row = msgspec.structs.replace(row, bytes_per_s=traffic[region.region_id])
             if silent := silent_lenders(region, unusable):
-                row = msgspec.structs.replace(row, silent=list(silent), unreachable=_is_unreachable(region, unusable))
+                row = msgspec.structs.replace(row, silent=list(silent), unreachable=is_unreachable(region, unusable))
             rows.append(row)
         self._rows = kept
         rows.sort(
@@ -225,7 +231,8 @@ class RegionRows:
         return rows[:OVERVIEW_ROWS_MAX]
 
 
-def _is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
+def is_unreachable(region: Region, unusable: frozenset[NodeId]) -> bool:
+    """Whether a part of a region is stored only on these nodes."""
     return any(
         extent.replicas and all(replica.node_id in unusable for replica in extent.replicas)
         for extent in region.layout.extents()

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from weft.api.ledger import LedgerInfo
-from weft.api.overview import FailedJob, NodeOverview, RegionOverview
+from weft.api.overview import EngineOverview, FailedJob, NodeOverview, RegionOverview
 
 _NAMED_MAX: Final = 2
 """More names would push the consequences out of a line of 80 columns."""
@@ -22,15 +22,21 @@ def machine_troubles(nodes: Sequence[NodeOverview]) -> list[str]:
     return [f"{_machines(names)} {state}" for state, names in groups.items() if names]
 
 
-def other_troubles(regions: Iterable[RegionOverview], failed: Sequence[FailedJob], ledger: LedgerInfo) -> list[str]:
-    """The regions that cannot be used, the failed jobs, and the log's replicas that are down."""
+def other_troubles(
+    regions: Iterable[RegionOverview],
+    failed: Sequence[FailedJob],
+    engines: Iterable[EngineOverview],
+    ledger: LedgerInfo,
+) -> list[str]:
+    """The regions that cannot be used, the failed jobs, and the engines and log replicas that are down."""
     counts = Counter(("region", region.condition) for region in regions)
     counts["job", "failed"] = len(failed)
+    counts.update(("engine", engine.state) for engine in engines)
     counts["log replica", "unavailable"] = sum(layer.health == "unavailable" for layer in ledger.layers)
     return [
         f"{count} {noun}{'s' * (count > 1)} {state}"
         for (noun, state), count in counts.items()
-        if count and state in ("damaged", "failed", "unavailable", "unreachable")
+        if count and state in ("damaged", "failed", "unavailable", "unreachable", "unresponsive")
     ]
 
 

@@ -3,11 +3,13 @@
 Weft runs no inference itself. It chooses the node for a job and counts the slots.
 """
 
+import asyncio
 from collections.abc import Callable
 
 import msgspec
 
 from weft.api.fields import copy_fields
+from weft.api.overview import EngineOverview
 from weft.api.placement import (
     Availability,
     JobBody,
@@ -18,6 +20,7 @@ from weft.api.placement import (
     SchedulerConfiguredBody,
     VerdictInfo,
 )
+from weft.coordinator.handlers.overview_engines import describe_engines
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.scheduling.placement_nodes import Roster
 from weft.coordinator.scheduling.session_slots import Job, Jobs
@@ -27,8 +30,8 @@ from weft.core.engine_choice import JobNeeds, Pools, Strategy, choose_candidate,
 from weft.core.workload_scheduler import choose, judge, scheduler_config
 from weft.model.commands import ConfigureScheduler
 from weft.model.digest_encoding import canonical_bytes, log_digest
-from weft.model.engine_pool import DEFAULT_POOL_ID, DEFAULT_REPLICA_ID, PoolKey
-from weft.model.errors import NoSuitableNode, PoolUnavailable, WeftError
+from weft.model.engine_pool import DEFAULT_POOL_ID, DEFAULT_REPLICA_ID, LOCAL, PoolKey
+from weft.model.errors import ModelNotAvailable, NoSuitableNode, PoolUnavailable, WeftError
 from weft.model.ids import NodeId, PlacementId, mint_placement_id, parse_placement_id
 from weft.model.scheduling import SchedulerConfig, Weights, Workload
 from weft.runtime.interfaces import Random
@@ -109,6 +112,7 @@ class JobHandlers:
         self._queue = queue
         self._now_s = now_s
         self._last: PoolKey | None = None
+        self._expiry: asyncio.TimerHandle | None = None
         self._decisions = metrics.counter(
             "weft_placement_decisions_total", "Jobs placed or rejected.", ("strategy", "outcome")
         )
@@ -120,6 +124,7 @@ class JobHandlers:
 
     async def place_job(self, call: Call) -> JobPlaced:
         """POST /v2/placements."""
+        self._expire_leases()
         body: JobBody = call.body
         strategy = Strategy(body.strategy) if body.strategy is not None else self._strategy
         # A caller that lost the answer repeats the request under the same id, and must not get a second slot for the
@@ -129,16 +134,23 @@ class JobHandlers:
         if request is not None and (given := self._jobs.find_repeat(request)) is not None:
             return self._show(self._jobs.find(given, self._roster.aside()))
         try:
-            job = await self._place_or_wait(body, strategy, request)
+            job = await self._place_or_wait(call, strategy, request)
         except WeftError as error:
             self._decisions.add(1, strategy, error.code)
             raise
         self._decisions.add(1, strategy, "placed")
+        self._set_expiry_timer()
         return self._show(job)
 
     async def show_job(self, call: Call) -> JobPlaced:
         """GET /v2/placements/{placement_id}."""
-        return self._show(self._jobs.find(parse_placement_id(call.path["placement_id"]), self._roster.aside()))
+        return self._show(self._find(call))
+
+    async def renew_job(self, call: Call) -> JobPlaced:
+        """POST /v2/placements/{placement_id}/renew."""
+        job = self._find(call)
+        self._jobs.renew(job)
+        return self._show(job)
 
     async def end_job(self, call: Call) -> None:
         """DELETE /v2/placements/{placement_id}."""
@@ -165,7 +177,29 @@ class JobHandlers:
             single_node_models=len(found) - replicated,
         )
 
-    async def _place_or_wait(self, body: JobBody, strategy: Strategy, request: str | None) -> Job:
+    def engines(self) -> list[EngineOverview]:
+        """Every engine, with the slots that a new job could get."""
+        pools = self._observations.pools
+        return describe_engines(pools, self._roster.aside(), self._jobs.taken(pools))
+
+    def _find(self, call: Call) -> Job:
+        self._expire_leases()
+        return self._jobs.find(parse_placement_id(call.path["placement_id"]), self._roster.aside())
+
+    def _expire_leases(self) -> None:
+        """Give the slots of expired leases to waiting jobs."""
+        for node_id in self._jobs.expire():
+            self._queue.offer(node_id)
+        self._set_expiry_timer()
+
+    def _set_expiry_timer(self) -> None:
+        if self._expiry is not None:
+            self._expiry.cancel()
+        if (left_ms := self._jobs.next_expiry_ms) is not None:
+            self._expiry = asyncio.get_running_loop().call_later(left_ms / 1_000, self._expire_leases)
+
+    async def _place_or_wait(self, call: Call, strategy: Strategy, request: str | None) -> Job:
+        body: JobBody = call.body
         begun_s = self._now_s()
         try:
             return self._place(body, strategy, request, self._observations.pools)
@@ -179,21 +213,38 @@ class JobHandlers:
         def place_on(node_id: NodeId) -> Job:
             return self._place(body, strategy, request, {node_id: self._observations.pools_of(node_id)})
 
-        return await self._queue.wait(request or object(), place_on, Priority(body.priority), body.wait_ms, refusal)
+        # A slot given to a caller that has disconnected would be blocked for the whole lease.
+        left = None if body.lease_ms is msgspec.UNSET else asyncio.ensure_future(call.caller_left())
+        try:
+            priority = Priority(body.priority)
+            return await self._queue.wait(request or object(), place_on, priority, body.wait_ms, refusal, left)
+        finally:
+            if left is not None:
+                left.cancel()
 
     def _place(self, body: JobBody, strategy: Strategy, request: str | None, pools: Pools) -> Job:
         """Reserve a slot for a job, and remember its request.
 
         Nothing is awaited in between, so no other request gets the same slot, and a repeat of this one gets no second.
         """
-        job = self._reserve(body, strategy, pools)
+        try:
+            job = self._reserve(body, strategy, pools)
+        except (ModelNotAvailable, PoolUnavailable):
+            if not self._may_use_default_pool(body):
+                raise
+            job = self._jobs.keep_fixed(self._mint(), DEFAULT_POOL_ID, DEFAULT_REPLICA_ID)
         if request is not None:
             self._jobs.note_request(request, job)
         return job
 
+    def _may_use_default_pool(self, body: JobBody) -> bool:
+        """Whether a job that fits no engine is accepted anyway, as callers of the home profile expect."""
+        if not self._home or body.placement is not None or body.lease_ms is not msgspec.UNSET:
+            return False
+        is_failing = any(pool.is_unresponsive for pool in self._observations.pools_of(LOCAL).values())
+        return not is_failing and self._observations.pools.keys() <= {LOCAL}
+
     def _reserve(self, body: JobBody, strategy: Strategy, pools: Pools) -> Job:
-        if self._home and not pools and body.placement is None:
-            return self._jobs.keep_fixed(self._mint(), DEFAULT_POOL_ID, DEFAULT_REPLICA_ID)
         preferred, avoided = self._jobs.session_preference(body.session) if body.session is not None else (None, None)
         needs = JobNeeds(
             model=body.model,
@@ -202,11 +253,14 @@ class JobHandlers:
             pinned=NodeId(body.placement.node_id) if body.placement is not None else None,
             preferred=preferred,
             avoided=avoided,
+            lease_ms=None if body.lease_ms is msgspec.UNSET else body.lease_ms,
         )
-        candidates = find_candidates(pools, self._roster.aside(), self._jobs.promised, needs)
+        candidates = find_candidates(pools, self._roster.aside(), self._jobs.taken(pools), needs)
         chance = int.from_bytes(self._random.draw(_RANDOM_BYTES), "big") if strategy is Strategy.RANDOM else 0
         chosen = choose_candidate(candidates, needs, strategy, self._last, chance)
         self._last = chosen.key
+        if chosen.node_id == LOCAL and needs.lease_ms is None:
+            return self._jobs.keep_fixed(self._mint(), *chosen.pool.seat, chosen.pool.url)
         return self._jobs.promise(self._mint(), chosen, needs, body.session)
 
     def _mint(self) -> PlacementId:
@@ -216,7 +270,8 @@ class JobHandlers:
         return made
 
     def _show(self, job: Job) -> JobPlaced:
-        return copy_fields(job, JobPlaced, node_address=None if job.node_id is None else self._address(job.node_id))
+        node_id = None if job.node_id == LOCAL else job.node_id
+        return copy_fields(job, JobPlaced, node_id=node_id, node_address=node_id and self._address(node_id))
 
     def _address(self, node_id: NodeId) -> str | None:
         node = self._writer.state.nodes.get(node_id)

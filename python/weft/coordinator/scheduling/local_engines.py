@@ -1,4 +1,4 @@
-"""Binds the engines on the coordinator's own machine, from their handoff files. Home profile only.
+"""Reports the engines on the coordinator's own machine, from their handoff files. Home profile only.
 
 In the cloud profile each node reads the handoff files on its own machine, and the coordinator reads none.
 """
@@ -6,29 +6,43 @@ In the cloud profile each node reads the handoff files on its own machine, and t
 import asyncio
 from collections.abc import Callable
 
-from weft.coordinator.scheduling.ready_engines import Bindings
 from weft.engine_files import EnginePools, HandoffDirectory
+from weft.engine_health import EngineHealth
+from weft.model.engine_pool import PoolSnapshot
 
 
 class HandoffWatch:
-    """Reads a directory of handoff files periodically, and binds the engines that are ready."""
+    """Reads a directory of handoff files periodically, and passes their engines to `report`."""
 
     def __init__(
-        self, directory: HandoffDirectory, bindings: Bindings, is_alive: Callable[[int], bool], interval_ms: int
+        self,
+        directory: HandoffDirectory,
+        report: Callable[[list[PoolSnapshot]], None],
+        is_alive: Callable[[int], bool],
+        interval_ms: int,
+        remark: Callable[[str], None],
     ) -> None:
         self._directory = directory
-        self._bindings = bindings
+        self._report = report
         self._is_alive = is_alive
         self._interval_s = interval_ms / 1_000
         self._pools = EnginePools()
+        self._health = EngineHealth(self.check, remark)
 
     def check(self) -> None:
-        """Read the directory once, and update the bindings if something has changed."""
-        if self._pools.see(self._directory.read(), self._is_alive):
-            self._bindings.see(None, self._pools.snapshots())
+        """Read the directory once, and report its engines if it ever had any."""
+        files = self._directory.read()
+        self._pools.see(files, self._is_alive)
+        pools = self._pools.snapshots()
+        self._health.follow(files, pools)
+        if pools:
+            self._report([self._health.apply(pool) for pool in pools])
 
     async def watch(self) -> None:
         """Read the directory periodically until cancelled."""
-        while True:
-            self.check()
-            await asyncio.sleep(self._interval_s)
+        try:
+            while True:
+                self.check()
+                await asyncio.sleep(self._interval_s)
+        finally:
+            await self._health.stop()

@@ -10,6 +10,9 @@ four get one.
 What if a node reports after a job was placed and before the job reached it? Then the slot shows as free again and may
 be promised twice. The pool refuses the second job, as it refuses any job it has no room for.
 
+A job with a lease keeps its slot across reports. A report may or may not count that job, depending on whether the
+engine's launcher updates its file. So the busy slots are the larger of the two counts, not their sum.
+
 What if the answer to a job's end is lost, and the caller ends it again? Ended jobs are remembered, as many as there may
 be jobs, and ending one again gives the same answer and frees nothing. A coordinator that was restarted in between does
 not know the job, which means the same to the caller: the job holds no slot.
@@ -25,10 +28,11 @@ from typing import Final
 import msgspec
 
 from weft.coordinator.scheduling.placement_nodes import LOST_REASONS
-from weft.core.engine_choice import Candidate, JobNeeds, Promised
+from weft.coordinator.scheduling.slot_leases import SlotLeases
+from weft.core.engine_choice import Candidate, JobNeeds, Pools, Promised
 from weft.core.state import Draft
 from weft.model.engine_pool import PoolKey, Seat
-from weft.model.errors import PlacementNotFound, WorkerReset
+from weft.model.errors import InvalidField, PlacementNotFound, PoolUnavailable, WorkerReset
 from weft.model.events import ClusterDestroyed, Event, NodeIncarnated, NodeLost, NodeRemoved
 from weft.model.ids import NodeId, PlacementId
 from weft.runtime.interfaces import Clock
@@ -49,6 +53,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     pool_id: str
     replica_id: str
     vram_bytes: int = 0
+    url: str | None = None
+    lease_ms: int | None = None
 
 
 class StickySession(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,6 +84,7 @@ class Jobs:
         self._ended: OrderedDict[PlacementId, None] = OrderedDict()
         self._promised: dict[PoolKey, Promised] = {}
         self._counted_on: dict[NodeId, dict[PlacementId, PoolKey]] = {}
+        self._leases = SlotLeases()
         self._by_request: OrderedDict[str, PlacementId] = OrderedDict()
         # Sorted by last use, the longest idle first.
         self._sessions: OrderedDict[str, StickySession] = OrderedDict()
@@ -93,6 +100,37 @@ class Jobs:
         """The slots and memory promised on each pool since its node's last report."""
         return self._promised
 
+    def taken(self, pools: Pools) -> Mapping[PoolKey, Promised]:
+        """What to subtract from the last reports: the promises since then, and the leases that they did not count."""
+        if not self._leases:
+            return self.promised
+        taken = dict(self.promised)
+        for key, holders in self._leases.holders.items():
+            if (pool := pools.get(key[0], {}).get(key[1:])) is not None:
+                recent = self._counted_on.get(key[0], {})
+                uncounted = sum(one not in recent for one in holders) - (pool.slots_total - pool.slots_free)
+                slots, vram_bytes = taken.get(key, Promised())
+                taken[key] = Promised(slots + max(0, uncounted), vram_bytes)
+        return taken
+
+    def renew(self, job: Job) -> None:
+        """Start or restart a job's lease."""
+        if job.node_id is None or job.lease_ms is None:
+            raise InvalidField("this job has no lease to renew; place it with lease_ms", field="placement_id")
+        key = job.node_id, job.pool_id, job.replica_id
+        self._leases.hold(job.placement_id, key, self._clock.monotonic_ms() + job.lease_ms)
+
+    def expire(self) -> list[NodeId]:
+        """End the jobs whose leases have expired, and return their nodes."""
+        nodes = map(self.end, self._leases.expire(self._clock.monotonic_ms()))
+        return sorted({node_id for node_id in nodes if node_id is not None})
+
+    @property
+    def next_expiry_ms(self) -> int | None:
+        """The time until `expire` must be called again, or None if there are no leases."""
+        at_ms = self._leases.check_at_ms
+        return None if at_ms is None else at_ms - self._clock.monotonic_ms()
+
     def session_preference(self, session: str) -> tuple[NodeId | None, NodeId | None]:
         """The node a session prefers, and the one it avoids."""
         seen = self._sessions.get(session)
@@ -102,13 +140,20 @@ class Jobs:
 
     def promise(self, placement_id: PlacementId, candidate: Candidate, needs: JobNeeds, session: str | None) -> Job:
         """Reserve a slot of a candidate for a job."""
+        # Jobs with a lease are never forgotten, so they must leave space for the others.
+        if needs.lease_ms is not None and len(self._leases) >= self._jobs_max // 2:
+            raise PoolUnavailable(f"{len(self._leases)} jobs hold a lease, the limit; release some", refused={})
         job = Job(
             placement_id=placement_id,
             node_id=candidate.node_id,
             pool_id=candidate.pool.pool_id,
             replica_id=candidate.pool.replica_id,
             vram_bytes=needs.vram_bytes,
+            url=candidate.pool.url,
+            lease_ms=needs.lease_ms,
         )
+        if job.lease_ms is not None:
+            self.renew(job)
         taken = self._promised.get(candidate.key, Promised())
         self._promised[candidate.key] = Promised(taken.slots + 1, taken.vram_bytes + needs.vram_bytes)
         self._counted_on.setdefault(candidate.node_id, {})[placement_id] = candidate.key
@@ -128,9 +173,9 @@ class Jobs:
         if len(self._by_request) > self._jobs_max:
             self._by_request.popitem(last=False)
 
-    def keep_fixed(self, placement_id: PlacementId, pool_id: str, replica_id: str) -> Job:
-        """Note a job on the fixed pool of the home profile, whose slots are not counted."""
-        job = Job(placement_id=placement_id, node_id=None, pool_id=pool_id, replica_id=replica_id)
+    def keep_fixed(self, placement_id: PlacementId, pool_id: str, replica_id: str, url: str | None = None) -> Job:
+        """Note a job of the home profile that takes no slot."""
+        job = Job(placement_id=placement_id, node_id=None, pool_id=pool_id, replica_id=replica_id, url=url)
         self._keep(job)
         return job
 
@@ -155,6 +200,7 @@ class Jobs:
         if placement_id in self._ended:
             return None
         job = self._known(placement_id)
+        self._leases.release(placement_id)
         self._release(placement_id, job)
         self._drop(placement_id, job)
         self._ended[placement_id] = None
@@ -177,7 +223,9 @@ class Jobs:
         Its promised slots stay promised. If the node returns, its last report counts until the next one, and a
         request may come in between.
         """
-        self._lost |= self._on_node.pop(node_id, set())
+        for placement_id in self._on_node.pop(node_id, ()):
+            self._lost.add(placement_id)
+            self._leases.release(placement_id)
         for session, seen in list(self._sessions.items()):
             if seen.node_id == node_id and not seen.failed:
                 self._note_session(session, node_id, failed=True)
@@ -194,14 +242,18 @@ class Jobs:
     def _known(self, placement_id: PlacementId) -> Job:
         job = self._jobs.get(placement_id)
         if job is None:
-            raise PlacementNotFound(f"no placement {placement_id}; it has finished or expired")
+            raise PlacementNotFound(
+                f"no placement {placement_id}; it has finished or expired, or the coordinator has changed"
+            )
         return job
 
     def _keep(self, job: Job) -> None:
         """Remember a job and forget the oldest. The oldest one's slot stays promised until its node's next report."""
         self._jobs[job.placement_id] = job
         if len(self._jobs) > self._jobs_max:
-            self._drop(*next(iter(self._jobs.items())))
+            while (oldest := next(iter(self._jobs))) in self._leases:
+                self._jobs.move_to_end(oldest)
+            self._drop(oldest, self._jobs[oldest])
 
     def _release(self, placement_id: PlacementId, job: Job) -> None:
         if job.node_id is None or (key := self._counted_on.get(job.node_id, {}).pop(placement_id, None)) is None:

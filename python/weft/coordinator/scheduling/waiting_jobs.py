@@ -65,12 +65,18 @@ class AdmissionQueue:
         return sum(map(len, self._queues.values()))
 
     async def wait(
-        self, request: Hashable, place: Place, priority: Priority, wait_ms: int, refusal: PoolUnavailable
+        self,
+        request: Hashable,
+        place: Place,
+        priority: Priority,
+        wait_ms: int,
+        refusal: PoolUnavailable,
+        abandoned: asyncio.Future[None] | None = None,
     ) -> Job:
         """Wait until `place` succeeds on a node, and return the job. Raises `refusal` after `wait_ms`.
 
         `request` is the same for a request and its repeats. Raises `AdmissionRejected` if the queue is full, and
-        `QueueFullDropped` if the job has to leave it for another one.
+        `QueueFullDropped` if the job has to leave it for another one. The wait also ends when `abandoned` is done.
         """
         if self._draining:
             raise refusal
@@ -80,6 +86,8 @@ class AdmissionQueue:
             self._make_room(priority)
         waiting = _Waiting(place, asyncio.get_running_loop().create_future())
         queue[request] = waiting
+        if abandoned is not None:
+            abandoned.add_done_callback(lambda done: None if done.cancelled() else _refuse(waiting, refusal))
         if earlier is not None:
             _refuse(earlier, refusal)
         try:
