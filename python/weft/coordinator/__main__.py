@@ -310,7 +310,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
 
         directory, interval_ms = settings.profile.runtime_dir, settings.profile.watch_interval_ms
         engines = HandoffDirectory(directory, refuse)
-        watch = HandoffWatch(engines, coordinator.bindings, process_is_alive, interval_ms)
+        watch = HandoffWatch(engines, coordinator.take_local_pools, process_is_alive, interval_ms, log.warning)
         tasks.append(start_background("watching handoff files", watch.watch))
     return tasks
 

@@ -241,6 +241,7 @@ class Coordinator:
             self._log,
             cluster_name,
         )
+        self.take_local_pools = self._pools.take_local_pools
         self._nodes = NodeHandlers(writer, beats, observations, self._node_events, cluster_name)
 
     def _keep_copies(self) -> None:
@@ -520,6 +521,7 @@ class Coordinator:
             receipts,
             caches,
             observations,
+            self._dispatching.engines,
             self._clock,
             self.metrics,
         )

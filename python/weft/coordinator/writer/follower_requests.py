@@ -41,7 +41,7 @@ FROM_STATE: Final = frozenset(
 )
 """The operations that every coordinator answers, each from its own state and with that state's position."""
 
-WITHOUT_LOG: Final = frozenset({"place_job"})
+WITHOUT_LOG: Final = frozenset({"place_job", "renew_job"})
 """The operations that change only the writer's memory. After another coordinator has begun a term, the log refuses
 commands of the old writer, but not these. So its lease must hold.
 
