@@ -118,10 +118,12 @@ class Metrics:
         self._register(gauges)
         return gauges
 
-    def text(self) -> str:
-        """All metrics in the Prometheus text format, sorted by name."""
+    def text(self, without: tuple[str, ...] = ()) -> str:
+        """All metrics in the Prometheus text format, sorted by name, except those with a prefix in `without`."""
         lines: list[str] = []
         for name, metric in sorted(self._metrics.items()):
+            if name.startswith(without):
+                continue
             kind = _KINDS.get(type(metric), "gauge")
             lines += [f"# HELP {name} {metric.help_text}", f"# TYPE {name} {kind}"]
             if isinstance(metric, Histogram):

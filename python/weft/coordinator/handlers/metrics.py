@@ -17,6 +17,15 @@ from weft.core.region import can_lend
 from weft.serve import Call, Content
 from weft.telemetry import PROMETHEUS_TYPE, Metrics
 
+WRITER_ONLY = (
+    *("orchd_nodes", "orchd_node_heartbeat_age_ms", "orchd_pool_", "weft_engines", "weft_placements"),
+    *("weft_node_", "weft_nodes_silent", "weft_lent_bytes", "weft_corrupted_connections", "weft_cache_"),
+    *("weft_regions_", "weft_jobs_failed", "weft_attached_", "weft_remote_"),
+    *("weft_objects_restless", "weft_copies_planned"),
+)
+"""Prefixes of the gauges that depend on heartbeats and reports. A follower would show a healthy, idle cluster, and a
+writer that has lost its lease may be the one that is cut off."""
+
 _LOCAL_MEMORY = {
     "budget_bytes": "Local memory budget of open attachments, as last reported.",
     "resident_bytes": "Resident memory of open attachments, as last reported.",
@@ -35,6 +44,9 @@ class MetricsHandlers:
         self._metrics = metrics
         # Not `writer.state` once and for all: a snapshot replaces it at the start.
         metrics.gauge("weft_log_position", "The last merged position of the log.", lambda: writer.state.marks.position)
+        metrics.gauge(
+            "weft_writer", "Whether this coordinator is the writer and holds its lease.", lambda: writer.holds_lease
+        )
         metrics.gauge("weft_nodes", "Nodes in the cluster.", lambda: len(writer.state.nodes))
         metrics.gauge("weft_nodes_silent", "Nodes that recently missed heartbeats.", lambda: len(beats.silent()))
         metrics.gauge("weft_regions", "Regions in any state.", lambda: len(writer.state.regions))
@@ -59,7 +71,8 @@ class MetricsHandlers:
         accept = (call.header(b"accept") or b"").lower()
         # Clients that want JSON often also accept text as a last resort.
         if (b"text/plain" in accept or b"openmetrics" in accept) and b"application/json" not in accept:
-            return Content(self._metrics.text().encode(), PROMETHEUS_TYPE.encode())
+            text = self._metrics.text(without=() if self._writer.holds_lease else WRITER_ONLY)
+            return Content(text.encode(), PROMETHEUS_TYPE.encode())
         state = self._writer.state
         cluster = existing_cluster(state)
         active = self._totals.without(self._beats.verdict().lost)
