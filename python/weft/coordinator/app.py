@@ -30,6 +30,7 @@ from weft.coordinator.handlers.placement import JobHandlers, PlacementHandlers
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.handlers.regions import RegionHandlers
 from weft.coordinator.handlers.state import StateHandlers
+from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
 from weft.coordinator.limits import Limits as Limits
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.distances import Distances
@@ -510,6 +511,8 @@ class Coordinator:
             receipts.certify,
         )
         caches = CacheHandlers(writer, beats, self.metrics)
+        engines = self._dispatching.engines
+        TroubleMetrics(writer, beats, reachability, faults, observations, engines).register(self.metrics)
         self._overview = OverviewHandlers(
             writer,
             self._journal,
@@ -521,7 +524,7 @@ class Coordinator:
             receipts,
             caches,
             observations,
-            self._dispatching.engines,
+            engines,
             self._clock,
             self.metrics,
         )
