@@ -38,9 +38,10 @@ impl RegionFile {
         bytes: u64,
         source: Arc<dyn PageSource>,
         sink: Option<Box<dyn PageSink>>,
+        outage_timeout: std::time::Duration,
     ) -> io::Result<Self> {
         let is_writable = sink.is_some();
-        let pages = Arc::new(RegionPages::new(region, bytes, source, sink));
+        let pages = Arc::new(RegionPages::new(region, bytes, source, sink, outage_timeout));
         let (pipeline, queue) = (ReadPipeline::start(Arc::clone(&pages))?, Arc::<WriteQueue>::default());
         let writer = is_writable.then(|| {
             let (pages, queue) = (Arc::clone(&pages), Arc::clone(&queue));

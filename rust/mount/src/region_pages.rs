@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 
 use weft_pager::page_source::{PageRead, PageSink, PageSource};
 use weft_pager::{BlockingReader, FetchError};
-use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
+use weft_sys::{clock, outage};
 
 use crate::tree::Delivered;
 use crate::write_queue::Write;
@@ -68,6 +68,8 @@ pub(crate) struct RegionPages {
     sink: Option<Mutex<Box<dyn PageSink>>>,
     lanes: Mutex<Vec<Lane>>,
     bytes: u64,
+    /// How much longer reads and writes wait for unreachable lenders.
+    outage_timeout: Duration,
     counters: Counters,
     has_failed: AtomicBool,
     /// Whether the program that uses the file is being ended.
@@ -76,13 +78,20 @@ pub(crate) struct RegionPages {
 
 impl RegionPages {
     /// The region `region` of `bytes` bytes. Without a sink it can only be read.
-    pub fn new(region: &str, bytes: u64, source: Arc<dyn PageSource>, sink: Option<Box<dyn PageSink>>) -> Self {
+    pub fn new(
+        region: &str,
+        bytes: u64,
+        source: Arc<dyn PageSource>,
+        sink: Option<Box<dyn PageSink>>,
+        outage_timeout: Duration,
+    ) -> Self {
         Self {
             region: region.to_owned(),
             source,
             sink: sink.map(Mutex::new),
             lanes: Mutex::default(),
             bytes,
+            outage_timeout,
             counters: Counters::default(),
             has_failed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
@@ -108,6 +117,9 @@ impl RegionPages {
     /// From now on, no lost lender is waited for: the program that uses the file is being ended.
     pub fn end(&self) {
         self.is_ending.store(true, Ordering::Relaxed);
+        if outage::is_waited_out(self.outage_timeout) {
+            self.source.stop_waiting();
+        }
     }
 
     fn deadline(&self, usual: Duration) -> Instant {
@@ -147,7 +159,7 @@ impl RegionPages {
     /// Submits the runs that fill `into` with whole pages, from the one that holds `offset` on. Their ids count from
     /// `first_id`. Returns how many there are.
     pub fn submit(&self, reader: &mut BlockingReader, first_id: u64, offset: u64, into: Span) -> usize {
-        let (deadline, mut done, mut runs) = (self.deadline(READ_DEADLINE), 0, 0);
+        let (deadline, mut done, mut runs) = (self.deadline(READ_DEADLINE + self.outage_timeout), 0, 0);
         while done < into.len() {
             let page = (offset + done as u64) / PAGE_BYTES as u64;
             let count = (self.source.run_at(page) as usize).min((into.len() - done) / PAGE_BYTES);
@@ -192,6 +204,9 @@ impl RegionPages {
         let mut deadline = self.deadline(WRITE_DEADLINE);
         loop {
             let Err(errors) = attempt(deadline.min(clock::now() + ATTEMPT_DEADLINE)) else { return Ok(()) };
+            if outage::is_waited_out(self.outage_timeout) {
+                deadline = deadline.max(clock::now() + ATTEMPT_DEADLINE);
+            }
             // The file may have been ended meanwhile.
             deadline = deadline.min(self.deadline(WRITE_DEADLINE));
             if clock::now() + ATTEMPT_PAUSE >= deadline {

@@ -65,7 +65,7 @@ mod _native {
         private_pages::PrivatePages,
         rdma::{rdma_address, rdma_report, use_rdma},
         region_pages::RegionPages,
-        report::{limits, machine_report, measure_memory, measure_stalls, wire_vectors},
+        report::{limits, machine_report, measure_memory, measure_stalls, outage_age_s, wire_vectors},
         server::Server,
         threshold::{KeyGeneration, KeyShare, Nonces, check_commitment, combine_shares},
         tls::{

@@ -14,6 +14,12 @@ use weft_wire::{Advert, ClientHello, Grant, Header, Item, Kind, Mode, Rights};
 
 use crate::errors;
 
+/// How long ago this process has last waited in vain for a lender; `None` unless that was recently.
+#[pyfunction]
+pub fn outage_age_s() -> Option<f64> {
+    weft_sys::outage::age().map(|age| age.as_secs_f64())
+}
+
 #[pyfunction]
 pub fn limits(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
     let limits = PyDict::new(py);

@@ -108,7 +108,7 @@ pub struct Window {
 impl Window {
     #[staticmethod]
     #[pyo3(signature = (*, region, size_bytes, mode, bands, peers, grant, cluster_id, secret, name, incarnation,
-                        congestion=None, fault_timeout_ms=None, near=true, greet=false,
+                        congestion=None, fault_timeout_ms=None, outage_timeout_ms=0, near=true, greet=false,
                         local_bytes=None, replicas=Vec::new(), copies=Vec::new(), touch_order=None, inline_faults=false,
                         reuse_pages=false))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
@@ -126,6 +126,7 @@ impl Window {
         incarnation: u64,
         congestion: Option<String>,
         fault_timeout_ms: Option<u64>,
+        outage_timeout_ms: u64,
         near: bool,
         greet: bool,
         local_bytes: Option<u64>,
@@ -158,6 +159,7 @@ impl Window {
         let options = connect_options(congestion, SPIN_US, CONNECT_DEADLINE);
         let mut pager_options = Options::default();
         pager_options.fault_deadline = fault_timeout_ms.map_or(pager_options.fault_deadline, Duration::from_millis);
+        pager_options.outage_timeout = Duration::from_millis(outage_timeout_ms);
         pager_options.local = local_bytes.map_or(LocalBudget::Share, LocalBudget::Bytes);
         pager_options.inline_faults = inline_faults;
         pager_options.reuses_pages = reuse_pages;
@@ -416,13 +418,14 @@ impl Window {
     }
 
     /// The region as a file, which passes this window's memory by. The window must stay open and have no other use.
-    fn file(&self, region: &str) -> PyResult<RegionFile> {
+    fn file(&self, region: &str, outage_timeout_ms: u64) -> PyResult<RegionFile> {
         let source = self.source().ok_or_else(|| errors::argument("only a region can be a file"))?;
         if self.private.is_some() {
             return Err(errors::argument("a private window cannot be a file"));
         }
         let sink = if self.writable { Some(Box::new(PlaceSink(self.pager()?)) as Box<_>) } else { None };
-        let file = weft_mount::RegionFile::new(region, self.len as u64, source, sink)
+        let outage_timeout = Duration::from_millis(outage_timeout_ms);
+        let file = weft_mount::RegionFile::new(region, self.len as u64, source, sink, outage_timeout)
             .map_err(|error| errors::system("a thread could not be started", &error))?;
         Ok(RegionFile(Arc::new(file)))
     }

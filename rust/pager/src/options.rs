@@ -89,6 +89,9 @@ pub struct Options {
     pub buffer_bytes: u64,
     /// How long a fault may take before its page is given up.
     pub fault_deadline: Duration,
+    /// How much longer faults wait for lenders that are unreachable and not known to be lost. The window keeps its budget
+    /// meanwhile.
+    pub outage_timeout: Duration,
     /// How long a fault loop polls for a fault or a reply before it sleeps, as long as recent waits were that short. Zero
     /// sleeps at once. Ignored on one CPU.
     pub spin: Duration,
@@ -138,7 +141,8 @@ impl Options {
     /// The limits of a fault loop with these options, which must have passed [`check`](Self::check).
     pub fn limits(&self) -> Limits {
         let buffer_pages = (self.buffer_bytes / PAGE_BYTES) as u32;
-        Limits { deadline: self.fault_deadline, buffer_pages, parked_max: PARKED_MAX, retry_pause: None }
+        let (deadline, outage_timeout) = (self.fault_deadline, self.outage_timeout);
+        Limits { deadline, outage_timeout, buffer_pages, parked_max: PARKED_MAX, retry_pause: None }
     }
 }
 
@@ -154,6 +158,7 @@ impl Default for Options {
             threads: (cpu::allowed_count() / CPUS_PER_LOOP).clamp(1, LOOPS_MAX),
             buffer_bytes,
             fault_deadline: Duration::from_secs(5),
+            outage_timeout: Duration::ZERO,
             spin: Duration::from_micros(50),
             readahead: Readahead::Dense,
             scanned_lenders: 0,

@@ -80,6 +80,9 @@ pub trait PageSource: Send + Sync {
     /// Opens a channel for one thread. It connects when it is first used.
     fn channel(&self) -> Box<dyn PageChannel>;
 
+    /// Makes reads that wait out an outage fail soon, and later ones too.
+    fn stop_waiting(&self) {}
+
     /// Which of the `count` pages from `first` on are known to be zero without asking a lender, as bits.
     fn zeros(&self, first: u64, count: u32) -> u64 {
         let _ = (first, count);

@@ -26,7 +26,7 @@ use weft_pager::{
 };
 use weft_sys::memory::Span;
 use weft_sys::pagemap::Pagemap;
-use weft_sys::{call_pins, clock, cpu};
+use weft_sys::{call_pins, clock, cpu, outage};
 
 use crate::messages::{Heard, Said, Use};
 use crate::obstacles::{self, warn};
@@ -239,6 +239,7 @@ struct Heap {
     supervisor: Supervisor,
     /// How much of it may be on this machine.
     share: AtomicU64,
+    outage_timeout: Duration,
     /// Where it begins in the room, and up to where the pager serves it.
     own_from: u64,
     handed_over: AtomicU64,
@@ -271,11 +272,12 @@ extern "C-unwind" fn follow(_: *mut c_void) -> *mut c_void {
 
 fn connect() -> io::Result<&'static Heap> {
     let (name, token) = SUPERVISOR.get().expect("set before any memory is counted");
-    let (supervisor, share) = Supervisor::connect(name, token)?;
+    let (supervisor, share, outage_timeout) = Supervisor::connect(name, token)?;
     let own_from = OWN_FROM.load(Ordering::Relaxed);
     let heap: &'static Heap = Box::leak(Box::new(Heap {
         supervisor,
         share: AtomicU64::new(share),
+        outage_timeout,
         own_from,
         handed_over: AtomicU64::new(own_from),
         claimed: AtomicU64::new(own_from),
@@ -451,7 +453,8 @@ impl Heap {
             served.pager.set_local(LocalBudget::Bytes(budget_bytes)).map_err(io::Error::other)?;
         }
         let began = clock::now();
-        while !served.pager.await_budget(clock::now() + SETTLED) && clock::since(began) < ROOM_WAIT_MAX {
+        let may_wait = || clock::since(began) < ROOM_WAIT_MAX || outage::is_waited_out(self.outage_timeout);
+        while !served.pager.await_budget(clock::now() + SETTLED) && may_wait() {
             self.check_gate()?;
             throttle::keep_waiting();
             // `weft run` replaces a failing lender only when it hears of it.
@@ -471,7 +474,9 @@ impl Heap {
         // SAFETY: the room is never unmapped.
         let span = unsafe { Span::from_raw(base.add(own_from), len - own_from) };
         let local = LocalBudget::Bytes(self.budget_bytes(self.fresh_bytes()));
-        let options = Options { local, serves_children: true, outgrows_machine: true, ..Options::default() };
+        let outage_timeout = self.outage_timeout;
+        let options =
+            Options { local, outage_timeout, serves_children: true, outgrows_machine: true, ..Options::default() };
         let watch = Some(Arc::new(Watch(self)) as Arc<dyn ChildWatch>);
         let (pager, pages) = Pager::over(span, watch, &options).map_err(io::Error::other)?;
         if !pager.serves_system_calls() && !call_pins::are_in_use() {
@@ -529,6 +534,9 @@ impl Heap {
                 self.supervisor.say(&state)?;
             }
         }
+        if let Some(age) = outage::age() {
+            self.supervisor.say(&Said::Outage { age_ms: age.as_millis() as u64 })?;
+        }
         self.supervisor.say(&Said::Use(used))
     }
 
@@ -550,7 +558,7 @@ impl Heap {
     }
 
     fn heed(&self, heard: Heard) -> io::Result<()> {
-        if let Heard::Local { size_bytes } = heard {
+        if let Heard::Local { size_bytes, .. } = heard {
             self.share.store(size_bytes, Ordering::Relaxed);
             wake_follower();
             return Ok(());
@@ -561,6 +569,7 @@ impl Heap {
             Heard::Place(info) => {
                 places.add(*info, pages).inspect_err(|error| pages.refuse_place(&error.to_string()))?
             }
+            Heard::Outage {} => outage::note(),
             Heard::NoPlace { reason } => pages.refuse_place(&reason),
             Heard::Grant { number, grant, is_encrypted } => places.renew(number, &grant, is_encrypted),
             Heard::Layout { number, region } => places.set_layout(number, region)?,

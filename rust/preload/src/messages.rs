@@ -20,6 +20,8 @@ pub enum Said {
     Unserved {},
     /// It or a forked child has needed a page that is lost. The program has not noticed yet.
     PageLost {},
+    /// It has last waited in vain for its memory so long ago. Repeated with every report during an outage.
+    Outage { age_ms: u64 },
     /// What it uses now.
     Use(Use),
     /// It needs a place of this many bytes for pages that leave.
@@ -64,7 +66,12 @@ pub enum Heard {
     /// How much of its heap may be on this machine. The first one comes with the standard error of `weft run`.
     Local {
         size_bytes: u64,
+        /// How long the process waits for unreachable memory.
+        #[serde(default)]
+        outage_timeout_ms: u64,
     },
+    /// The place that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
+    Outage {},
     /// Comes with the file that was asked for, unless `weft run` cannot open it either.
     File {},
     Place(Box<PlaceInfo>),

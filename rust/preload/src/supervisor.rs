@@ -26,11 +26,11 @@ pub struct Supervisor(Connection);
 
 impl Supervisor {
     /// Connects, and gives this thread, and those that it starts, open files of their own: the program can neither close
-    /// them nor run out of them. Returns how much of the heap may be on this machine.
+    /// them nor run out of them. Returns how much of the heap may be on this machine, and the outage timeout.
     ///
     /// # Errors
     /// `weft run` has ended, or the kernel allows no more files.
-    pub fn connect(name: &str, token: &str) -> io::Result<(Self, u64)> {
+    pub fn connect(name: &str, token: &str) -> io::Result<(Self, u64, Duration)> {
         // First of all, so that no program that lists its files, or passes them on, ever finds one of these.
         files::begin_without()?;
         let connection = Connection::connect(name)?;
@@ -41,7 +41,9 @@ impl Supervisor {
         let nothing = [0, 1, 2].map(|_| rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK));
         supervisor.say(&Said::Hello { token: token.to_owned() })?;
         let (first, errors) = supervisor.hear()?;
-        let Heard::Local { mut size_bytes } = first else { return Err(io::ErrorKind::InvalidData.into()) };
+        let Heard::Local { mut size_bytes, outage_timeout_ms } = first else {
+            return Err(io::ErrorKind::InvalidData.into());
+        };
         // Warnings go where those of `weft run` go, whatever the program does with its own standard error.
         if let Some(errors) = errors {
             rustix::stdio::dup2_stderr(errors)?;
@@ -61,7 +63,7 @@ impl Supervisor {
         if let Ok(device) = USERFAULTFD.or(|| OpenOptions::new().read(true).write(true).open("/dev/userfaultfd")) {
             USERFAULTFD.set(device.into());
         }
-        Ok((supervisor, size_bytes))
+        Ok((supervisor, size_bytes, Duration::from_millis(outage_timeout_ms)))
     }
 
     /// A file that this process may no longer open. Its share may change while it waits.
@@ -69,7 +71,7 @@ impl Supervisor {
         self.say(&Said::NeedsFile { name })?;
         loop {
             match self.hear()? {
-                (Heard::Local { size_bytes }, _) => *share_bytes = size_bytes,
+                (Heard::Local { size_bytes, .. }, _) => *share_bytes = size_bytes,
                 (_, file) => return Ok(file),
             }
         }

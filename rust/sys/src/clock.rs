@@ -67,7 +67,7 @@ fn notice(began_ns: u64, limit: Duration, ended_ns: u64) {
     STOPPED_NS.fetch_add(ended_ns.saturating_sub(due_ns.max(last_end_ns)), Ordering::AcqRel);
 }
 
-fn monotonic_ns() -> u64 {
+pub(crate) fn monotonic_ns() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     u64::try_from(now.tv_sec).unwrap_or_default() * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or_default()
 }

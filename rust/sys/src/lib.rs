@@ -25,6 +25,7 @@ pub mod lost_memory;
 pub mod memory;
 pub mod memory_left_for_others;
 pub mod neighbour;
+pub mod outage;
 pub mod pagemap;
 pub mod pinning_files;
 pub mod pins;

@@ -54,7 +54,9 @@ impl PageSink for Lost {
 fn write_that_is_being_repeated_fails_when_the_file_ends() {
     let ((attempted, attempts), (written, result)) = (mpsc::channel(), mpsc::channel());
     let lender = Lost(attempted);
-    let file = RegionFile::new("r", PAGE_BYTES as u64, Arc::new(lender.clone()), Some(Box::new(lender))).expect("file");
+    let file =
+        RegionFile::new("r", PAGE_BYTES as u64, Arc::new(lender.clone()), Some(Box::new(lender)), Duration::ZERO)
+            .expect("file");
     file.write(0, &[1; PAGE_BYTES], Box::new(move |outcome| drop(written.send(outcome))));
     for _ in 0..3 {
         attempts.recv_timeout(DEADLINE).expect("the write is repeated");

@@ -49,8 +49,10 @@ impl PageChannel for Lender {
 
 #[test]
 fn reads_do_not_wait_for_each_other() {
-    let file =
-        Arc::new(RegionFile::new("r", (2 * READS * PAGE) as u64, Arc::new(Lender::default()), None).expect("file"));
+    let file = Arc::new(
+        RegionFile::new("r", (2 * READS * PAGE) as u64, Arc::new(Lender::default()), None, Duration::ZERO)
+            .expect("file"),
+    );
     let (next, (sender, receiver)) = (Arc::new(AtomicUsize::new(0)), mpsc::channel());
     for _ in 0..THREADS {
         let (file, next, sender) = (Arc::clone(&file), Arc::clone(&next), sender.clone());

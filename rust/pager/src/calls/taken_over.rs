@@ -44,7 +44,8 @@ impl Pager {
         options: &Options,
     ) -> Result<(Self, Arc<PrivatePages>), PagerError> {
         check_len(span.len())?;
-        let pages = PrivatePages::with_patience(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES, PLACE_PATIENCE);
+        let patience = PLACE_PATIENCE + options.outage_timeout;
+        let pages = PrivatePages::with_patience(Arc::new(Zeros), span.len() as u64 / PAGE_BYTES, patience);
         let source = Origin::Homes(Arc::new(PrivateSource(Arc::clone(&pages))));
         let shared = SharedParts::default();
         let target = WindowState::new(Subject::Program, span, RegionMode::Private, source, &shared, options)?;

@@ -385,7 +385,8 @@ impl Children {
             if is_due && !eviction.is_failing() {
                 self.report_copies();
             }
-            engine.memory().hold_faults(is_due && has_faults || is_behind);
+            let awaits_lender = eviction.is_failing() && weft_sys::outage::is_waited_out(self.limits.outage_timeout);
+            engine.memory().hold_faults(is_due && has_faults || is_behind || awaits_lender);
             if clock::since(checked) < CHECKED {
                 continue;
             }
@@ -411,7 +412,7 @@ impl Children {
             );
         }
         let reader = BlockingReader::with_dialers(memory.channel(), Some(Arc::clone(&self.dialers)))?;
-        copy_missing_pages(faults, reader, self.limits.deadline)?;
+        copy_missing_pages(faults, reader, self.limits.fault_max())?;
         check_marked(faults)?;
         faults.release();
         Ok(true)

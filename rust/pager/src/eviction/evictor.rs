@@ -15,7 +15,8 @@
 //! * What if a flush sends the same page? Both send under one lock, so a page's writes reach its home in order.
 //! * Where do changed pages of a private window go? See [`crate::private_pages::space_on_lenders`].
 //! * What if a home node refuses its pages? They go back into the window, and the program may exceed its budget until
-//!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]).
+//!   some can leave, up to what the machine can spare ([`crate::eviction::overflow`]). With an
+//!   [outage timeout](crate::Options::outage_timeout), it first waits for a home node that is only unreachable.
 //! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
 //! * Which pages are compressed instead of sent? See [`crate::compressed`].
 //! * What if a forked child shares the page? It leaves once this process has a copy of its own.
@@ -177,7 +178,7 @@ impl Evictor {
                 std::thread::yield_now();
                 continue;
             }
-            if !awaits_lender || fruitless > REFUSAL_GRACE {
+            if !target.waits_out_outage() && (!awaits_lender || fruitless > REFUSAL_GRACE) {
                 let refusal = || self.sink.lock_unpoisoned().as_ref().and_then(|sink| sink.refusal());
                 // Better than faults that fail.
                 let unreported = overflow.report(&target, local, refusal);

@@ -126,6 +126,6 @@ impl Evictor {
         if !errors.is_empty() {
             self.target.counters().evictions_refused.add(1);
         }
-        self.refusals.note(self.target.lost().announcer(), errors.first());
+        self.refusals.note(self.target.lost().announcer(), errors.first().filter(|_| !self.target.waits_out_outage()));
     }
 }

@@ -277,6 +277,9 @@ impl Memory for WindowFaults {
             Need::Fault(thread) if !local.is_exempt(thread) => {
                 return local.budget.take_or_wake(pages.into(), &self.waker);
             }
+            Need::Forced if self.target.waits_out_outage() => {
+                return local.budget.take_or_wake(pages.into(), &self.waker);
+            }
             Need::Fault(_) | Need::Forced => local.budget.take_always(pages.into()),
         }
         true

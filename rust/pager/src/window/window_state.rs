@@ -84,6 +84,7 @@ pub(crate) struct WindowState {
     inboxes: Vec<Inbox>,
     dialers: Arc<Dialers>,
     fault_deadline: Duration,
+    outage_timeout: Duration,
     fetches: Fetches,
     local: Option<LocalMemory>,
     share: Share,
@@ -195,6 +196,7 @@ impl WindowState {
                 .map_err(PagerError::system("create an eventfd"))?,
             dialers,
             fault_deadline: options.fault_deadline,
+            outage_timeout: options.outage_timeout,
             fetches: Fetches {
                 in_flight: Mutex::default(),
                 prefetcher: Mutex::new(options.readahead.prefetcher(limit.unwrap_or(pages))),
@@ -296,6 +298,11 @@ impl WindowState {
     /// How long a fault may take.
     pub fn fault_deadline(&self) -> Duration {
         self.fault_deadline
+    }
+
+    /// Whether the program has to wait for unreachable lenders, instead of exceeding its budget.
+    pub fn waits_out_outage(&self) -> bool {
+        weft_sys::outage::is_waited_out(self.outage_timeout)
     }
 
     /// The pages that are being fetched, or are leaving.

@@ -153,12 +153,21 @@ pub trait Memory {
 pub struct Limits {
     /// How long a fault may take before its page is given up.
     pub deadline: Duration,
+    /// How much longer it may take while its lenders are unreachable. Readahead and the wait for room do not get that time.
+    pub outage_timeout: Duration,
     /// The size of the buffer pool; at least [`BUFFER_PAGES_MIN`].
     pub buffer_pages: u32,
     /// How long readahead may stay parked. With zero, it is installed when it arrives.
     pub parked_max: Duration,
     /// If set, a failed read is repeated after this pause until the fault's deadline, whatever the error.
     pub retry_pause: Option<Duration>,
+}
+
+impl Limits {
+    /// The longest that a fault may take.
+    pub fn fault_max(&self) -> Duration {
+        self.deadline + self.outage_timeout
+    }
 }
 
 /// A fault that has no read yet.

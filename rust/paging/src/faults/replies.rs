@@ -87,7 +87,7 @@ impl<R> FaultTable<R> {
         let read = self.fetch(id).read;
         for fault in self.take_waiters(id) {
             let retry_at = self.limits.retry_pause.map(|pause| now + pause);
-            let not_before = retry_at.filter(|time| !read.is_optional && *time < fault.since + self.limits.deadline);
+            let not_before = retry_at.filter(|time| !read.is_optional && *time < fault.since + self.limits.fault_max());
             if read.is_optional || not_before.is_some() {
                 self.queue.push_back(Queued { fault, count: 1, is_retry: true, blocked_since: None, not_before });
             } else {
@@ -122,7 +122,7 @@ impl<R> FaultTable<R> {
             self.fetch(id).untouched = None;
             self.unawaited.push_back(id);
         }
-        let fault_max = self.limits.deadline + READ_GRACE + SLACK;
+        let fault_max = self.limits.fault_max() + READ_GRACE + SLACK;
         let is_overdue = |fault: &Fault| now.saturating_duration_since(fault.since) > fault_max;
         for id in 0..self.fetches.len() as u32 {
             let Some(fetch) = &mut self.fetches[id as usize] else { continue };

@@ -106,7 +106,7 @@ impl<R> FaultTable<R> {
             return false;
         };
         if count == 1 {
-            let deadline = self.limits.deadline;
+            let deadline = self.limits.fault_max();
             let read = &mut self.fetch(id).read;
             (read.deadline, read.is_optional) =
                 ((fault.since + deadline).max(pass.now + READ_GRACE.min(deadline)), false);

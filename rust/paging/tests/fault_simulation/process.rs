@@ -68,8 +68,10 @@ impl Process {
     }
 
     fn with(content: Vec<u64>, random: &mut Random, flaw: Option<Flaw>, now: Instant) -> Self {
+        let outage_timeout = DEADLINE / 4 * u32::from(random.one_in(3));
         let limits = Limits {
-            deadline: DEADLINE,
+            deadline: DEADLINE - outage_timeout,
+            outage_timeout,
             buffer_pages: 256 << random.below(3),
             parked_max: Duration::from_millis(50 * random.below(3)),
             retry_pause: random.one_in(3).then_some(Duration::from_millis(50)),

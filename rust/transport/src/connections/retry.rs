@@ -23,14 +23,15 @@ const RENEWAL_MAX: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Retry {
     deadline: Instant,
-    started: Instant,
+    /// Since when the attempts have failed with an error that is retried only for a while, and for how long that is.
+    limited: Option<(Instant, Duration)>,
     pause: Duration,
 }
 
 impl Retry {
     /// Retries until `deadline` at most.
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, started: clock::now(), pause: PAUSE_FIRST }
+        Self { deadline, limited: None, pause: PAUSE_FIRST }
     }
 
     /// Waits before the next attempt after an error with this code. Returns `false` if there is none.
@@ -42,11 +43,14 @@ impl Retry {
 
     /// As [`wait`](Self::wait), for a caller that must not block: returns how long to pause.
     pub fn next_pause(&mut self, code: &str) -> Option<Duration> {
-        let end = match code {
-            UNREACHABLE => self.deadline.min(self.started + UNREACHABLE_MAX),
-            GRANT_EXPIRED => self.deadline.min(self.started + RENEWAL_MAX),
-            _ => self.deadline,
+        let limit = match code {
+            UNREACHABLE => Some(UNREACHABLE_MAX),
+            GRANT_EXPIRED => Some(RENEWAL_MAX),
+            _ => None,
         };
+        self.limited =
+            limit.map(|limit| self.limited.filter(|known| known.1 == limit).unwrap_or((clock::now(), limit)));
+        let end = self.limited.map_or(self.deadline, |(since, limit)| self.deadline.min(since + limit));
         // A peer whose reply was corrupted does answer, so waiting longer would only use up the deadline.
         let pause = if code == BAD_FRAME { PAUSE_FIRST } else { self.pause };
         self.pause = (pause * 2).min(PAUSE_MAX);

@@ -153,6 +153,10 @@ impl PageSource for RegionSource {
         placement.router.all(page).any(|place| *placement.homes.name_of(place.extent) == *node)
     }
 
+    fn stop_waiting(&self) {
+        self.placements.current().homes.clear_addresses();
+    }
+
     fn run_at(&self, page: u64) -> u32 {
         let pages = self.placements.current().router.contiguous(page);
         u32::try_from(pages).unwrap_or(u32::MAX).clamp(1, RUN_PAGES_MAX)

@@ -361,6 +361,9 @@ impl<'a> Exchange<'a> {
 
     /// A home has failed for good in one batch.
     fn give_up(&mut self, batch: usize, home: usize, error: LenderError) {
+        if error.is_outage {
+            weft_sys::outage::note();
+        }
         let batch = &mut self.batches[batch];
         let may_be_elsewhere = error.temporary || error.code == Code::ExtentLost.name();
         if matches!(self.policy, Policy::FailOver { .. }) && may_be_elsewhere && batch.homes[..] != [home] {

@@ -110,6 +110,7 @@ impl Homes {
             detail: "the node has no endpoint at the coordinator; is it running?".to_owned(),
             temporary: true,
             needs_new_connection: false,
+            is_outage: false,
             errno: None,
         })?;
         Ok((address, changing.upgrades[lender].clone()))
@@ -129,6 +130,12 @@ impl Homes {
     pub fn renew(&self, grant: &Arc<[u8]>) {
         let mut changing = self.changing.write_unpoisoned();
         changing.grants.fill(Arc::clone(grant));
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Forgets all addresses, so that requests fail instead of waiting for a response.
+    pub fn clear_addresses(&self) {
+        self.changing.write_unpoisoned().addresses.fill(None);
         self.version.fetch_add(1, Ordering::Release);
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use weft_pager::FetchError;
 
 use crate::TransportError;
-use crate::transport_error::GRANT_EXPIRED;
+use crate::transport_error::{GRANT_EXPIRED, UNREACHABLE};
 
 /// Why a lender did not carry out a request. Several requests may end with the same one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub struct LenderError {
     pub temporary: bool,
     /// Whether it may succeed at once over a new connection, which presents the newest grant and avoids a failed RDMA path.
     pub needs_new_connection: bool,
+    /// Whether the network or the lender's machine does not respond, so that nothing is known of its memory.
+    pub is_outage: bool,
     /// The number of the system error behind it.
     pub errno: Option<i32>,
 }
@@ -33,6 +35,7 @@ impl LenderError {
             detail: error.to_string(),
             temporary: error.temporary(),
             needs_new_connection: error.code() == GRANT_EXPIRED || matches!(error, TransportError::Disconnected { .. }),
+            is_outage: matches!(error, TransportError::TimedOut { .. }) || cause.is_some_and(has_no_path),
             errno: cause.and_then(io::Error::raw_os_error),
         }
     }
@@ -41,11 +44,21 @@ impl LenderError {
         Self::new(&TransportError::TimedOut { peer: node.to_owned(), doing: "waiting for a response" }, node)
     }
 
+    /// Whether the lender is known not to run: its machine refuses the connection, or it has no address.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.code == UNREACHABLE && !self.is_outage
+    }
+
     /// This process cannot wait for the lender's reply.
     pub(crate) fn cannot_wait(node: &str, cause: io::Error) -> Self {
         let (peer, cause) = (node.to_owned(), Some(cause));
         Self::new(&TransportError::Disconnected { peer, doing: "waiting for a response", cause }, node)
     }
+}
+
+fn has_no_path(cause: &io::Error) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, HostUnreachable, NetworkDown, NetworkUnreachable, TimedOut};
+    matches!(cause.kind(), AddrNotAvailable | HostUnreachable | NetworkDown | NetworkUnreachable | TimedOut)
 }
 
 impl From<LenderError> for FetchError {

@@ -269,6 +269,9 @@ impl<R: LinkRequest> Link<R> {
     /// Sends and receives what it can, and appends the requests that have ended.
     pub fn advance(&mut self, reactor: &mut Reactor, ended: &mut Vec<Ended<R>>) {
         if let Err(error) = self.turn(reactor, ended) {
+            if error.is_outage {
+                weft_sys::outage::note();
+            }
             self.close();
             ended.extend(self.queue.drain(..).chain(self.held.drain(..)).map(|part| (part.id(), Err(error.clone()))));
         }

@@ -8,7 +8,7 @@
 //!
 //! A lender that restarted refuses to open the extents of its previous incarnation, and that refusal is the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -65,6 +65,8 @@ struct Failures {
     /// How many replicas have failed, and how many in a row can never reply.
     tries: u32,
     refusals: u32,
+    /// The homes whose last failure showed that they do not have the page.
+    gone: BTreeSet<usize>,
     has_reconnected: bool,
     retry: Retry,
 }
@@ -174,7 +176,9 @@ impl Channel {
     }
 
     /// Moves a read on that has failed at its link, in the order that the head of this file gives.
-    fn fail(&mut self, mut pending: Pending, error: FetchError, reactor: &Reactor, done: &mut Vec<Completion>) {
+    fn fail(&mut self, mut pending: Pending, error: LenderError, reactor: &Reactor, done: &mut Vec<Completion>) {
+        let is_gone = error.is_gone() || error.code == Code::ExtentLost.name();
+        let error = FetchError::from(error);
         let (read, router, now) = (pending.read, &pending.route.router, reactor.now());
         let Stage::Sent { extent, .. } = pending.stage else { unreachable!("only a link has failures") };
         let (is_expired, replicas) = (error.code == GRANT_EXPIRED, router.replicas(read.page) as u32);
@@ -184,6 +188,7 @@ impl Channel {
                 last: error.clone(),
                 tries: 0,
                 refusals: 0,
+                gone: BTreeSet::new(),
                 has_reconnected: false,
                 retry: Retry::until(read.deadline),
             })
@@ -197,8 +202,13 @@ impl Channel {
             failures.refusals = if error.temporary || is_expired { 0 } else { failures.refusals + 1 };
         }
         let has_next = reconnects || failures.tries < replicas || may_be_elsewhere && router.look_for_newer();
-        // With replicas, one that cannot be connected to does not end the retries: another may only have been slow.
-        let code = if replicas > 1 && error.code == UNREACHABLE { "" } else { error.code };
+        _ = if is_gone { failures.gone.insert(extent) } else { failures.gone.remove(&extent) };
+        // The retries end early only if every replica is gone: one that is unreachable may still have the page.
+        let code = match error.code {
+            _ if failures.gone.len() as u32 >= replicas => UNREACHABLE,
+            UNREACHABLE => "",
+            code => code,
+        };
         pending.stage = if now >= read.deadline {
             return done.push((read.id, Err(error)));
         } else if has_next {
@@ -236,7 +246,7 @@ impl Channel {
                 Stage::Sent { link, .. } => {
                     let link = self.links.get_mut(&link).expect("a link stays while it has reads");
                     link.cancel(id);
-                    let error = timed_out(link.name());
+                    let error = LenderError::timed_out(link.name());
                     self.fail(pending, error, reactor, done);
                 }
                 Stage::AwaitingLayout(until) if now >= until => done.push((id, Err(pending.into_error()))),
@@ -303,7 +313,7 @@ impl PageChannel for Channel {
             match result {
                 Ok(zero_map) => done.push(self.succeed(pending, zero_map, now)),
                 Err(error) => {
-                    self.fail(pending, error.into(), reactor, done);
+                    self.fail(pending, error, reactor, done);
                     // It may be queued on a link that has had its turn.
                     reactor.wake_at(now);
                 }
