@@ -324,6 +324,11 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Undoes [`lend_by_ipc`](Self::lend_by_ipc). Processes on this host stop reading the extents directly.
+    pub fn stop_lending_by_ipc(&self) {
+        drop(self.ipc_lender.lock_unpoisoned().take());
+    }
+
     /// Closes a link: its transfers in progress fail as `closed`.
     pub fn disconnect(&self, link: &Arc<Link>) {
         if !self.process.is_this() {
@@ -436,7 +441,7 @@ impl Endpoint {
         if let Some(watch) = &self.watch {
             watch.close();
         }
-        drop(self.ipc_lender.lock_unpoisoned().take());
+        self.stop_lending_by_ipc();
         if let Some(rdma) = self.rdma()
             && let Some(lender) = &rdma.lender
         {

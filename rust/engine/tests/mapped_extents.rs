@@ -36,6 +36,7 @@ impl Lending {
         let config = ServerConfig {
             host: std::net::Ipv4Addr::LOCALHOST.into(),
             ports: 0..=0,
+            inherited: None,
             socket: weft_sys::socket::Options::default(),
             spin: Duration::from_micros(50),
             connections_max: 64,

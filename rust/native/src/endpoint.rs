@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ impl Endpoint {
 impl Endpoint {
     #[new]
     #[pyo3(signature = (*, host, port_first, port_last, cluster_id, secret, name, incarnation, congestion, spin_us,
-                        connect_timeout_ms, transport, listens=true, inbox=false))]
+                        connect_timeout_ms, transport, listens=true, inbox=false, inherited=None))]
     #[expect(clippy::too_many_arguments, reason = "keyword-only in Python, where each has its name")]
     fn new(
         py: Python<'_>,
@@ -75,6 +76,7 @@ impl Endpoint {
         transport: Option<&str>,
         listens: bool,
         inbox: bool,
+        inherited: Option<RawFd>,
     ) -> PyResult<Self> {
         let identity = identity(cluster_id, secret, name, incarnation)?;
         let address: IpAddr =
@@ -87,7 +89,9 @@ impl Endpoint {
             ));
         }
         let connect = connect_options(congestion, spin_us, connect_timeout);
-        let server = listens.then(|| ServerConfig::new(address, port_first..=port_last, &connect));
+        let inherited = inherited.map(weft_sys::files::duplicate).transpose()?.map(|socket| Arc::new(socket.into()));
+        let server =
+            listens.then(|| ServerConfig { inherited, ..ServerConfig::new(address, port_first..=port_last, &connect) });
         let config = EndpointConfig { identity, server, inbox, connect, now_ms, interrupted, ipc };
         let engine = py.detach(|| Engine::start(config)).map_err(|error| {
             let doing = if inbox {

@@ -1,5 +1,6 @@
 //! `Server`: the memory that this machine lends, for Python.
 
+use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,6 +9,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use weft_engine::Endpoint as Engine;
+use weft_sys::parcel::Unpacking;
 use weft_transport::{Extent, Store, Ticket};
 use weft_wire::Refusal;
 
@@ -36,6 +38,36 @@ impl Server {
     /// Lets processes on this host map and read the extents too.
     fn lend_near(&self, py: Python<'_>) -> PyResult<()> {
         py.detach(|| self.engine.lend_by_ipc()).map_err(errors::failure)
+    }
+
+    /// Stops serving over every transport, and describes the extents for a successor. Returns the listening socket, the
+    /// description and its files. The descriptors stay this server's.
+    fn pause<'py>(&self, py: Python<'py>) -> PyResult<(RawFd, Bound<'py, PyBytes>, Vec<RawFd>)> {
+        let paused = py.detach(|| {
+            self.engine.stop_lending_by_ipc();
+            self.engine.drop_rdma();
+            self.engine.server().pause().map(|listener| (listener, self.store().pack()))
+        });
+        let (listener, parcel) = paused.ok_or_else(|| errors::argument("the server is closed"))?;
+        Ok((listener.as_raw_fd(), PyBytes::new(py, &parcel.content), parcel.files))
+    }
+
+    /// Adds the extents that a predecessor's `pause` has described. The descriptors stay the caller's.
+    fn inherit(&self, py: Python<'_>, content: &[u8], files: Vec<RawFd>) -> PyResult<()> {
+        py.detach(|| self.store().unpack(Unpacking::new(content, &files)))
+            .map_err(|error| errors::system("the extents of the running node cannot be mapped", &error))
+    }
+
+    /// Serves over TCP, after `pause` or `inherit`.
+    fn resume(&self) -> PyResult<()> {
+        self.store().thaw();
+        self.engine.server().resume().map_err(|error| errors::system("the server cannot be started", &error))
+    }
+
+    /// About how much inherited memory is still missing from this process's resident size.
+    #[staticmethod]
+    fn unmapped_bytes() -> u64 {
+        weft_sys::promised_memory::unmapped_bytes()
     }
 
     /// Sets the folder on whose disk the earlier content of extents is kept until their writers flush.

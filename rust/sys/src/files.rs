@@ -92,6 +92,17 @@ fn close_number(number: u32) {
     unsafe { libc::syscall(libc::SYS_close, number) };
 }
 
+/// A new descriptor of the file with this number.
+///
+/// # Errors
+/// No file has it, or this process is out of descriptors.
+pub fn duplicate(number: std::os::fd::RawFd) -> io::Result<std::os::fd::OwnedFd> {
+    // SAFETY: the call takes no pointer.
+    let new = unsafe { libc::fcntl(number, libc::F_DUPFD_CLOEXEC, 0) };
+    // SAFETY: the descriptor is new, so nothing else owns it.
+    (new >= 0).then(|| unsafe { std::os::fd::FromRawFd::from_raw_fd(new) }).ok_or_else(io::Error::last_os_error)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

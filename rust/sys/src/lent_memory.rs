@@ -18,6 +18,8 @@
 //! nothing. Otherwise, or if the piece is changed later, the content [is lost](LentMemory::is_lost), and must not be served.
 //! It is lost too if a page fails its checksum when it is [verified](LentMemory::verify).
 
+mod hand_over;
+
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -56,8 +58,6 @@ pub struct LentMemory {
     content: usize,
     /// The content that can spill: whole pages of the kernel. A larger page may also hold the start of the bitmap.
     movable: usize,
-    /// The memfd, opened for writing. `None` if this memory never spills.
-    memfd: Option<OwnedFd>,
     /// The content up to here is in the memfd.
     in_memory: AtomicUsize,
     /// The file, while a part of the content is in it. Held while a piece moves.
@@ -72,6 +72,8 @@ pub struct LentMemory {
     synced_count: AtomicU64,
     checksums: SpilledChecksums,
     is_lost: AtomicBool,
+    /// Whether another process may continue with this memory, so that no piece may move.
+    is_frozen: AtomicBool,
 }
 
 /// When the kernel allocates the content's pages.
@@ -110,18 +112,12 @@ enum Access {
 }
 
 impl LentMemory {
-    /// Memory that stays what `mapping` is. Its first `content` bytes are the content.
-    pub fn fixed(mapping: Mapping, content: usize) -> Self {
-        Self::new(mapping, content, None)
-    }
-
-    /// Allocates `len` bytes that never spill.
+    /// Allocates `len` bytes in a file on the disk of `folder`. The first `content` bytes are the content.
     ///
     /// # Errors
-    /// As [`Mapping::lendable`].
-    pub fn resident(name: &str, len: usize, content: usize, backing: Backing) -> io::Result<Self> {
-        let promised = backing.promised_bytes(content);
-        Self::new(Mapping::sealed(name, len, promised)?, content, None).promising(promised)
+    /// As [`Mapping::on_disk`].
+    pub fn on_disk(folder: &Path, len: usize, content: usize) -> io::Result<Self> {
+        Ok(Self::new(Mapping::on_disk(folder, len)?, content))
     }
 
     /// Allocates `len` bytes that can spill.
@@ -130,8 +126,7 @@ impl LentMemory {
     /// As [`Mapping::lendable`].
     pub fn spillable(name: &str, len: usize, content: usize, backing: Backing) -> io::Result<Self> {
         let promised = backing.promised_bytes(content);
-        let (mapping, memfd) = Mapping::with_holes(name, len, promised)?;
-        Self::new(mapping, content, Some(memfd)).promising(promised)
+        Self::new(Mapping::with_holes(name, len, promised)?, content).promising(promised)
     }
 
     fn promising(mut self, bytes: usize) -> io::Result<Self> {
@@ -142,7 +137,7 @@ impl LentMemory {
         Ok(self)
     }
 
-    fn new(mapping: Mapping, content: usize, memfd: Option<OwnedFd>) -> Self {
+    fn new(mapping: Mapping, content: usize) -> Self {
         let movable = whole_pages(content);
         Self {
             promise: None,
@@ -155,11 +150,21 @@ impl LentMemory {
             is_lost: AtomicBool::new(false),
             mapping,
             content,
-            memfd,
+            is_frozen: AtomicBool::new(false),
             file: Mutex::default(),
             stores: RwLock::default(),
             access: Mutex::new(Access::Open),
         }
+    }
+
+    /// The memfd, opened for writing. `None` if all of this memory is on the disk from the start.
+    fn memfd(&self) -> Option<&OwnedFd> {
+        self.mapping.writable.as_ref().filter(|_| !self.mapping.is_on_disk())
+    }
+
+    /// The same, unless the memory is frozen. Call it with the lock of the file.
+    fn movable_memfd(&self) -> Option<&OwnedFd> {
+        self.memfd().filter(|_| !self.is_frozen.load(Ordering::Acquire))
     }
 
     /// The content. Hold [`storing`](Self::storing) to [change](Self::change) it.
@@ -269,7 +274,7 @@ impl LentMemory {
         }
         let access = self.access.lock_unpoisoned();
         let descriptor = self.mapping.lent().filter(|_| *access != Access::Closed)?;
-        if self.memfd.is_none() {
+        if self.memfd().is_none() {
             return descriptor.try_clone_to_owned().ok();
         }
         let own = OwnedFd::from(File::open(format!("/proc/self/fd/{}", descriptor.as_raw_fd())).ok()?);
@@ -279,12 +284,12 @@ impl LentMemory {
 
     /// Whether another process has mapped the memory.
     pub fn is_mapped_by_others(&self) -> bool {
-        self.memfd.as_ref().is_some_and(|memfd| is_locked(memfd, REVOCABLE) || is_locked(memfd, IRREVOCABLE))
+        self.memfd().is_some_and(|memfd| is_locked(memfd, REVOCABLE) || is_locked(memfd, IRREVOCABLE))
     }
 
     /// Whether a piece can spill without revoking anything from a device or another process.
     pub fn can_spill_unnoticed(&self) -> bool {
-        let has_piece = self.memfd.is_some() && self.in_memory.load(Ordering::Relaxed) > 0;
+        let has_piece = self.memfd().is_some() && self.in_memory.load(Ordering::Relaxed) > 0;
         has_piece && *self.access.lock_unpoisoned() != Access::Pinned && !self.is_mapped_by_others()
     }
 
@@ -296,7 +301,7 @@ impl LentMemory {
     pub fn spill(&self, folder: &Path, haste: Haste, revoke: impl FnOnce()) -> io::Result<usize> {
         let mut file = self.file.lock_unpoisoned();
         let end = self.in_memory.load(Ordering::Relaxed);
-        let Some(memfd) = self.memfd.as_ref().filter(|_| end > 0) else { return Ok(0) };
+        let Some(memfd) = self.movable_memfd().filter(|_| end > 0) else { return Ok(0) };
         let piece = (end - 1) / PIECE_BYTES * PIECE_BYTES..end;
         let (offset, len) = (piece.start as u64, piece.len() as u64);
         let file = match &mut *file {
@@ -342,7 +347,7 @@ impl LentMemory {
     /// The machine has too little memory, or the disk is broken. The piece stays on the disk then.
     pub fn unspill(&self) -> io::Result<usize> {
         let mut file = self.file.lock_unpoisoned();
-        let (Some(memfd), Some(on_disk)) = (&self.memfd, &*file) else { return Ok(0) };
+        let (Some(memfd), Some(on_disk)) = (self.movable_memfd(), &*file) else { return Ok(0) };
         let start = self.in_memory.load(Ordering::Relaxed);
         let piece = start..self.movable.min(start + PIECE_BYTES);
         if !piece.is_empty() {
@@ -509,7 +514,7 @@ mod tests {
     }
 
     fn allocated(memory: &LentMemory) -> usize {
-        fstat(memory.memfd.as_ref().expect("a memfd")).expect("it is open").st_blocks as usize * 512
+        fstat(memory.memfd().expect("a memfd")).expect("it is open").st_blocks as usize * 512
     }
 
     #[test]

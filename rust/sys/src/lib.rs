@@ -27,6 +27,7 @@ pub mod memory_left_for_others;
 pub mod neighbour;
 pub mod outage;
 pub mod pagemap;
+pub mod parcel;
 pub mod pinning_files;
 pub mod pins;
 mod populating;

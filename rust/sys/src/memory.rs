@@ -20,6 +20,7 @@ use rustix::mm::{
 use smallvec::SmallVec;
 
 use crate::memory_left_for_others;
+use crate::parcel::{Parcel, Unpacking};
 use crate::scratch_file::ScratchFile;
 use crate::write_errors::WriteErrors;
 
@@ -350,6 +351,8 @@ pub struct Mapping {
     len: usize,
     /// The memfd behind it, or the file on a disk.
     file: Option<OwnedFd>,
+    /// The same file opened for writing, if it is the memory of an extent.
+    pub(crate) writable: Option<OwnedFd>,
     /// Whether the file may be shared with other processes.
     is_shareable: bool,
     /// Whether the kernel may move its pages to a disk.
@@ -373,7 +376,15 @@ impl Mapping {
         assert!(len > 0 && len.is_multiple_of(PAGE_BYTES), "a mapping is a whole number of pages");
         // SAFETY: a fresh mapping at an address of the kernel's choice aliases nothing.
         let base = unsafe { mmap_anonymous(std::ptr::null_mut(), len, prot, MapFlags::PRIVATE | MapFlags::NORESERVE)? };
-        Ok(Self { base: base.cast(), len, file: None, is_shareable: false, is_on_disk: false, write_errors: None })
+        Ok(Self {
+            base: base.cast(),
+            len,
+            file: None,
+            writable: None,
+            is_shareable: false,
+            is_on_disk: false,
+            write_errors: None,
+        })
     }
 
     /// As [`anonymous`](Self::anonymous), for a userfaultfd: its pages are missing. After `mlockall(MCL_FUTURE)`, the kernel
@@ -407,24 +418,39 @@ impl Mapping {
     /// # Errors
     /// `ENOSPC` or `ENOMEM` if the machine has too little memory, and then nothing stays allocated; out of descriptors.
     pub fn lendable(name: &str, len: usize) -> io::Result<Self> {
-        Self::sealed(name, len, 0)
-    }
-
-    /// As [`lendable`](Self::lendable), but the first `promised` bytes are left for the caller to back.
-    pub(crate) fn sealed(name: &str, len: usize, promised: usize) -> io::Result<Self> {
-        let mut mapping = Self::allocated(name, len, promised)?;
+        let mut mapping = Self::allocated(name, len, 0)?;
         // If sealing fails, the memory is still mapped and private, which is all that others may rely on.
         mapping.is_shareable = mapping.seal(SealFlags::FUTURE_WRITE).is_ok();
         Ok(mapping)
     }
 
-    /// As [`sealed`](Self::sealed), with a descriptor that can write and punch holes. The seal against writing would
-    /// forbid that, so the memfd's permissions keep other users from opening it for writing.
-    pub(crate) fn with_holes(name: &str, len: usize, promised: usize) -> io::Result<(Self, OwnedFd)> {
+    /// As [`lendable`](Self::lendable), but the first `promised` bytes are left for the caller to back, and it keeps a
+    /// descriptor that can punch holes and be mapped by a successor. The seal against writing would forbid both, so the
+    /// memfd's permissions keep other users from opening it for writing.
+    pub(crate) fn with_holes(name: &str, len: usize, promised: usize) -> io::Result<Self> {
         let mut mapping = Self::allocated(name, len, promised)?;
-        let writable = mapping.file.as_ref().expect("it has a memfd").try_clone()?;
+        let writable = mapping.duplicate_file()?;
         mapping.is_shareable = fchmod(&writable, Mode::RUSR).is_ok() && mapping.seal(SealFlags::empty()).is_ok();
-        Ok((mapping, writable))
+        mapping.writable = Some(writable);
+        Ok(mapping)
+    }
+
+    /// Describes the memory of an extent.
+    pub(crate) fn pack(&self, parcel: &mut Parcel) {
+        parcel.file(self.writable.as_ref().expect("an extent keeps a writable descriptor"));
+        parcel.size(self.len);
+        parcel.file(self.file.as_ref().expect("an extent is a file"));
+        parcel.flag(self.is_shareable);
+        parcel.option(self.write_errors.as_deref(), WriteErrors::pack);
+    }
+
+    pub(crate) fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
+        let mut mapping = Self::shared(parcel.file()?, parcel.number()?)?;
+        mapping.writable = mapping.file.replace(parcel.file()?);
+        mapping.is_shareable = parcel.flag()?;
+        mapping.write_errors = parcel.option(WriteErrors::unpack)?.map(Arc::new);
+        mapping.is_on_disk = mapping.write_errors.is_some();
+        Ok(mapping)
     }
 
     fn allocated(name: &str, len: usize, promised: usize) -> io::Result<Self> {
@@ -451,6 +477,7 @@ impl Mapping {
         let write_errors = Some(Arc::clone(&file.1));
         let mut mapping = Self::shared(file.into(), len)?;
         (mapping.is_on_disk, mapping.write_errors) = (true, write_errors);
+        mapping.writable = Some(mapping.duplicate_file()?);
         // Without permissions, a process that gets the descriptor cannot open the file again for writing.
         let reading = mapping.keep_for_reading().and_then(|writable| Ok(fchmod(writable, Mode::empty())?));
         mapping.is_shareable = reading.is_ok();
@@ -465,6 +492,7 @@ impl Mapping {
             base: base.cast(),
             len,
             file: Some(file),
+            writable: None,
             is_shareable: false,
             is_on_disk: false,
             write_errors: None,

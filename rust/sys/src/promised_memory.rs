@@ -43,6 +43,8 @@ struct Progress {
     end: AtomicUsize,
     /// Every page before this offset is backed. Later ones are, if they were written.
     backed: AtomicUsize,
+    /// Whether another process has allocated most of it, so that a step only maps pages.
+    is_inherited: bool,
     /// Held during a step, so that the span stays mapped.
     stepping: Mutex<()>,
 }
@@ -61,6 +63,15 @@ pub fn promised_bytes() -> u64 {
     OPEN.lock_unpoisoned().promises.iter().map(|(progress, memfd)| progress.missing_bytes(memfd) as u64).sum()
 }
 
+/// About how much inherited memory is allocated and not mapped yet, and so missing from this process's resident size.
+pub fn unmapped_bytes() -> u64 {
+    let unmapped = |(progress, memfd): &(Arc<Progress>, OwnedFd)| {
+        let rest = progress.end.load(Ordering::Relaxed).saturating_sub(progress.backed.load(Ordering::Relaxed));
+        rest.saturating_sub(progress.missing_bytes(memfd)) as u64
+    };
+    OPEN.lock_unpoisoned().promises.iter().filter(|(progress, _)| progress.is_inherited).map(unmapped).sum()
+}
+
 /// The memory that this process may use, without what it has promised; `None` if the kernel does not say.
 pub fn unpromised_memory() -> Option<Memory> {
     // In this order, pages that are backed between the two readings count twice instead of not at all.
@@ -74,8 +85,17 @@ impl Promise {
     /// # Errors
     /// Out of threads.
     pub fn new(span: Span, memfd: OwnedFd, rest_bytes: usize) -> io::Result<Self> {
-        let (end, backed) = (span.len().into(), 0.into());
-        let progress = Arc::new(Progress { span, rest_bytes, end, backed, stepping: Mutex::default() });
+        Self::open(span, span.len(), memfd, rest_bytes, false)
+    }
+
+    /// The same for the memfd of another process, up to `end`.
+    pub fn inherited(span: Span, end: usize, memfd: OwnedFd, rest_bytes: usize) -> io::Result<Self> {
+        Self::open(span, end, memfd, rest_bytes, true)
+    }
+
+    fn open(span: Span, end: usize, memfd: OwnedFd, rest_bytes: usize, is_inherited: bool) -> io::Result<Self> {
+        let (end, backed) = (end.into(), 0.into());
+        let progress = Arc::new(Progress { span, rest_bytes, end, backed, is_inherited, stepping: Mutex::default() });
         let mut open = OPEN.lock_unpoisoned();
         if !open.has_thread {
             std::thread::Builder::new().name("weft-back".to_owned()).spawn(back_all)?;

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, IFlags, Mode, OFlags, fallocate, fstat, fstatfs, ioctl_setflags, open, statfs};
 use rustix::io::retry_on_intr;
 
+use crate::parcel::{Parcel, Unpacking};
 use crate::write_errors::WriteErrors;
 
 /// File systems that are memory: tmpfs and ramfs, from linux/magic.h.
@@ -45,6 +46,20 @@ impl ScratchFile {
         }
         let errors = Arc::new(WriteErrors::of(file.as_fd())?);
         Ok(Self(file.into(), errors))
+    }
+
+    /// Describes it for another process.
+    pub fn pack(&self, parcel: &mut Parcel) {
+        parcel.file(&self.0);
+        self.1.pack(parcel);
+    }
+
+    /// The file of another process.
+    ///
+    /// # Errors
+    /// The parcel is malformed, or this process is out of descriptors.
+    pub fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
+        Ok(Self(parcel.file()?.into(), Arc::new(WriteErrors::unpack(parcel)?)))
     }
 
     /// How many bytes the disk has left; 0 if the kernel does not say.

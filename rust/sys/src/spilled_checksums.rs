@@ -4,6 +4,7 @@
 //! checksum change together.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Range;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,6 +13,7 @@ use twox_hash::XxHash3_64;
 
 use crate::lock::RwLockExt;
 use crate::memory::{PAGE_BYTES, Span};
+use crate::parcel::{Parcel, Unpacking};
 
 /// How much spills at once. Stores wait for that long: a few milliseconds.
 pub const PIECE_BYTES: usize = 4 << 20;
@@ -36,6 +38,18 @@ impl SpilledChecksums {
         Self { pieces: RwLock::default(), start: AtomicUsize::new(usize::MAX) }
     }
 
+    pub fn pack(&self, parcel: &mut Parcel) {
+        parcel.list(self.pieces.read_unpoisoned().iter(), |(piece, sums), parcel| {
+            parcel.size(*piece);
+            parcel.list(sums.iter(), |sum, parcel| parcel.number((*sum).into()));
+        });
+    }
+
+    pub fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
+        let pieces: Pieces = parcel.list(|parcel| Ok((parcel.number()?, parcel.list(Unpacking::number::<u32>)?)))?;
+        Ok(Self { start: start_of(&pieces).into(), pieces: pieces.into() })
+    }
+
     /// Adds a piece that spills. The caller keeps stores out.
     pub fn add(&self, content: Span, piece: &Range<usize>, is_written: impl Fn(usize) -> bool) {
         let sums = pages_of(piece)
@@ -49,7 +63,7 @@ impl SpilledChecksums {
     pub fn remove(&self, piece: &Range<usize>) {
         let mut pieces = self.pieces.write_unpoisoned();
         pieces.remove(&(piece.start / PIECE_BYTES));
-        self.start.store(pieces.keys().next().map_or(usize::MAX, |first| first * PIECE_BYTES), Ordering::Relaxed);
+        self.start.store(start_of(&pieces), Ordering::Relaxed);
     }
 
     /// Whether the spilled pages of a range have the content that was stored.
@@ -77,6 +91,10 @@ impl SpilledChecksums {
         }
         (result, was_intact)
     }
+}
+
+fn start_of(pieces: &Pieces) -> usize {
+    pieces.keys().next().map_or(usize::MAX, |first| first * PIECE_BYTES)
 }
 
 fn is_intact(pieces: &Pieces, content: Span, page: usize) -> bool {

@@ -10,6 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::lock::MutexExt;
+use crate::parcel::{Parcel, Unpacking};
 
 /// The write errors of one file.
 #[derive(Debug)]
@@ -25,6 +26,18 @@ impl WriteErrors {
     pub fn of(file: BorrowedFd<'_>) -> io::Result<Self> {
         let open = || File::open(format!("/proc/self/fd/{}", file.as_raw_fd()));
         Ok(Self { polled: Mutex::new(open()?), synced: open()?, has_failed: AtomicBool::new(false) })
+    }
+
+    /// A successor gets the same open files, and so the failures that they have not reported yet.
+    pub fn pack(&self, parcel: &mut Parcel) {
+        parcel.file(&*self.polled.lock_unpoisoned());
+        parcel.file(&self.synced);
+        parcel.flag(self.has_failed.load(Ordering::Acquire));
+    }
+
+    pub fn unpack(parcel: &mut Unpacking<'_>) -> io::Result<Self> {
+        let (polled, synced) = (Mutex::new(parcel.file()?.into()), parcel.file()?.into());
+        Ok(Self { polled, synced, has_failed: parcel.flag()?.into() })
     }
 
     /// Whether a write has failed. It does not wait for the disk. On overlayfs, only [`sync`](Self::sync) finds out.

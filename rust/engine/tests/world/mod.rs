@@ -117,6 +117,7 @@ fn config_of(name: &str, port: u16, ipc: bool, inbox: bool, tls: Option<Arc<Tls>
         server: Some(ServerConfig {
             host: IpAddr::V4(Ipv4Addr::LOCALHOST),
             ports: port..=port,
+            inherited: None,
             socket: Options::default(),
             spin: Duration::from_micros(50),
             connections_max: 4096,

@@ -14,12 +14,13 @@ use weft_sys::clock;
 use weft_sys::lent_memory::{Haste, LentMemory};
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, Span};
+use weft_sys::parcel::{Parcel, Unpacking};
 use weft_wire::{Code, Range, Refusal, STRIPE_BYTES, Unflushed};
 
 use crate::lender::attachment_generation::{DRAIN_MAX, Gate};
 use crate::lender::partial_pages::{FILL_BYTES_MAX, PartialPages};
 use crate::lender::undo_log::{Content, UndoLog};
-use crate::lender::undo_log_file::UndoLogFile;
+use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
 use crate::lender::writers::Writers;
 
 /// The state of a page, as the owner of the memory reports it.
@@ -160,6 +161,24 @@ impl Extent {
             stored_bytes: AtomicU64::new(0),
             requested_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Describes what its writers have left. Their connections end with this process, so their epochs are not needed.
+    pub(crate) fn pack_writes(&self, parcel: &mut Parcel) {
+        parcel.option(self.undo_log.lock_unpoisoned().as_ref(), UndoLog::pack);
+        parcel.number(self.torn.load(Ordering::Acquire));
+        parcel.number(self.copying.unlogged_writer.load(Ordering::Acquire));
+        // A copy that is under way cannot be continued, and so counts as spoiled.
+        parcel.flag(self.is_incomplete());
+    }
+
+    pub(crate) fn unpack_writes(&self, parcel: &mut Unpacking<'_>, inherited: &mut InheritedFiles) -> io::Result<()> {
+        let file = Arc::clone(&self.undo_log_file);
+        *self.undo_log.lock_unpoisoned() = parcel.option(|parcel| UndoLog::unpack(parcel, file, inherited))?;
+        self.torn.store(parcel.number()?, Ordering::Release);
+        self.copying.unlogged_writer.store(parcel.number()?, Ordering::Release);
+        self.copying.is_spoiled.store(parcel.flag()?, Ordering::Release);
+        Ok(())
     }
 
     /// Its size in bytes.

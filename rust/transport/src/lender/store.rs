@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use weft_sys::clock;
 use weft_sys::lent_memory::{Backing, LentMemory};
 use weft_sys::lock::{MutexExt, RwLockExt};
-use weft_sys::memory::{Mapping, PAGE_BYTES, trim_heap};
+use weft_sys::memory::{PAGE_BYTES, trim_heap};
+use weft_sys::parcel::{Parcel, Unpacking, malformed};
 use weft_sys::promised_memory::{can_promise, promised_bytes, unpromised_memory};
 use weft_wire::{Code, Refusal};
 
@@ -20,7 +21,7 @@ use crate::lender::disk_watch::{DiskTrouble, DiskWatch};
 use crate::lender::extent::{Extent, Memory, Pages, written_bytes};
 use crate::lender::revocation::{Bypass, Bypasses};
 use crate::lender::spilling::{SpillReport, Spiller};
-use crate::lender::undo_log_file::UndoLogFile;
+use crate::lender::undo_log_file::{InheritedFiles, UndoLogFile};
 
 /// Most extents of one server: a list that people can still read, and far more than one machine lends.
 const EXTENTS_MAX: usize = 65_536;
@@ -58,6 +59,8 @@ pub struct Store {
     /// Held from checking the available memory until it is promised or allocated.
     allocating: Mutex<()>,
     released_at: Mutex<Option<Instant>>,
+    /// The extents that another process may continue with. This also keeps the files of their parcel open.
+    frozen: Mutex<Vec<Arc<Extent>>>,
 }
 
 impl Store {
@@ -191,12 +194,50 @@ impl Store {
         let whole = usize::try_from(words_bytes).ok().and_then(|words| len.checked_add(words));
         let whole = whole.ok_or_else(|| io::ErrorKind::OutOfMemory.into());
         let memory = whole.and_then(|whole| self.allocate(whole, len)).map_err(no_memory)?;
-        self.insert(region_id, index, generation, Memory::Lent(memory))?;
-        if let Some(extent) = self.find(region_id, index) {
-            self.disk.read_unpoisoned().iter().for_each(|disk| disk.add(&extent));
-            self.spiller.read_unpoisoned().iter().for_each(|spiller| spiller.add(&extent));
-        }
-        Ok(())
+        self.lend(region_id, index, generation, memory).map(drop)
+    }
+
+    fn lend(&self, region_id: &str, index: u32, generation: u64, memory: LentMemory) -> Result<Arc<Extent>, Refusal> {
+        let extent = self.insert(region_id, index, generation, Memory::Lent(memory))?;
+        self.disk.read_unpoisoned().iter().for_each(|disk| disk.add(&extent));
+        self.spiller.read_unpoisoned().iter().for_each(|spiller| spiller.add(&extent));
+        Ok(extent)
+    }
+
+    /// Freezes the lent extents, and describes them for a successor. No request may be served until [`Store::thaw`].
+    pub fn pack(&self) -> Parcel {
+        let (mut frozen, mut parcel) = (self.frozen.lock_unpoisoned(), Parcel::default());
+        *frozen = self.table.read_unpoisoned().regions.values().flat_map(|one| one.extents.values().cloned()).collect();
+        let lent: Vec<_> = frozen.iter().filter_map(|extent| Some((extent, extent.lent_memory()?))).collect();
+        parcel.list(lent.into_iter(), |(extent, memory), parcel| {
+            parcel.bytes(extent.region_id.as_bytes());
+            parcel.number(extent.index.into());
+            parcel.number(extent.gate.generation());
+            memory.pack(parcel);
+            extent.pack_writes(parcel);
+        });
+        parcel
+    }
+
+    /// Adds the extents of a predecessor, frozen. This changes none of its files, so it can still continue with them.
+    ///
+    /// # Errors
+    /// The parcel is malformed, or this process is out of descriptors or addresses.
+    pub fn unpack(&self, mut parcel: Unpacking<'_>) -> io::Result<()> {
+        let mut inherited = InheritedFiles::default();
+        *self.frozen.lock_unpoisoned() = parcel.list(|parcel| {
+            let region_id = str::from_utf8(parcel.bytes()?).map_err(|_| malformed())?;
+            let (index, generation, memory) = (parcel.number()?, parcel.number()?, LentMemory::unpack(parcel)?);
+            let extent = self.lend(region_id, index, generation, memory).map_err(|_| malformed())?;
+            extent.unpack_writes(parcel, &mut inherited).map(|()| extent)
+        })?;
+        parcel.finish()
+    }
+
+    /// Lets the frozen extents spill again, because this process has them alone.
+    pub fn thaw(&self) {
+        let frozen = std::mem::take(&mut *self.frozen.lock_unpoisoned());
+        frozen.iter().filter_map(|extent| extent.lent_memory()).for_each(LentMemory::thaw);
     }
 
     /// Memory for an extent. It stays in memory if the disk has too little space, or cannot reserve it.
@@ -214,12 +255,12 @@ impl Store {
         }
         let has_failed = |disk: &DiskWatch| disk.trouble().is_some_and(|trouble| trouble.kind == "failed");
         if let Some(disk) = self.disk.read_unpoisoned().as_deref().filter(|disk| !has_failed(disk)) {
-            match Mapping::on_disk(disk.folder(), len) {
+            match LentMemory::on_disk(disk.folder(), len, content) {
                 Err(error) if error.kind() != io::ErrorKind::OutOfMemory => {}
-                allocated => return Ok(LentMemory::fixed(allocated?, content)),
+                allocated => return allocated,
             }
         }
-        LentMemory::resident("weft-extent", len, content, self.backing(len as u64, false))
+        LentMemory::spillable("weft-extent", len, content, self.backing(len as u64, false))
     }
 
     /// An extent is only promised if the promise holds even when others take memory before it is backed.
@@ -235,10 +276,10 @@ impl Store {
     /// # Errors
     /// `TooLarge` if the table is full, `Busy` if the extent exists.
     pub fn serve(&self, region_id: &str, index: u32, pages: Arc<dyn Pages>) -> Result<(), Refusal> {
-        self.insert(region_id, index, 0, Memory::Owned(pages))
+        self.insert(region_id, index, 0, Memory::Owned(pages)).map(drop)
     }
 
-    fn insert(&self, region_id: &str, index: u32, generation: u64, memory: Memory) -> Result<(), Refusal> {
+    fn insert(&self, region_id: &str, index: u32, generation: u64, memory: Memory) -> Result<Arc<Extent>, Refusal> {
         let mut table = self.table.write_unpoisoned();
         if table.extent_count >= EXTENTS_MAX {
             return Err(Refusal::new(Code::TooLarge, format!("{EXTENTS_MAX} extents are already served")));
@@ -255,7 +296,7 @@ impl Store {
                 Err(Refusal::new(Code::Busy, format!("extent {index} of region {region_id} is already served")))
             }
             btree_map::Entry::Vacant(slot) => {
-                slot.insert(Arc::new(Extent::new(
+                let extent = slot.insert(Arc::new(Extent::new(
                     name,
                     index,
                     Arc::clone(&served.gate),
@@ -263,7 +304,7 @@ impl Store {
                     Arc::clone(&self.undo_log_file),
                 )));
                 *extent_count += 1;
-                Ok(())
+                Ok(Arc::clone(extent))
             }
         }
     }

@@ -13,9 +13,10 @@ use std::io;
 use std::sync::Arc;
 
 use weft_sys::memory::PAGE_BYTES;
+use weft_sys::parcel::{Parcel, Unpacking};
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
 
-use crate::lender::undo_log_file::{Kept, UndoLogFile};
+use crate::lender::undo_log_file::{InheritedFiles, Kept, UndoLogFile};
 
 /// Pages in a stripe.
 const STRIPE_PAGES: u64 = STRIPE_BYTES / PAGE_BYTES as u64;
@@ -63,6 +64,30 @@ impl UndoLog {
     /// An empty log for `content`, begun before a writer of this generation writes to it.
     pub fn new(generation: u64, content: &dyn Content, file: Arc<UndoLogFile>) -> Self {
         Self { generation, flushing: false, was_empty: content.is_empty(), stripes: BTreeMap::new(), file }
+    }
+
+    pub fn pack(&self, parcel: &mut Parcel) {
+        parcel.number(self.generation);
+        parcel.flag(self.flushing);
+        parcel.flag(self.was_empty);
+        parcel.list(self.stripes.iter(), |(number, stripe), parcel| {
+            parcel.number((*number).into());
+            parcel.list(stripe.pages.iter(), |page, parcel| parcel.number((*page).into()));
+            parcel.option(stripe.content.as_ref(), Kept::pack);
+        });
+    }
+
+    pub fn unpack(
+        parcel: &mut Unpacking<'_>,
+        file: Arc<UndoLogFile>,
+        inherited: &mut InheritedFiles,
+    ) -> io::Result<Self> {
+        let (generation, flushing, was_empty) = (parcel.number()?, parcel.flag()?, parcel.flag()?);
+        let stripes = parcel.list(|parcel| {
+            let (number, pages) = (parcel.number()?, parcel.list(Unpacking::number::<u16>)?);
+            Ok((number, Stripe { pages, content: parcel.option(|parcel| Kept::unpack(parcel, &file, inherited))? }))
+        })?;
+        Ok(Self { generation, flushing, was_empty, stripes, file })
     }
 
     /// Keeps one stripe, unless it is kept already.

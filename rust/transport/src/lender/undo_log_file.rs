@@ -4,7 +4,9 @@
 //! content is written it is in memory, and a flush that comes first saves the disk the work. All extents of a lender
 //! share the file, in slots of a stripe each.
 
+use std::collections::HashMap;
 use std::io;
+use std::os::fd::{AsFd, AsRawFd};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, Weak};
@@ -13,6 +15,7 @@ use std::time::{Duration, Instant};
 use twox_hash::XxHash3_64;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::{PAGE_BYTES, trim_heap};
+use weft_sys::parcel::{Parcel, Unpacking};
 use weft_sys::promised_memory::unpromised_memory;
 use weft_sys::scratch_file::ScratchFile;
 use weft_wire::{Code, Refusal, STRIPE_BYTES};
@@ -68,7 +71,13 @@ struct Slot {
 struct Slots {
     file: ScratchFile,
     free: Mutex<Vec<u64>>,
+    /// Whether it is the file of an earlier process, which may yet continue with it. That is only read, and freed as a whole.
+    is_inherited: bool,
 }
+
+/// The files of earlier processes, by their descriptors there.
+#[derive(Default)]
+pub(crate) struct InheritedFiles(HashMap<u64, Arc<Slots>>);
 
 impl UndoLogFile {
     /// Sets the folder, before the file is needed.
@@ -95,21 +104,28 @@ impl UndoLogFile {
     /// Keeps content in memory until the thread has written it.
     fn keep_soon(&self, bytes: Vec<u8>) -> Kept {
         let content = Arc::new(Mutex::new(Content::Memory(bytes)));
+        let jobs = self.jobs();
+        if let Some(jobs) = &jobs {
+            // If the thread has ended, the content stays in memory.
+            let _ = jobs.send(Job::Write(Arc::downgrade(&content)));
+        }
+        Kept { content, jobs }
+    }
+
+    /// The queue of the thread, which is started at the first call.
+    fn jobs(&self) -> Option<Sender<Job>> {
         let mut jobs = self.jobs.lock_unpoisoned();
         if jobs.is_none() {
             *jobs = self.start_writing();
         }
-        if let Some(jobs) = &*jobs {
-            // If the thread has ended, the content stays in memory.
-            let _ = jobs.send(Job::Write(Arc::downgrade(&content)));
-        }
-        Kept { content, jobs: jobs.clone() }
+        jobs.clone()
     }
 
     /// Creates the file and the thread; `None` if that is not possible now.
     fn start_writing(&self) -> Option<Sender<Job>> {
         let folder = self.folder.lock_unpoisoned().clone().unwrap_or_else(std::env::temp_dir);
-        let slots = Arc::new(Slots { file: ScratchFile::on_disk(&folder).ok()?, free: Mutex::default() });
+        let slots =
+            Arc::new(Slots { file: ScratchFile::on_disk(&folder).ok()?, free: Mutex::default(), is_inherited: false });
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("weft-undo".to_owned());
         thread.spawn(move || run_jobs(&receiver, &slots)).ok()?;
@@ -148,6 +164,35 @@ fn run_jobs(jobs: &Receiver<Job>, slots: &Arc<Slots>) {
 }
 
 impl Kept {
+    pub fn pack(&self, parcel: &mut Parcel) {
+        let content = self.content.lock_unpoisoned();
+        parcel.flag(matches!(&*content, Content::Memory(_)));
+        match &*content {
+            Content::Memory(bytes) => parcel.bytes(bytes),
+            Content::File(Slot { number, checksums, slots }) => {
+                parcel.number(slots.file.as_fd().as_raw_fd() as u64);
+                slots.file.pack(parcel);
+                parcel.number(*number);
+                parcel.list(checksums.iter(), |checksum, parcel| parcel.number(*checksum));
+            }
+        }
+    }
+
+    /// Content that was still in memory goes to this process's `own` file.
+    pub fn unpack(parcel: &mut Unpacking<'_>, own: &UndoLogFile, inherited: &mut InheritedFiles) -> io::Result<Self> {
+        if parcel.flag()? {
+            return Ok(own.keep_soon(parcel.bytes()?.to_vec()));
+        }
+        let (key, file) = (parcel.number()?, ScratchFile::unpack(parcel)?);
+        let slots = inherited
+            .0
+            .entry(key)
+            .or_insert_with(|| Arc::new(Slots { file, free: Mutex::default(), is_inherited: true }));
+        let (number, checksums) = (parcel.number()?, parcel.list(Unpacking::number::<u64>)?);
+        let content = Content::File(Slot { number, checksums, slots: Arc::clone(slots) });
+        Ok(Self { content: Arc::new(Mutex::new(content)), jobs: own.jobs() })
+    }
+
     /// Waits until the content is in the file. Returns false if it is still in memory after `longest`.
     fn is_written_within(&self, longest: Duration) -> bool {
         let ends_at = Instant::now() + longest;
@@ -195,6 +240,9 @@ impl Drop for Kept {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        if self.slots.is_inherited {
+            return;
+        }
         self.slots.file.release(self.number * STRIPE_BYTES, STRIPE_BYTES);
         self.slots.free.lock_unpoisoned().push(self.number);
     }

@@ -55,6 +55,7 @@ pub fn config(port: u16) -> ServerConfig {
     ServerConfig {
         host: host(),
         ports: port..=port,
+        inherited: None,
         socket: Options::default(),
         spin: Duration::from_micros(50),
         connections_max: 64,

@@ -16,7 +16,7 @@ use crate::identity::THREADS_DEFAULT_MAX;
 #[derive(Default)]
 pub(super) struct Loops(RwLock<Vec<Loop>>);
 
-/// The thread is gone once it was joined.
+/// The thread is gone once it was joined. The loop keeps its index, so that a late answer reaches no other connection.
 type Loop = (Arc<Mailbox>, Option<JoinHandle<()>>);
 
 impl Loops {
@@ -46,22 +46,22 @@ impl Loops {
     /// The loop for a new connection: an idle one, a new one below the `limit`, or the one with the fewest connections.
     pub fn choose(&self, shared: &Arc<Shared>, config: &ServerConfig, limit: usize) -> Arc<Mailbox> {
         let loops = self.0.read_unpoisoned();
-        let least = loops.iter().map(|(mailbox, _)| mailbox).min_by_key(|mailbox| mailbox.connections());
-        let (least, count) = (Arc::clone(least.expect("a server starts with one loop")), loops.len());
+        let least = running(&loops).min_by_key(|mailbox| mailbox.connections());
+        let (least, count) = (Arc::clone(least.expect("a server starts with one loop")), running(&loops).count());
         drop(loops);
         if least.connections() == 0 || count >= limit { least } else { self.start(shared, config).unwrap_or(least) }
     }
 
     /// The connections of all of them.
     pub fn connections(&self) -> usize {
-        self.0.read_unpoisoned().iter().map(|(mailbox, _)| mailbox.connections()).sum()
+        running(&self.0.read_unpoisoned()).map(|mailbox| mailbox.connections()).sum()
     }
 
     pub fn mailbox(&self, index: usize) -> Option<Arc<Mailbox>> {
         self.0.read_unpoisoned().get(index).map(|(mailbox, _)| Arc::clone(mailbox))
     }
 
-    /// Has them finish the answers in progress, and waits until they have ended. None may be started any more.
+    /// Has them finish the answers in progress, and waits until they have ended. None may be started meanwhile.
     pub fn close(&self) {
         self.0.read_unpoisoned().iter().for_each(|(mailbox, _)| mailbox.close());
         let threads: Vec<_> = self.0.write_unpoisoned().iter_mut().filter_map(|(_, thread)| thread.take()).collect();
@@ -69,4 +69,8 @@ impl Loops {
             let _ = thread.join();
         }
     }
+}
+
+fn running(loops: &[Loop]) -> impl Iterator<Item = &Arc<Mailbox>> {
+    loops.iter().filter(|(_, thread)| thread.is_some()).map(|(mailbox, _)| mailbox)
 }

@@ -30,7 +30,15 @@ pub struct Server {
     address: SocketAddr,
     loops: Arc<Loops>,
     accepting: Arc<Accepting>,
-    acceptor: Mutex<Option<JoinHandle<()>>>,
+    /// `None` once it is closed.
+    listening: Mutex<Option<Listening>>,
+}
+
+struct Listening {
+    listener: Arc<TcpListener>,
+    config: ServerConfig,
+    /// `None` while the server is paused.
+    acceptor: Option<JoinHandle<()>>,
 }
 
 struct Accepting {
@@ -56,19 +64,54 @@ impl Server {
         config: ServerConfig,
         sink: Option<Arc<dyn MessageSink>>,
     ) -> io::Result<Self> {
-        let listener = socket::listen(config.host, config.ports.clone())?;
-        let address = listener.local_addr()?;
-        let shared = Arc::new(Shared::new(identity, sink, config.now_ms));
-        let accepting = Arc::new(Accepting { waker: Waker::new()?, closing: AtomicBool::new(false) });
-        let server = Self { shared, address, loops: Arc::default(), accepting, acceptor: Mutex::default() };
-        server.loops.start(&server.shared, &config)?;
-        let (shared, loops) = (Arc::clone(&server.shared), Arc::clone(&server.loops));
-        let accepting = Arc::clone(&server.accepting);
-        let acceptor = thread::Builder::new()
-            .name("weft-accept".to_owned())
-            .spawn(move || accept(&listener, &config, &shared, &loops, &accepting))?;
-        *server.acceptor.lock_unpoisoned() = Some(acceptor);
+        let is_paused = config.inherited.is_some();
+        let listen = || socket::listen(config.host, config.ports.clone()).map(Arc::new);
+        let listener = config.inherited.clone().map_or_else(listen, Ok)?;
+        let server = Self {
+            shared: Arc::new(Shared::new(identity, sink, config.now_ms)),
+            address: listener.local_addr()?,
+            loops: Arc::default(),
+            accepting: Arc::new(Accepting { waker: Waker::new()?, closing: AtomicBool::new(false) }),
+            listening: Mutex::new(Some(Listening { listener, config, acceptor: None })),
+        };
+        if !is_paused {
+            server.resume()?;
+        }
         Ok(server)
+    }
+
+    /// Stops accepting, finishes the answers in progress, and closes all connections. New ones wait in the kernel's backlog.
+    /// Returns the listening socket, if it has one.
+    pub fn pause(&self) -> Option<Arc<TcpListener>> {
+        let mut listening = self.listening.lock_unpoisoned();
+        let listening = listening.as_mut()?;
+        self.stop_accepting(listening);
+        self.loops.close();
+        Some(Arc::clone(&listening.listener))
+    }
+
+    /// Serves again, if it is paused.
+    ///
+    /// # Errors
+    /// Out of descriptors or threads.
+    pub fn resume(&self) -> io::Result<()> {
+        let mut listening = self.listening.lock_unpoisoned();
+        let Some(Listening { listener, config, acceptor: acceptor @ None }) = &mut *listening else { return Ok(()) };
+        self.accepting.waker.clear();
+        self.accepting.closing.store(false, Ordering::Release);
+        self.loops.start(&self.shared, config)?;
+        let (listener, config, accepting) = (Arc::clone(listener), config.clone(), Arc::clone(&self.accepting));
+        let (shared, loops) = (Arc::clone(&self.shared), Arc::clone(&self.loops));
+        let thread = thread::Builder::new().name("weft-accept".to_owned());
+        *acceptor = Some(thread.spawn(move || accept(&listener, &config, &shared, &loops, &accepting))?);
+        Ok(())
+    }
+
+    /// Returns whether it was accepting.
+    fn stop_accepting(&self, listening: &mut Listening) -> bool {
+        self.accepting.closing.store(true, Ordering::Release);
+        self.accepting.waker.wake();
+        listening.acceptor.take().map(JoinHandle::join).is_some()
     }
 
     /// A server that does not listen and has no threads, for processes that only act as clients.
@@ -82,7 +125,7 @@ impl Server {
             address: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0).into(),
             loops: Arc::default(),
             accepting: Arc::new(accepting),
-            acceptor: Mutex::default(),
+            listening: Mutex::default(),
         })
     }
 
@@ -142,11 +185,11 @@ impl Server {
     /// Stops accepting, finishes the answers in progress within the drain deadline, and ends. Closing twice does
     /// nothing more.
     pub fn close(&self) {
-        self.accepting.closing.store(true, Ordering::Release);
-        self.accepting.waker.wake();
-        let acceptor = self.acceptor.lock_unpoisoned().take();
-        if let Some(acceptor) = acceptor {
-            let _ = acceptor.join();
+        // The socket of a paused server may be in use by another process.
+        if let Some(mut listening) = self.listening.lock_unpoisoned().take()
+            && self.stop_accepting(&mut listening)
+        {
+            socket::end(&listening.listener);
         }
         self.loops.close();
     }
@@ -196,5 +239,4 @@ fn accept(listener: &TcpListener, config: &ServerConfig, shared: &Arc<Shared>, l
             loops.choose(shared, config, loops_max).hand_over(stream);
         }
     }
-    socket::end(listener);
 }

@@ -1,7 +1,8 @@
 //! Where a server listens, and its limits.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpListener};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
 use weft_sys::socket::Options;
@@ -15,6 +16,8 @@ pub struct ServerConfig {
     pub host: IpAddr,
     /// Ports to try, in order; `0..=0` lets the kernel choose.
     pub ports: RangeInclusive<u16>,
+    /// The listening socket of another process, instead of both. The server then starts [paused](crate::Server::pause).
+    pub inherited: Option<Arc<TcpListener>>,
     /// Socket options of accepted connections.
     pub socket: Options,
     /// Longest spin between two requests.
@@ -35,6 +38,7 @@ impl ServerConfig {
         Self {
             host,
             ports,
+            inherited: None,
             socket: connect.socket.clone(),
             spin: connect.spin,
             // Each needs 32 KiB and a descriptor.
