@@ -122,7 +122,7 @@ async def _run(
     http = FollowingHttp(
         settings.url,
         _remembered_url if is_remembered else lambda: settings.url,
-        functools.partial(AsyncHttpxHttp, is_member=True),
+        lambda url: AsyncHttpxHttp(url, *settings.other_urls, is_member=True),
     )
     watch = functools.partial(watch_encryption, os.environ, _remark, is_remembered=is_remembered)
     encrypting = start_background("watching the cluster's encryption", watch)

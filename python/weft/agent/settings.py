@@ -41,6 +41,7 @@ class NodeSettings(Struct, frozen=True, kw_only=True):
     port_last: int
     cluster_name: str
     url: str
+    other_urls: tuple[str, ...] = ()
     hostname: str
     cpu_count: int
     memory_bytes: int
@@ -82,7 +83,7 @@ def read_settings(
     machines can reach if there is no secret to protect the memory.
     """
     lend_bytes = automatic_share(memory.total_bytes) if lend == _AUTO else _lent(lend, memory)
-    url = config.coordinator_url(coordinator_of(env, coordinator))
+    url, *other_urls = config.coordinator_urls(coordinator_of(env, coordinator))
     node_id = _named(name_of(env, name, hostname))
     addresses = choose_addresses(url, host, listen, route_to)
     if not config.is_loopback(addresses.listen_host) and config.find_secret(env) is None:
@@ -107,6 +108,7 @@ def read_settings(
         port_last=port_last,
         cluster_name=config.text_of(env, "WEFT_CLUSTER") or CLUSTER_NAME,
         url=url,
+        other_urls=tuple(other_urls),
         hostname=hostname,
         cpu_count=cpu_count,
         memory_bytes=memory.total_bytes,

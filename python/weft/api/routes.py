@@ -9,6 +9,7 @@ from typing import Final
 from weft.api.arrays import ARRAYS
 from weft.api.caches import CACHES
 from weft.api.cluster import CLUSTER
+from weft.api.coordinators import COORDINATORS
 from weft.api.endpoints import ENDPOINTS
 from weft.api.engine_nodes import ENGINE_NODES
 from weft.api.events import EVENTS
@@ -45,5 +46,6 @@ ROUTES: Final[tuple[Route, ...]] = (
     *EVENTS,
     *OVERVIEW,
     *STATE,
+    *COORDINATORS,
     *RECEIPTS,
 )

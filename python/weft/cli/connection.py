@@ -1,5 +1,6 @@
 """Options and connections that all commands for the coordinator share."""
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from difflib import get_close_matches
@@ -9,6 +10,7 @@ from typing import Any
 import click
 from click.exceptions import Exit
 
+from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.client import Client, Cluster
 from weft.client import connect as connect_to
@@ -19,7 +21,7 @@ from weft.model.url_redaction import redact
 coordinator_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--coordinator",
     metavar="URL",
-    help="The coordinator's URL; by default WEFT_COORDINATOR, the joined cluster, or http://127.0.0.1:8080.",
+    help="The coordinator's URL, or a list; by default WEFT_COORDINATOR, the joined cluster, or http://127.0.0.1:8080.",
 )
 json_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.option(
     "--json", "as_json", is_flag=True, help="Print machine-readable JSON."
@@ -34,6 +36,13 @@ replicas_option: Callable[[Callable[..., Any]], Callable[..., Any]] = click.opti
 
 # Long enough for a coordinator that is just starting, and short enough for a person who waits.
 PATIENCE_S = 2.0
+_FAILOVER_S = 15.0
+
+
+def patience_for(coordinator: str | None) -> float:
+    """How long a command waits for the coordinator. Where there are several, it waits for a failover."""
+    known = config.with_known_coordinators(os.environ, config.coordinator_urls(os.environ, coordinator))
+    return _FAILOVER_S if len(known) > 1 else PATIENCE_S
 
 
 @contextmanager
@@ -69,7 +78,10 @@ def end_without_nodes(cluster: Cluster) -> Iterator[None]:
 @contextmanager
 def connect(coordinator: str | None, patience_s: float = PATIENCE_S) -> Iterator[Cluster]:
     """A connection to the cluster. Errors inside end the command with a sentence."""
-    with failures_as_sentences(), connect_to(coordinator, patience_s=patience_s) as cluster:
+    with (
+        failures_as_sentences(),
+        connect_to(coordinator, patience_s=max(patience_s, patience_for(coordinator))) as cluster,
+    ):
         yield cluster
 
 

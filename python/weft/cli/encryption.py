@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 import click
+from msgspec import structs
 
 from weft import config
 from weft.cli.connection import PATIENCE_S, end_without_nodes, with_cluster
@@ -16,6 +17,7 @@ from weft.cli.failure import CommandFailed
 from weft.cli.protection import describe_protection, name_some
 from weft.client import Cluster
 from weft.coordinator_client.encryption import ENCRYPTION_HEADER, PROBE
+from weft.coordinator_client.failover import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.coordinator_client.http import SyncHttpxHttp
 from weft.dataplane.connector import Connector
 from weft.dataplane.encryption import UNENCRYPTED_PEERS_TOPIC
@@ -84,8 +86,12 @@ def _switch_coordinator(cluster: Cluster, setting: str) -> None:
         raise CommandFailed(f"the coordinator is at {machine.coordinator}; {remedy}")
     with closing(SyncHttpxHttp(cluster.url)) as http:
 
-        def announced() -> str | None:
-            return http.send(PROBE, PATIENCE_S).headers.get(ENCRYPTION_HEADER)
+        def announced(header: str = ENCRYPTION_HEADER) -> str | None:
+            return http.send(structs.replace(PROBE, is_pinned=True), PATIENCE_S).headers.get(header)
+
+        if announced(ROLE_HEADER) == CoordinatorRole.FOLLOWER:
+            writer = (announced(COORDINATORS_HEADER) or "").partition(" ")[0]
+            raise CommandFailed(f"followers adopt the setting of the writer, which is {writer}; run this there")
 
         if announced() is None:
             raise CommandFailed(f"the coordinator at {cluster.url} runs an older version; upgrade it first")

@@ -6,7 +6,9 @@ belong to another machine, such as a router that forwards the port. An interface
 address that it has at the time, and `::` for the machine's IPv6 address.
 """
 
+import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -52,7 +54,12 @@ def choose_addresses(url: str, host: str | None, listen: str | None, route_to: R
 def find_host(url: str, host: str | None, route_to: RouteTo | None = None) -> str:
     """The address at which others reach this machine now. Raises `Misconfigured` if there is no network."""
     if host is None or host == "0.0.0.0":  # noqa: S104 - compared with, not bound to
-        return (route_to or _address_towards)(_host_of(url))
+        *earlier, last = map(_host_of, config.with_known_coordinators(os.environ, [url]))
+        for coordinator in earlier:
+            # In a container network, a coordinator that is down has no address.
+            with suppress(Misconfigured):
+                return (route_to or _address_towards)(coordinator)
+        return (route_to or _address_towards)(last)
     if not chooses_among(host):
         return _resolve(host)
     if (found := reachable_address(host)) is None:

@@ -68,7 +68,8 @@ def connect(
 ) -> "Cluster":
     """Connect to the cluster whose coordinator is at `url`. No request is sent until the first call.
 
-    `url` defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. `secret`
+    `url` may list several coordinators, separated by commas. The client learns of the others, and follows a failover.
+    It defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. `secret`
     is needed to access memory; it defaults to WEFT_SECRET, then the secret file in the data directory. `holder`
     identifies this process's attachments to others (default: host and PID). `timeout` is the limit in seconds for each
     request, including retries (default 10, which covers a coordinator restart). With certificates in WEFT_TLS_CERT and
@@ -80,11 +81,12 @@ def connect(
     configure_tls(os.environ)
     key = secret_bytes(secret)
     tokens = TokenSource(http_token(key) if token is None and key is not None else token)
-    base_url = config.parse_web_address(url, "url") if url is not None else config.coordinator_url(os.environ)
+    base_url, *others = config.coordinator_urls(os.environ, url)
     open_http = partial(SyncHttpxHttp, secret=key)
     cluster = Cluster(
-        RememberedUrlHttp(base_url, open_http) if url is None else open_http(base_url),
+        RememberedUrlHttp(base_url, open_http) if url is None and not others else open_http(base_url, *others),
         url=base_url,
+        others=others,
         secret=key,
         token=tokens.current,
         holder=holder or None,
@@ -359,7 +361,7 @@ class Cluster(Session):
 
     def __reduce__(self) -> tuple[object, ...]:
         # What the program gave is passed on. The worker looks up the rest as its parent did.
-        return _reconnect, (self._url, self._secret, *self._given, origin_of(self._url, self._secret))
+        return _reconnect, (",".join(self.urls), self._secret, *self._given, origin_of(self._url, self._secret))
 
     def __repr__(self) -> str:
         return f"<Cluster at {redact(self._url)}>"
@@ -390,5 +392,6 @@ def _reconnect(
     """Connect in the process that unpickles the cluster. Pickles of earlier versions have three arguments."""
     if holder is not None and holder.startswith(f"{socket.gethostname()}:"):
         holder = None  # Earlier versions pickled the default name too.
-    url = url if origin is None else url_from(origin, url)
+    first, *others = config.coordinator_urls(os.environ, url)
+    url = ",".join([first if origin is None else url_from(origin, first), *others])
     return connect(url, secret=secret, token=token, holder=holder, patience_s=patience_s)

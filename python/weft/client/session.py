@@ -4,7 +4,7 @@ import os
 import socket
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
 from weft import config
@@ -46,12 +46,13 @@ class Session(Closeable):
         secret: bytes | None,
         token: str | Callable[[], str | None] | None,
         holder: str | None,
+        others: Sequence[str] = (),
         patience_s: float = PATIENCE_S,
         clock: SyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._http = http
-        self._url = url
+        self._url, self._others = url, others
         self._secret = secret
         self._holder = holder
         self._clock = clock or SyncSystemClock()
@@ -75,6 +76,11 @@ class Session(Closeable):
     def url(self) -> str:
         """The coordinator's URL."""
         return self._url
+
+    @property
+    def urls(self) -> tuple[str, ...]:
+        """The URLs of all known coordinators, beginning with `url`."""
+        return config.with_known_coordinators(os.environ, [self._url, *self._others])
 
     @property
     def holder(self) -> str:

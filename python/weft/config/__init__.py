@@ -6,6 +6,7 @@ names the variable. Variables have the names that the APIs define; Weft's additi
 
 from weft.config.addresses import (
     every_address,
+    is_base_url,
     is_loopback,
     is_own_address,
     is_web_url,
@@ -19,7 +20,7 @@ from weft.config.addresses import (
 )
 from weft.config.announcement import Announcement, is_discovery_on, read_announcement, write_announcement
 from weft.config.availability import read_availability_policy
-from weft.config.client import coordinator_url, lend_command, names_coordinator, rdma_choice
+from weft.config.client import coordinator_url, coordinator_urls, lend_command, names_coordinator, rdma_choice
 from weft.config.committee import CommitteeSettings, read_committee_settings
 from weft.config.coordinator import (
     HEARTBEAT_S,
@@ -56,6 +57,7 @@ from weft.config.join_text import (
     write_invitation,
     write_invitation_to,
 )
+from weft.config.known_coordinators import known_coordinators, store_coordinators, with_known_coordinators
 from weft.config.layers import (
     CelestiaSettings,
     EmergencySettings,

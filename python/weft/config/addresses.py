@@ -2,6 +2,7 @@
 
 import contextlib
 import ipaddress
+import re
 import socket
 from pathlib import Path
 from typing import Final
@@ -119,6 +120,19 @@ def parse_web_address(text: str, name: str) -> str:
             variable=name,
         )
     return full.rstrip("/")
+
+
+def parse_web_addresses(text: str, name: str) -> tuple[str, ...]:
+    """Parse addresses that are separated by commas. A login or a path may contain commas, so the next needs a scheme."""
+    text = clean(text)
+    separator = r",\s*(?=https?://)" if re.search(r"@|[^:/]/[^/,]", text) else ","
+    parts = [part for part in re.split(separator, text) if part.strip()] or [text]
+    return tuple(dict.fromkeys(parse_web_address(part, name) for part in parts))
+
+
+def is_base_url(url: str) -> bool:
+    """Whether this is a URL without a login, to which a request's path can be appended."""
+    return set(url).isdisjoint("?#@\\") and is_web_url(url)
 
 
 def is_web_url(url: str) -> bool:

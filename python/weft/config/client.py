@@ -1,6 +1,6 @@
 """The settings of nodes and programs that use a cluster: where its coordinator is, and whether to use RDMA.
 
-    WEFT_COORDINATOR   the coordinator's URL; without it, COORDINATOR_HOST and COORDINATOR_PORT, or ORCHD_ADDR
+    WEFT_COORDINATOR   the coordinators' URLs; without it, COORDINATOR_HOST and COORDINATOR_PORT, or ORCHD_ADDR
     WEFT_RDMA          auto (the default), on, off, or the name of a device
 
 docs/reference/variables.md lists every variable with its default.
@@ -9,7 +9,7 @@ docs/reference/variables.md lists every variable with its default.
 import contextlib
 from collections.abc import Mapping
 
-from weft.config.addresses import join_address, parse_web_address, reachable_host
+from weft.config.addresses import join_address, parse_web_addresses, reachable_host
 from weft.config.coordinator import listen_address
 from weft.config.credentials import joined_directory
 from weft.config.machine import MachineSettings, read_machine
@@ -19,14 +19,21 @@ from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 
 
-def coordinator_url(env: Mapping[str, str]) -> str:
-    """The coordinator's URL for clients, without a slash at the end: from the variables, else from `weft up`."""
-    if url := text_of(env, "WEFT_COORDINATOR"):
-        return parse_web_address(url, "WEFT_COORDINATOR")
+def coordinator_urls(env: Mapping[str, str], given: str | None = None) -> tuple[str, ...]:
+    """The configured coordinators, without a slash at the end: the given ones, or from the variables or `weft up`."""
+    if given is not None:
+        return parse_web_addresses(given, "url")
+    if listed := text_of(env, "WEFT_COORDINATOR"):
+        return parse_web_addresses(listed, "WEFT_COORDINATOR")
     host, port = listen_address(env)
     if host is None and port is None and (machine := _own_machine(env)) is not None:
-        return machine.url
-    return f"http://{join_address(reachable_host(host or COORDINATOR_HOST), port or COORDINATOR_PORT)}"
+        return (machine.url,)
+    return (f"http://{join_address(reachable_host(host or COORDINATOR_HOST), port or COORDINATOR_PORT)}",)
+
+
+def coordinator_url(env: Mapping[str, str]) -> str:
+    """The first of them."""
+    return coordinator_urls(env)[0]
 
 
 def names_coordinator(env: Mapping[str, str]) -> bool:

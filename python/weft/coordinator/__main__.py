@@ -247,7 +247,13 @@ async def _answer_requests(
 
     server = HttpServer(coordinator.app, announce, coordinator.drain, server_context(settings.secret))
     notice = EncryptionNotice(server, os.environ, settings, log)
-    following = start_background("watching the encryption setting", notice.watch)
+    following = [start_background("watching the encryption setting", notice.watch)]
+    if settings.journal.is_shared:
+        from weft.coordinator.failover_notice import FailoverNotice
+
+        failover = FailoverNotice(server, coordinator.coordinators, os.environ, settings, log)
+        following.append(start_background("naming the coordinators", failover.update_headers))
+        following.append(start_background("announcing this coordinator", failover.announce))
     serving = asyncio.create_task(server.serve(sockets=[listener]))
     failing = asyncio.create_task(coordinator.failed())
     try:
@@ -258,8 +264,8 @@ async def _answer_requests(
         if failing.done():
             failing.result()
     finally:
-        failing.cancel()
-        following.cancel()
+        for task in (failing, *following):
+            task.cancel()
 
 
 def _snapshots(settings: CoordinatorSettings) -> SnapshotFolder | None:

@@ -16,6 +16,7 @@ from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.cluster import ClusterHandlers
+from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator.handlers.endpoints import EndpointHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers
 from weft.coordinator.handlers.events import EventHandlers
@@ -132,6 +133,7 @@ class Coordinator:
         # Each piece uses those before it.
         self._keep_reports(admission)
         self._write_log(acknowledged)
+        self.coordinators = CoordinatorHandlers(self.writer, clock, address)
         self._follow_nodes()
         self._receipts = self._sign_receipts(committee, secret, address)
         self._acknowledgement = availability.acknowledgement
@@ -551,7 +553,7 @@ class Coordinator:
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes),
-            *(layers, receipts, caches, self._overview),
+            *(layers, receipts, caches, self._overview, self.coordinators),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )
 

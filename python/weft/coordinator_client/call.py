@@ -44,7 +44,7 @@ _PARAMETER: Final = re.compile(r"\{(\w+)\}")
 class ApiCall(Struct, Generic[T], frozen=True, kw_only=True):
     """An operation of the route table with the values for its path, query and body.
 
-    `wait_ms` is how long the coordinator is asked to wait before it answers.
+    `wait_ms` is how long the coordinator is asked to wait before it answers. `is_pinned` is as in `Request`.
     """
 
     operation: str
@@ -54,6 +54,7 @@ class ApiCall(Struct, Generic[T], frozen=True, kw_only=True):
     body: Any = None
     wait_ms: int = 0
     token: str | None = None
+    is_pinned: bool = False
 
     @property
     def route(self) -> Route:
@@ -76,7 +77,7 @@ def as_request(call: ApiCall[Any], request_id: str, at: str | None = None) -> Re
     if call.body is not None:
         headers["content-type"] = "application/json"
         body = msgspec.json.encode(call.body)
-    return Request(method=call.route.method, target=target, headers=headers, body=body, at=at)
+    return Request(method=call.route.method, target=target, headers=headers, body=body, at=at, is_pinned=call.is_pinned)
 
 
 def _segment(value: str) -> str:
@@ -169,6 +170,7 @@ def build_call(operation: str, values: Mapping[str, Any], body: Any = None, toke
         body=body,
         wait_ms=_wait_ms(query, body),
         token=token,
+        is_pinned=operation == "show_ready",
     )
 
 

@@ -14,10 +14,12 @@ import os
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final, Self
 
+from msgspec import structs
+
 from weft import config
 from weft.api.events import EventInfo
 from weft.coordinator_client import coordinator_api
-from weft.coordinator_client.call import build_call
+from weft.coordinator_client.call import ApiCall, build_call
 from weft.coordinator_client.event_stream import FOLLOW_PAUSE_S, QUIET_S, EventStream, Outage
 from weft.coordinator_client.flow import Flow, now, run, run_async
 from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
@@ -32,6 +34,8 @@ from weft.model.url_redaction import redact
 from weft.runtime.closing import Closeable
 
 _CLOSED: Final = "the client was closed while it streamed events; keep it open until the iteration ends"
+_ABOUT_ONE_COORDINATOR: Final = frozenset({"show_health", "show_metrics", "show_state", "rebuild_state"})
+"""A client that was given a single URL sends these only there, as a program that monitors each coordinator expects."""
 
 
 class Client(Operations, Closeable):
@@ -53,8 +57,10 @@ class Client(Operations, Closeable):
     ) -> None:
         self._token = TokenSource(token)
         self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
-        self._url = url if http else _base_url(url)
-        self._http = http or SyncHttpxHttp(_base_url(url))
+        urls = () if http else config.coordinator_urls(os.environ, url)
+        self._url = urls[0] if urls else url
+        self._names_one = url is not None and len(urls) <= 1
+        self._http = http or SyncHttpxHttp(*urls)
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
         self._close_count = 0
@@ -74,7 +80,7 @@ class Client(Operations, Closeable):
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
         patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
-        flow = _call_flow(operation, values, body, self._token.current(), patience_s)
+        flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
         return run(flow, self._http, self._clock, self._chance)
 
     def events(self, since: int | str = 0, *, follow: bool = True) -> Iterator[EventInfo]:
@@ -125,8 +131,10 @@ class AsyncClient(AsyncOperations):
     ) -> None:
         self._token = TokenSource(token)
         self._patience_s = seconds_of(timeout, patience_s, coordinator_api.PATIENCE_S, "timeout")
-        self._url = url if http else _base_url(url)
-        self._http = http or AsyncHttpxHttp(_base_url(url))
+        urls = () if http else config.coordinator_urls(os.environ, url)
+        self._url = urls[0] if urls else url
+        self._names_one = url is not None and len(urls) <= 1
+        self._http = http or AsyncHttpxHttp(*urls)
         self._clock = clock or AsyncSystemClock()
         self._chance = chance or system_chance()
         self._close_count = 0
@@ -146,7 +154,7 @@ class AsyncClient(AsyncOperations):
     ) -> Any:
         """Call an HTTP API operation. Raises `BadArgument` for what the route does not take."""
         patience_s = seconds_of(timeout, patience_s, self._patience_s, "timeout")
-        flow = _call_flow(operation, values, body, self._token.current(), patience_s)
+        flow = _call_flow(build_call(operation, values, body, self._token.current()), patience_s, self._names_one)
         return await run_async(flow, self._http, self._clock, self._chance)
 
     async def events(self, since: int | str = 0, *, follow: bool = True) -> AsyncIterator[EventInfo]:
@@ -186,9 +194,10 @@ class AsyncClient(AsyncOperations):
         await self.close()
 
 
-def _call_flow(operation: str, values: dict[str, Any], body: Any, token: str | None, patience_s: float) -> Flow[Any]:
+def _call_flow(call: ApiCall[Any], patience_s: float, names_one: bool) -> Flow[Any]:
     """The flow of one call. Its deadline is the patience plus the time the coordinator was asked to wait."""
-    call = build_call(operation, values, body, token)
+    if names_one and call.operation in _ABOUT_ONE_COORDINATOR:
+        call = structs.replace(call, is_pinned=True)
     started_s = yield from now()
     return (yield from perform(call, started_s + patience_s + call.wait_ms / 1_000))
 
@@ -196,7 +205,3 @@ def _call_flow(operation: str, values: dict[str, Any], body: Any, token: str | N
 def _describe(client: object, url: str | None) -> str:
     """A client as a notebook shows it. A user and a password in the URL are left out."""
     return f"<{type(client).__name__} of the coordinator at {redact(url)}>"
-
-
-def _base_url(url: str | None) -> str:
-    return config.coordinator_url(os.environ) if url is None else config.parse_web_address(url, "url")

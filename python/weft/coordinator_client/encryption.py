@@ -28,9 +28,11 @@ PROBE: Final = Request(method="GET", target="/health", headers={}, body=None)
 class CoordinatorEncryption:
     """What one client knows of its coordinator. It passes the setting on to the data plane. Threads may share it."""
 
-    def __init__(self, url: str, secret: bytes | None = None, *, is_member: bool = False) -> None:
+    def __init__(
+        self, url: str, secret: bytes | None = None, *, is_member: bool = False, env: Mapping[str, str] = os.environ
+    ) -> None:
         """`secret` is the one that the program gave. A node `is_member`, whatever its token. Raises `Misconfigured`."""
-        self._url, self._secret, self._env = url, secret, dict(os.environ)
+        self._url, self._secret, self._env = url, secret, dict(env)
         self._given = config.given_encryption(self._env)
         self._is_local = config.is_loopback(urlsplit(url).hostname or "")
         self._is_https = url.lower().startswith("https://")
@@ -38,6 +40,11 @@ class CoordinatorEncryption:
         """Whether the secret is this coordinator's for certain, and not that of another cluster of this machine."""
         self._can_verify = self._is_prepared = False
         self._is_on = self._given
+
+    @property
+    def is_on(self) -> bool | None:
+        """Whether the cluster is encrypted; None while that is unknown."""
+        return self._is_on
 
     def needs_probe(self, request: Request) -> bool:
         """Whether `PROBE` must be sent before this request. Call it before every request."""

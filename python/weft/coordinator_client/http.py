@@ -13,8 +13,11 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal
 
+from msgspec import structs
+
 from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.coordinator_client.encryption import PROBE, CoordinatorEncryption
+from weft.coordinator_client.failover import Failover
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.model.url_redaction import redact
@@ -47,7 +50,11 @@ class SyncHttpxHttp:
     request has a connection for itself, and so has each stream, which the garbage collector may close anywhere.
     """
 
-    def __init__(self, url: str, *, transport: httpx.BaseTransport | None = None, secret: bytes | None = None) -> None:
+    def __init__(
+        self, url: str, *others: str, transport: httpx.BaseTransport | None = None, secret: bytes | None = None
+    ) -> None:
+        """`others` are further coordinators of the same cluster."""
+        self._failover = Failover((url, *others))
         self._url = url
         self._transport = transport
         self._encryption = CoordinatorEncryption(url, secret)
@@ -59,18 +66,27 @@ class SyncHttpxHttp:
 
     def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        self._probe(request, timeout_s)
-        return self._send(request, timeout_s)
+        with self._failover.route(request) as routed:
+            self._probe(routed, timeout_s)
+            response = self._send(routed, timeout_s)
+        self._failover.learn(routed, response.status, response.headers)
+        return response
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
         """Send the request and yield the answer as it arrives."""
+        with self._failover.route(request) as routed, self._stream(routed, quiet_s) as answer:
+            self._failover.learn(routed, answer.status, answer.headers)
+            yield answer
+
+    @contextmanager
+    def _stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
         self._probe(request, quiet_s)
         security = _security(self._url, request, self._encryption)
         with (
             _map_errors(self._url, request, quiet_s, security) as attempt,
             self._new_client(security) as client,
-            client.stream(**_call(self._url, request, quiet_s, security)) as answer,
+            client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
         ):
             attempt.is_answered = True
             self._encryption.learn(answer.headers, is_verified=security != "plain")
@@ -83,13 +99,13 @@ class SyncHttpxHttp:
     def _probe(self, request: Request, timeout_s: float) -> None:
         if self._encryption.needs_probe(request) and self._transport is None:
             with _unsent():
-                self._send(PROBE, timeout_s)
+                self._send(structs.replace(PROBE, at=request.at), timeout_s)
 
     def _send(self, request: Request, timeout_s: float) -> Response:
         security = _security(self._url, request, self._encryption)
         open_client = self._new_client if self._is_closed or self._thread.is_in_pool else self._enter_pool
         with _map_errors(self._url, request, timeout_s, security), open_client(security) as client:
-            response = _response(client.request(**_call(self._url, request, timeout_s, security)))
+            response = _response(client.request(**_call(self._url, request, timeout_s, security, self._failover)))
         self._encryption.learn(response.headers, is_verified=security != "plain")
         return response
 
@@ -137,28 +153,47 @@ class AsyncHttpxHttp:
     Tests pass a transport that calls the application directly.
     """
 
-    def __init__(self, url: str, *, transport: httpx.AsyncBaseTransport | None = None, is_member: bool = False) -> None:
+    def __init__(
+        self,
+        url: str,
+        *others: str,
+        transport: httpx.AsyncBaseTransport | None = None,
+        is_member: bool = False,
+        encryption: CoordinatorEncryption | None = None,
+        fails_over: bool = True,
+    ) -> None:
+        self._failover = Failover((url, *others), is_on=fails_over)
         self._url = url
         self._transport = transport
-        self._encryption = CoordinatorEncryption(url, is_member=is_member)
+        self._encryption = encryption or CoordinatorEncryption(url, is_member=is_member)
         self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[_Security, HttpPool]] = (
             weakref.WeakKeyDictionary()
         )
 
     async def send(self, request: Request, timeout_s: float) -> Response:
         """Send the request and read the whole answer."""
-        await self._probe(request, timeout_s)
-        return await self._send(request, timeout_s)
+        with self._failover.route(request) as routed:
+            await self._probe(routed, timeout_s)
+            response = await self._send(routed, timeout_s)
+        self._failover.learn(routed, response.status, response.headers)
+        return response
 
     @asynccontextmanager
     async def stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
         """Send the request and yield the answer as it arrives."""
+        with self._failover.route(request) as routed:
+            async with self._stream(routed, quiet_s) as answer:
+                self._failover.learn(routed, answer.status, answer.headers)
+                yield answer
+
+    @asynccontextmanager
+    async def _stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
         await self._probe(request, quiet_s)
         security = _security(self._url, request, self._encryption)
         with _map_errors(self._url, request, quiet_s, security) as attempt:
             async with (
                 self._pool(security).lease(quiet_s) as client,
-                client.stream(**_call(self._url, request, quiet_s, security)) as answer,
+                client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
             ):
                 attempt.is_answered = True
                 self._encryption.learn(answer.headers, is_verified=security != "plain")
@@ -167,13 +202,15 @@ class AsyncHttpxHttp:
     async def _probe(self, request: Request, timeout_s: float) -> None:
         if self._encryption.needs_probe(request) and self._transport is None:
             with _unsent():
-                await self._send(PROBE, timeout_s)
+                await self._send(structs.replace(PROBE, at=request.at), timeout_s)
 
     async def _send(self, request: Request, timeout_s: float) -> Response:
         security = _security(self._url, request, self._encryption)
         with _map_errors(self._url, request, timeout_s, security):
             async with self._pool(security).lease(timeout_s) as client:
-                response = _response(await client.request(**_call(self._url, request, timeout_s, security)))
+                response = _response(
+                    await client.request(**_call(self._url, request, timeout_s, security, self._failover))
+                )
         self._encryption.learn(response.headers, is_verified=security != "plain")
         return response
 
@@ -233,18 +270,19 @@ def _map_errors(url: str, request: Request, timeout_s: float, security: _Securit
         raise _failure(error, request, shown, timeout_s) from error
 
 
-def _call(url: str, request: Request, timeout_s: float, security: _Security) -> dict[str, Any]:
+def _call(url: str, request: Request, timeout_s: float, security: _Security, failover: Failover) -> dict[str, Any]:
     """The arguments that httpx takes."""
-    url, login = _split_login(url)
-    address = _address(url, request)
+    _check_tls(url, request)
+    url, login = _split_login(request.at or url)
+    address = (url if request.at else "") + request.target
     return {
         "method": request.method,
-        "url": _as_https(request.at or url) + request.target if security == "cluster" else address,
-        "auth": None if request.at else login,
+        "url": _as_https(url) + request.target if security == "cluster" else address,
+        "auth": login,
         "headers": dict(request.headers),
         "content": request.body,
         # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
-        "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 2.0)),
+        "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 1.0 if failover.has_others else 2.0)),
     }
 
 
@@ -255,19 +293,18 @@ def _split_login(url: str) -> tuple[str, tuple[str, str] | None]:
     return str(parsed.copy_with(userinfo=b"")), (parsed.username, parsed.password)
 
 
-def _address(url: str, request: Request) -> str:
-    """The URL of a request, possibly at another coordinator that a follower named.
+def _check_tls(url: str, request: Request) -> None:
+    """Raise Unreachable if a request may not go to another coordinator that a follower named.
 
     The named address may be anywhere, because the coordinator that names it already has the token. But a token sent
     over TLS is never sent without it, even if a coordinator names such an address.
     """
     if request.at is not None and url.lower().startswith("https://") and not request.at.startswith("https://"):
         raise Unreachable(
-            f"the coordinator at {redact(url)} names {request.at} as the writer, which does not use TLS, so the "
-            "request is not sent there: set an https:// address in WEFT_ADVERTISE",
-            url=request.at,
+            f"the coordinator at {redact(url)} names {redact(request.at)} as the writer, which does not use TLS, so "
+            "the request is not sent there: set an https:// address in WEFT_ADVERTISE",
+            url=redact(request.at),
         )
-    return (request.at or "") + request.target
 
 
 def _as_https(url: str) -> str:

@@ -15,7 +15,8 @@ from msgspec import Struct
 class Request(Struct, frozen=True, kw_only=True):
     """One HTTP request to the coordinator; `target` is the path with its query.
 
-    `at` is the address of the writer, if a follower named it.
+    `at` is the address of the writer, if a follower named it. A request that `is_pinned` asks about the configured
+    coordinator itself, so no other one gets it.
     """
 
     method: str
@@ -23,6 +24,7 @@ class Request(Struct, frozen=True, kw_only=True):
     headers: Mapping[str, str]
     body: bytes | None
     at: str | None = None
+    is_pinned: bool = False
 
 
 class Response(Struct, frozen=True, kw_only=True):

@@ -10,12 +10,16 @@ If a later attempt reaches no coordinator, or one that is too busy, the outcome 
 The id then stays the same until a coordinator has decided.
 """
 
+from contextlib import suppress
 from typing import TypeVar
 
-from weft.config import is_web_url
+from msgspec import structs
+
+from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.config import is_base_url
 from weft.coordinator_client.call import ApiCall, as_request, parse
 from weft.coordinator_client.flow import Flow, Mint, Pause, Send, now
-from weft.coordinator_client.interfaces import Response
+from weft.coordinator_client.interfaces import Request, Response
 from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
     Disconnected,
@@ -33,11 +37,10 @@ T = TypeVar("T")
 # Pause after a temporary failure; it doubles from the first to the longest.
 _PAUSE_FIRST_S = 0.05
 _PAUSE_LONGEST_S = 2.0
+# The same once a follower has responded: a new writer is then only seconds away.
+_PAUSE_ELECTION_S = 0.5
 # What a request may take in addition to the time the coordinator was asked to wait.
 REQUEST_S = REQUEST_MS_MAX / 1000
-
-_ABOUT_THIS_COORDINATOR = frozenset({"show_ready"})
-"""Operations about the coordinator itself, which another one must not answer."""
 
 _LOST = (Disconnected, TimedOut, NotAvailableYet)
 """The request was carried out, or may have been. Repeating it under its id returns the first answer."""
@@ -49,13 +52,13 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
     """Perform the call and retry temporary failures until `deadline_s` on the flow's clock.
 
     When a follower names the writer, the request goes there at once, under the same id. If that coordinator is gone, or
-    is a follower too by then, the first one is asked again after a pause.
+    is a follower too by then, the next one is asked after a pause.
 
     Raises the exception class of the coordinator's error code, or a transport error: Unreachable, Disconnected,
     TimedOut.
     """
     request_id = yield Mint()
-    pause_s = _PAUSE_FIRST_S
+    pause_s, longest_s = _PAUSE_FIRST_S, _PAUSE_LONGEST_S
     asked: set[str] = set()
     at: str | None = None
     is_undecided = False
@@ -67,14 +70,13 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
         try:
             if timeout_s <= 0:
                 raise TimedOut(f"timed out before {call.route.method} {call.route.path} could be sent")
-            response: Response = yield Send(as_request(call, request_id, at), timeout_s)
-            return parse(call, response)
+            return parse(call, (yield from _send(as_request(call, request_id, at), timeout_s, deadline_s)))
         except WeftError as error:
             left_s = deadline_s - (yield from now())
-            writer = None if call.operation in _ABOUT_THIS_COORDINATOR else _writer_address(error)
+            writer = None if call.is_pinned else _writer_address(error)
             if writer is not None and writer not in asked and left_s > 0:
                 asked.add(writer)
-                at = writer
+                at, longest_s = writer, _PAUSE_ELECTION_S
                 continue
             asked, at = set(), None
             if not error.temporary or left_s <= pause_s:
@@ -83,7 +85,24 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
             if not is_undecided:
                 request_id = yield Mint()
         yield Pause(pause_s)
-        pause_s = min(2 * pause_s, _PAUSE_LONGEST_S)
+        pause_s = min(2 * pause_s, longest_s)
+
+
+def _send(request: Request, timeout_s: float, deadline_s: float) -> Flow[Response]:
+    """Send a request. A follower's response to a read is used only if the writer gives none.
+
+    A follower may lag behind, and receives no heartbeats.
+    """
+    response: Response = yield Send(request, timeout_s)
+    if response.headers.get(ROLE_HEADER) != CoordinatorRole.FOLLOWER or request.method != "GET" or request.is_pinned:
+        return response
+    writer = response.headers.get(COORDINATORS_HEADER, "").partition(" ")[0]
+    left_s = min(timeout_s, deadline_s - (yield from now()))
+    if response.status < 500 and is_base_url(writer) and left_s > 0:
+        with suppress(Unreachable, Disconnected, TimedOut):
+            newer: Response = yield Send(structs.replace(request, at=writer), left_s)
+            return newer if newer.status < 500 else response
+    return response
 
 
 def _may_have_happened(error: WeftError) -> bool:
@@ -102,6 +121,6 @@ def _writer_address(error: WeftError) -> str | None:
     if not isinstance(error, NotTheWriter):
         return None
     writer = error.facts.get("writer")
-    if not isinstance(writer, str) or not set(writer).isdisjoint("?#@\\") or not is_web_url(writer):
+    if not isinstance(writer, str) or not is_base_url(writer):
         return None
     return writer.rstrip("/")

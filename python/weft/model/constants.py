@@ -78,3 +78,7 @@ class LedgerPolicy(msgspec.Struct, frozen=True, kw_only=True):
 def transfer_ms_max(size_bytes: int) -> int:
     """The deadline of a transfer: a base, plus the time for its size on the slowest supported link."""
     return TRANSFER_MS_BASE + size_bytes * 1_000 // TRANSFER_BYTES_PER_S_MIN
+
+
+COORDINATORS_MAX: Final = 16
+"""Coordinators of one cluster that clients are told of. Three to five are usual."""

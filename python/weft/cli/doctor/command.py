@@ -11,7 +11,7 @@ import click
 from rich.console import Console
 from rich.markup import escape
 
-from weft.cli.connection import PATIENCE_S, coordinator_option, json_option
+from weft.cli.connection import coordinator_option, json_option, patience_for
 from weft.cli.doctor.devices import check_gpu, check_kvm, check_rdma
 from weft.cli.doctor.finding import Finding, missing, ok
 from weft.cli.doctor.machine import (
@@ -100,8 +100,8 @@ def examine(coordinator: str | None) -> list[Finding]:
 def check_coordinator(coordinator: str | None) -> Finding:
     """Check whether a coordinator answers at the configured address."""
     try:
-        with connect(coordinator, patience_s=PATIENCE_S) as cluster:
-            health = cluster.health(PATIENCE_S)
+        with connect(coordinator, patience_s=patience_for(coordinator)) as cluster:
+            health = cluster.health()
             # The health needs no token, and everything else does.
             with suppress(ClusterNotFound):
                 cluster.capacity()
@@ -118,7 +118,7 @@ def check_coordinator(coordinator: str | None) -> Finding:
 def check_encryption(coordinator: str | None) -> list[Finding]:
     """Which links of the cluster are encrypted. Empty without a cluster."""
     try:
-        with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+        with connect(coordinator, patience_s=patience_for(coordinator)) as cluster:
             protection = describe_protection(cluster.url, cluster.describe(), cluster.endpoints().endpoints)
     except WeftError:
         return []
@@ -133,7 +133,7 @@ def check_encryption(coordinator: str | None) -> list[Finding]:
 def check_reachability(coordinator: str | None) -> list[Finding]:
     """Nodes that cannot reach each other or cannot spill, those of this machine first. Empty without a coordinator."""
     try:
-        with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+        with connect(coordinator, patience_s=patience_for(coordinator)) as cluster:
             members = cluster.describe().members
     except WeftError:
         return []

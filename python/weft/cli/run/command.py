@@ -10,7 +10,7 @@ from typing import Final
 import click
 
 from weft import config
-from weft.cli.connection import PATIENCE_S, coordinator_option, replicas_option
+from weft.cli.connection import PATIENCE_S, coordinator_option, patience_for, replicas_option
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.description import read_job
 from weft.cli.run.job_sizes import JobSizes
@@ -102,7 +102,7 @@ def _plan(
     """
     if remote is not None and parse_size(remote) == 0:
         return None, plan_sizes_alone(local)
-    with connect(coordinator, patience_s=PATIENCE_S) as cluster:
+    with connect(coordinator, patience_s=patience_for(coordinator)) as cluster:
         try:
             sizes = plan_sizes(cluster, local, remote, replicas)
             lack = describe_lack(cluster)
@@ -114,7 +114,7 @@ def _plan(
             return None, plan_sizes_alone(local)
         if lack is not None:
             click.echo(f"weft: {lack}", err=True)
-        return cluster.url, sizes
+        return ",".join(cluster.urls), sizes
 
 
 def _plan_in_job(planned: JobSizes, url: str, remote: str | None, replicas: int) -> tuple[str | None, Sizes]:

@@ -26,6 +26,7 @@ _NAMES: Final = (
     "celestia",
     "committee",
     "coordinator.lock",
+    "coordinators.json",
     "encryption",
     "journal.sqlite",
     "machine.json",

@@ -1,0 +1,47 @@
+"""How the coordinators of a shared journal tell each other and their clients where they are."""
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from weft.api.route import Route
+from weft.model.constants import COORDINATORS_MAX
+
+COORDINATORS_HEADER: Final = "weft-coordinators"
+"""In every response: the URLs of all coordinators, separated by spaces, beginning with the writer's."""
+ROLE_HEADER: Final = "weft-role"
+"""In every response: the `CoordinatorRole` of the one that responds."""
+
+
+class CoordinatorRole(StrEnum):
+    """A writer is `isolated` while it cannot reach the journal. Another one may have taken over then."""
+
+    WRITER = "writer"
+    FOLLOWER = "follower"
+    ISOLATED = "isolated"
+
+
+class CoordinatorBody(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The URL at which clients reach a follower."""
+
+    address: Annotated[str, Meta(max_length=512)]
+
+
+class CoordinatorsReply(msgspec.Struct, frozen=True, kw_only=True):
+    """The URLs of all coordinators, beginning with the writer's."""
+
+    coordinators: Annotated[list[str], Meta(max_length=COORDINATORS_MAX)]
+
+
+COORDINATORS: Final[tuple[Route, ...]] = (
+    Route(
+        operation="announce_coordinator",
+        method="POST",
+        path="/coordinators",
+        summary="A follower tells the writer its address, which clients then use after a failover.",
+        body=CoordinatorBody,
+        reply=CoordinatorsReply,
+    ),
+)

@@ -1,0 +1,89 @@
+"""Prepares clients for a failover: every response names all coordinators, and a follower announces itself to the writer.
+
+A follower also adopts the writer's encryption setting. Otherwise a failover could turn encryption off.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from weft import config
+from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.coordinator.handlers.coordinators import CoordinatorHandlers
+from weft.coordinator_client.call import as_request, build_call, parse
+from weft.coordinator_client.encryption import CoordinatorEncryption
+from weft.coordinator_client.http import AsyncHttpxHttp
+from weft.model.errors import RouteNotFound, WeftError
+from weft.model.grant import http_token
+from weft.serve.server import HttpServer
+from weft.telemetry import Log
+
+_HEADERS_S: Final = 0.1
+"""How long the headers may be out of date. That costs a client at most one more request."""
+_ANNOUNCE_S: Final = 1.0
+"""The pause between announcements, and the timeout of each."""
+_FAILURES_WARNED: Final = 15
+"""So many failed announcements in a row take longer than a failover, so the writer's address is probably wrong."""
+
+
+class FailoverNotice:
+    """The two background tasks of a coordinator on a shared journal."""
+
+    def __init__(
+        self,
+        server: HttpServer,
+        known: CoordinatorHandlers,
+        env: Mapping[str, str],
+        settings: config.CoordinatorSettings,
+        log: Log,
+    ) -> None:
+        self._server, self._known, self._settings, self._log = server, known, settings, log
+        self._env = {**env, "WEFT_DATA_DIR": str(settings.data_dir)}
+
+    async def update_headers(self) -> None:
+        """Keep the headers current until cancelled."""
+        while True:
+            self._server.set_header(ROLE_HEADER.encode(), self._known.role.encode())
+            self._server.set_header(COORDINATORS_HEADER.encode(), " ".join(self._known.addresses()).encode())
+            await asyncio.sleep(_HEADERS_S)
+
+    async def announce(self) -> None:
+        """Announce this coordinator to each writer in turn, until cancelled."""
+        while True:
+            if (writer := self._followed()) is not None:
+                await self._announce_to(writer)
+            await asyncio.sleep(_HEADERS_S)
+
+    def _followed(self) -> str | None:
+        writer = self._known.writer_address
+        is_other = self._known.role is CoordinatorRole.FOLLOWER and writer != self._known.address
+        return writer if is_other and config.is_base_url(writer) else None
+
+    async def _announce_to(self, writer: str) -> None:
+        secret, failures = self._settings.secret, 0
+        call = build_call("announce_coordinator", {"address": self._known.address}, token=http_token(secret))
+        encryption = CoordinatorEncryption(writer, secret, env=self._env)
+        http = AsyncHttpxHttp(writer, encryption=encryption, fails_over=False)
+        try:
+            while self._followed() == writer:
+                try:
+                    self._known.adopt(
+                        parse(call, await http.send(as_request(call, "announce"), _ANNOUNCE_S)).coordinators
+                    )
+                    self._adopt_encryption(encryption)
+                    failures = 0
+                except RouteNotFound:
+                    self._adopt_encryption(encryption)  # A writer of an earlier version keeps no list.
+                except WeftError as error:
+                    if (failures := failures + 1) == _FAILURES_WARNED:
+                        remedy = "set WEFT_ADVERTISE there to an address that all machines can reach"
+                        self._log.warning(
+                            f"cannot announce this follower to the writer; {remedy}", reason=error.message
+                        )
+                await asyncio.sleep(_ANNOUNCE_S)
+        finally:
+            await http.close()
+
+    def _adopt_encryption(self, encryption: CoordinatorEncryption) -> None:
+        if encryption.is_on not in (None, config.is_encrypted(self._env, self._settings.secret)):
+            config.store_encryption(self._settings.data_dir, self._settings.secret, is_on=bool(encryption.is_on))

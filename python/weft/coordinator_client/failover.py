@@ -1,0 +1,86 @@
+"""Chooses which of a cluster's coordinators gets the next request.
+
+A client stays with the writer for as long as that responds. After any other outcome it turns to the next coordinator that
+it knows: the configured ones, and those that responses have named. The caller repeats the request.
+"""
+
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from urllib.parse import urlsplit
+
+from msgspec import structs
+
+from weft import config
+from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.coordinator_client.interfaces import Request
+from weft.model.constants import COORDINATORS_MAX
+from weft.model.errors import WeftError
+
+__all__ = ["COORDINATORS_HEADER", "ROLE_HEADER", "CoordinatorRole", "Failover"]
+
+
+class Failover:
+    """What one client knows of the coordinators. Threads may share it: a lost update costs one more attempt."""
+
+    def __init__(self, configured: Sequence[str], *, is_on: bool = True) -> None:
+        self._configured, self._is_on, self._env = tuple(configured), is_on, dict(os.environ)
+        self._first = self._current = configured[0]
+        self._learned = config.known_coordinators(self._env, self._first) if is_on else ()
+
+    @property
+    def has_others(self) -> bool:
+        """Whether there is another coordinator to turn to."""
+        return len(self._all()) > 1
+
+    @contextmanager
+    def route(self, request: Request) -> Iterator[Request]:
+        """Around one attempt: the request with its coordinator. After an error, the next one goes elsewhere."""
+        if request.at is None and not request.is_pinned and (current := self._current) != self._first:
+            request = structs.replace(request, at=current)
+        try:
+            yield request
+        except WeftError:
+            self._leave(request.at or self._first)
+            raise
+
+    def learn(self, request: Request, status: int, headers: Mapping[str, str]) -> None:
+        """Follow the response to a request from `route`."""
+        if not self._is_on:
+            return
+        url, role = request.at or self._first, headers.get(ROLE_HEADER)
+        named = [one for one in headers.get(COORDINATORS_HEADER, "").split() if self._is_usable(one, url)]
+        if role == CoordinatorRole.WRITER:
+            self._current = url
+            self._remember(named)
+        elif role is not None or status >= 500:
+            self._remember([*named, *self._learned])
+            self._leave(url)
+        else:
+            # It is the only coordinator now, or of an earlier version.
+            self._current = url
+            if url == self._first:
+                self._remember([])
+
+    def _all(self) -> list[str]:
+        return list(dict.fromkeys([*self._configured, *self._learned]))
+
+    def _leave(self, url: str) -> None:
+        if url == self._current:
+            known = self._all()
+            self._current = known[(known.index(url) + 1) % len(known)] if url in known else self._first
+
+    def _remember(self, urls: Sequence[str]) -> None:
+        if (learned := tuple(sorted(list(dict.fromkeys(urls))[:COORDINATORS_MAX]))) != self._learned:
+            self._learned = learned
+            config.store_coordinators(self._env, self._first, learned)
+
+    def _is_usable(self, url: str, source: str) -> bool:
+        """A token that is sent through TLS is never sent without it, and another machine's loopback is not this one's."""
+        if not config.is_base_url(url) or (urlsplit(self._first).scheme, urlsplit(url).scheme) == ("https", "http"):
+            return False
+        return _is_loopback(source) or not _is_loopback(url)
+
+
+def _is_loopback(url: str) -> bool:
+    return config.is_loopback(urlsplit(url).hostname or "")
