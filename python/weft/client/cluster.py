@@ -65,6 +65,7 @@ def connect(
     holder: str | None = None,
     timeout: float | None = None,
     patience_s: float | None = None,
+    outage_timeout: float = 0.0,
 ) -> "Cluster":
     """Connect to the cluster whose coordinator is at `url`. No request is sent until the first call.
 
@@ -72,8 +73,9 @@ def connect(
     It defaults to WEFT_COORDINATOR, then COORDINATOR_HOST and COORDINATOR_PORT, then http://127.0.0.1:8080. `secret`
     is needed to access memory; it defaults to WEFT_SECRET, then the secret file in the data directory. `holder`
     identifies this process's attachments to others (default: host and PID). `timeout` is the limit in seconds for each
-    request, including retries (default 10, which covers a coordinator restart). With certificates in WEFT_TLS_CERT and
-    the related variables, memory traffic uses them. Raises BadArgument for an empty secret.
+    request, including retries (default 10, which covers a coordinator restart). `outage_timeout` is how many more
+    seconds open arrays and mappings wait for memory that is unreachable and not known to be lost. With certificates in
+    WEFT_TLS_CERT and the related variables, memory traffic uses them. Raises BadArgument for an empty secret.
     """
     patience_s = seconds_of(timeout, patience_s, PATIENCE_S, "timeout")
     raise_open_files_limit()
@@ -91,6 +93,7 @@ def connect(
         token=tokens.current,
         holder=holder or None,
         patience_s=patience_s,
+        outage_timeout_s=seconds_of(outage_timeout, None, 0.0, "outage_timeout"),
     )
     cluster._given = (holder or None, token, patience_s)  # noqa: SLF001 - this is its constructor.
     return cluster
@@ -361,7 +364,8 @@ class Cluster(Session):
 
     def __reduce__(self) -> tuple[object, ...]:
         # What the program gave is passed on. The worker looks up the rest as its parent did.
-        return _reconnect, (",".join(self.urls), self._secret, *self._given, origin_of(self._url, self._secret))
+        arguments = (",".join(self.urls), self._secret, *self._given, origin_of(self._url, self._secret))
+        return _reconnect, arguments, {"outage_timeout_s": self.outage_timeout_s}
 
     def __repr__(self) -> str:
         return f"<Cluster at {redact(self._url)}>"

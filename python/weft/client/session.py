@@ -48,10 +48,12 @@ class Session(Closeable):
         holder: str | None,
         others: Sequence[str] = (),
         patience_s: float = PATIENCE_S,
+        outage_timeout_s: float = 0.0,
         clock: SyncClock | None = None,
         chance: Chance | None = None,
     ) -> None:
         self._http = http
+        self.outage_timeout_s = outage_timeout_s
         self._url, self._others = url, others
         self._secret = secret
         self._holder = holder

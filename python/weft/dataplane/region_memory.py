@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, SupportsIndex
 from weft._native import ArrayAllocator, Guest, PrivatePages, RegionFile, Window, WindowExport
 from weft.dataplane.loaded_arrays import loading_through_ordinary_memory
 from weft.dataplane.missing_privilege import explain_bad_addresses
+from weft.dataplane.outage import wait_out
 from weft.dataplane.rdma import RdmaRecord
 from weft.dataplane.region_errors import naming_region
 from weft.dataplane.saved_array import fetch_before_saving
@@ -46,7 +47,8 @@ class RegionMemory(Closeable):
     forked child its methods raise an error unless it was inherited.
     """
 
-    def __init__(self, window: Window, *, region: str, mode: str) -> None:
+    def __init__(self, window: Window, *, region: str, mode: str, outage_timeout_s: float = 0.0) -> None:
+        self._outage_timeout_s = outage_timeout_s
         self._window: Window | None = window
         self._region = region
         self._mode = mode
@@ -78,6 +80,7 @@ class RegionMemory(Closeable):
         incarnation: int,
         congestion: str | None = None,
         fault_timeout_ms: int | None = None,
+        outage_timeout_s: float = 0.0,
         near: bool = True,
         greet: bool = False,
         local_bytes: int | None = None,
@@ -122,10 +125,15 @@ class RegionMemory(Closeable):
             inline_faults=inline_faults,
             reuse_pages=reuse_pages,
             fault_timeout_ms=fault_timeout_ms,
+            outage_timeout_ms=round(outage_timeout_s * 1_000),
         )
         if window.user_mode_only and not inline_faults:
             explain_bad_addresses()
-        return cls(window, region=region, mode=mode)
+        return cls(window, region=region, mode=mode, outage_timeout_s=outage_timeout_s)
+
+    def wait_out(self, timeout_ms: int | None, attempt: Callable[[], int]) -> int:
+        """Repeat a transfer during an outage, if the program has asked for that, and has given it no timeout."""
+        return wait_out(self._outage_timeout_s if timeout_ms is None else 0, attempt)
 
     @property
     def region(self) -> str:
@@ -247,13 +255,13 @@ class RegionMemory(Closeable):
     def read(self, offset: int, size_bytes: int, *, timeout_ms: int | None = None) -> bytes:
         """Read a range, and fetch missing pages. Raises PageUnavailable instead of a signal."""
         data = bytearray(self._checked_size(offset, size_bytes))
-        self._open_window().read(offset, data, timeout_ms)
+        self.wait_out(timeout_ms, lambda: self._open_window().read(offset, data, timeout_ms))
         return bytes(data)
 
     @naming_region
     def read_into(self, offset: int, buffer: "Buffer", *, timeout_ms: int | None = None) -> int:
         """Fill a buffer from the range that starts at `offset`; returns the number of bytes."""
-        return self._open_window().read(_checked_offset(offset), buffer, timeout_ms)
+        return self.wait_out(timeout_ms, lambda: self._open_window().read(_checked_offset(offset), buffer, timeout_ms))
 
     @naming_region
     def write(self, offset: int, data: "Buffer", *, timeout_ms: int | None = None) -> int:
@@ -263,7 +271,7 @@ class RegionMemory(Closeable):
         """
         window = self._open_window()
         with self._writing():
-            return window.write(_checked_offset(offset), data, timeout_ms)
+            return self.wait_out(timeout_ms, lambda: window.write(_checked_offset(offset), data, timeout_ms))
 
     @naming_region
     def prefetch(self, offset: int = 0, size_bytes: int | None = None, *, timeout_ms: int | None = None) -> int:
@@ -273,7 +281,10 @@ class RegionMemory(Closeable):
         that the mapping may use.
         """
         wanted_bytes = self._size_bytes - offset if size_bytes is None else size_bytes
-        return self._open_window().prefetch(offset, self._checked_size(offset, wanted_bytes), timeout_ms)
+        return self.wait_out(
+            timeout_ms,
+            lambda: self._open_window().prefetch(offset, self._checked_size(offset, wanted_bytes), timeout_ms),
+        )
 
     @naming_region
     def flush(self, *, timeout_ms: int | None = None) -> int:
@@ -314,7 +325,7 @@ class RegionMemory(Closeable):
 
     def file(self) -> RegionFile:
         """The region as a file, which passes this memory by. The memory must stay open and have no other use."""
-        return self._open_window().file(self._region)
+        return self._open_window().file(self._region, round(self._outage_timeout_s * 1_000))
 
     def serve_guest(
         self,

@@ -14,6 +14,7 @@ from weft.cli.connection import PATIENCE_S, coordinator_option, patience_for, re
 from weft.cli.failure import CommandFailed, failures_as_sentences
 from weft.cli.job.description import read_job
 from weft.cli.run.job_sizes import JobSizes
+from weft.cli.run.outage_notice import OUTAGE_TIMEOUT_S
 from weft.cli.run.preload_library import run_by_library
 from weft.cli.run.sizes import Sizes, plan_sizes, plan_sizes_alone
 from weft.cli.run.swap import find_swap_obstacle, run_by_swap
@@ -45,6 +46,14 @@ _ALONE: Final = (
     "With 0, no cluster is needed.",
 )
 @replicas_option
+@click.option(
+    "--outage-timeout",
+    type=click.IntRange(0, 86_400),
+    default=OUTAGE_TIMEOUT_S,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to wait for remote memory that is unreachable. Memory that is known to be lost fails at once.",
+)
 @click.option("--library", "way", flag_value="library", help="Force LD_PRELOAD mode.")
 @click.option("--swap", "way", flag_value="swap", help="Force kernel swap mode. Needs root.")
 @click.option(
@@ -56,6 +65,7 @@ def run(
     local: str | None,
     remote: str | None,
     replicas: int,
+    outage_timeout: int,
     way: str | None,
     verbose: bool,
     coordinator: str | None,
@@ -85,12 +95,12 @@ def run(
         click.echo(f"weft: {sizes.describe()}", err=True)
     region = f"run/{_plain(Path(found).name)}-{os.getpid()}-{secrets.token_hex(4)}"
     if chosen == "library":
-        sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose))
+        sys.exit(run_by_library(url, region, command, sizes, is_verbose=verbose, outage_timeout_s=outage_timeout))
     if url is None:
         raise CommandFailed(
             f"--remote 0 leaves nothing to swap to, and only the LD_PRELOAD library compresses; {reason}"
         )
-    sys.exit(run_by_swap(url, region, command, sizes))
+    sys.exit(run_by_swap(url, region, command, sizes, outage_timeout))
 
 
 def _plan(

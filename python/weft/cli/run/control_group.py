@@ -93,6 +93,11 @@ class ControlGroup:
         name = "memory.current" if self._is_version_2 else "memory.usage_in_bytes"
         return int((self.folder / name).read_text())
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no process is in it."""
+        return not self._processes()
+
     def add_this_process(self) -> None:
         """Move this process into the group. Only memory that it touches from now on counts."""
         self.add(os.getpid())

@@ -21,6 +21,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     local_bytes: int
     remote_bytes: int
     replicas: int
+    outage_timeout_s: float = 0.0
 
     @property
     def mount_folder(self) -> Path:

@@ -28,7 +28,13 @@ _LOST_PAGE: Final = 128 + signal.SIGBUS
 
 
 def run_by_library(
-    coordinator: str | None, region: str, command: Sequence[str], sizes: Sizes, *, is_verbose: bool
+    coordinator: str | None,
+    region: str,
+    command: Sequence[str],
+    sizes: Sizes,
+    *,
+    is_verbose: bool,
+    outage_timeout_s: float = 0.0,
 ) -> int:
     """Run the program and return its status. `region` begins the names of its memory on other machines.
 
@@ -37,7 +43,7 @@ def run_by_library(
     with (
         failures_as_sentences(),
         _loadable() as library,
-        connect(coordinator) if coordinator is not None else nullcontext() as cluster,
+        connect(coordinator, outage_timeout=outage_timeout_s) if coordinator is not None else nullcontext() as cluster,
         Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
     ):
         space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (_COMPRESSED_TIMES * sizes.local_bytes + sizes.remote_bytes))
@@ -50,8 +56,11 @@ def run_by_library(
             **registration_cache_overrides(os.environ),
             **_gate_variables(),
         }
-        status = program.run(command, lambda: os.environ.update(environment), supervisor.start)
-        supervisor.oom_watch.conclude(status)
+        status = program.run(
+            command, lambda: os.environ.update(environment), supervisor.start, on_stop=supervisor.note_stop_signal
+        )
+        if not supervisor.was_killed:
+            supervisor.oom_watch.conclude(status)
     if status == 0 and supervisor.has_lost_page:
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
         click.echo(

@@ -35,11 +35,13 @@ def run(
     started: Callable[[], None] = lambda: None,
     *,
     place: Callable[[int], None] = lambda _: None,
+    on_stop: Callable[[], None] = lambda: None,
 ) -> int:
     """Run the program and return its exit status, or 128 and the number of the signal that ended it.
 
     `prepare` is called in the new process before it becomes the program, `started` here once there is that process.
     If `prepare` changes the cgroup, `place` must move the process with a given id there too.
+    `on_stop` is called for SIGINT and SIGTERM, which the program gets too.
     What the program leaves running in the background ends with it, because its memory does.
     """
     waited_for = {*FORWARDED, signal.SIGCHLD}
@@ -53,7 +55,7 @@ def run(
     try:
         with contextlib.closing(SignalRelay(child, place)) as relay:
             started()
-            return _await_end(child, relay, others, waited_for)
+            return _await_end(child, relay, others, waited_for, on_stop)
     finally:
         _end_background(others)
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
@@ -79,11 +81,15 @@ def _children(process: int) -> list[int]:
         return []
 
 
-def _await_end(child: int, relay: SignalRelay, others: Set[int], waited_for: set[signal.Signals]) -> int:
+def _await_end(
+    child: int, relay: SignalRelay, others: Set[int], waited_for: set[signal.Signals], on_stop: Callable[[], None]
+) -> int:
     while True:
         arrived = relay.wait(waited_for)
         if arrived.si_signo != signal.SIGCHLD:
             relay.forward(arrived)
+            if arrived.si_signo in (signal.SIGINT, signal.SIGTERM):
+                on_stop()
             continue
         ended, status = os.waitpid(child, os.WNOHANG | os.WUNTRACED)
         if ended and os.WIFSTOPPED(status):

@@ -9,11 +9,13 @@ import contextlib
 import itertools
 import os
 import secrets
+import signal
 import socket
 import struct
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
@@ -25,8 +27,10 @@ from weft.cli.run.job_excess import find_excess
 from weft.cli.run.job_peak import JobPeak
 from weft.cli.run.job_use import command_line, job_use
 from weft.cli.run.oom_kills import OomWatch
+from weft.cli.run.outage_notice import OutageNotice
 from weft.cli.run.pager_files import open_for_process
 from weft.cli.run.program import descendants
+from weft.cli.run.retried_places import RetriedPlaces
 from weft.cli.run.shares import share_out, within_free_memory
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.stalls import STALLED_PART_MIN, WINDOW_S, Stalls, describe_stalls
@@ -79,6 +83,11 @@ class Supervisor:
         self.has_lost_page = False
         """Whether a process has needed a page that was lost."""
         self.oom_watch = OomWatch(sizes.local_bytes, self._served)
+        timeout_s = 0.0 if cluster is None else cluster.outage_timeout_s
+        self.outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
+        self._retried_places = RetriedPlaces(self.outage)
+        self.was_killed = False
+        """Whether the program was killed during an outage, at the user's request."""
         self._peak = JobPeak()
         self.has_warned_of_child = threading.Event()
         """Set once the library has printed why a forked child exceeds the limit. The child may outlive its parent."""
@@ -127,6 +136,16 @@ class Supervisor:
         if self.is_verbose and error is None and not self.has_evicted:
             click.echo(f"weft: {self._peak.describe(self.peak_bytes, self._sizes.local_bytes)}", err=True)
 
+    def note_stop_signal(self) -> None:
+        """Note that the user wants the program to exit."""
+        self.outage.note_signal(time.monotonic())
+
+    def _kill(self) -> None:
+        self.was_killed = True
+        for process in [one for each in self._connected() for one in (each.number, *descendants(each.number))]:
+            with contextlib.suppress(OSError):
+                os.kill(process, signal.SIGKILL)
+
     def make_place(self, process: "_Process", size_bytes: int, number: int) -> RemotePlace:
         """Make a place for a process, or a smaller one if there is not enough. Raises CapacityExceeded."""
         if self._cluster is None:
@@ -139,13 +158,19 @@ class Supervisor:
             raise CapacityExceeded(
                 f"the program has reached its {format_size(self._sizes.remote_bytes)} limit (--remote)"
             )
+        make = partial(self._make_largest_place, self._cluster, process, size_bytes, left_bytes, number)
+        return self._retried_places.make(self._cluster, make, process.hold)
+
+    def _make_largest_place(
+        self, cluster: Cluster, process: "_Process", size_bytes: int, left_bytes: int, number: int
+    ) -> RemotePlace:
         name = f"{self._region}/{next(self._numbers)}"
         wanted_bytes, replicas = min(size_bytes, left_bytes), self._sizes.replicas
         # The free memory is only an upper bound: replicas need room on different lenders.
         while wanted_bytes >= min(size_bytes, _LAST_PLACE_BYTES_MIN):
             with contextlib.suppress(CapacityExceeded):
                 return RemotePlace(
-                    self._cluster,
+                    cluster,
                     name,
                     wanted_bytes,
                     replicas=replicas,
@@ -153,7 +178,7 @@ class Supervisor:
                     say=process.say,
                     job=self._job_use,
                 )
-            wanted_bytes = min(wanted_bytes, self._cluster.capacity().free_bytes // replicas) // 2
+            wanted_bytes = min(wanted_bytes, cluster.capacity().free_bytes // replicas) // 2
         lack = "the other machines are full" if replicas == 1 else f"fewer than {replicas} lenders have free memory"
         raise CapacityExceeded(f"{lack}; `weft up` on another machine lends more")
 
@@ -170,9 +195,12 @@ class Supervisor:
                 for process, share_bytes in zip(processes, shares, strict=True):
                     process.set_share(share_bytes)
 
-    def _job_use(self) -> JobUse:
+    def _connected(self) -> list["_Process"]:
         with self._lock:
-            processes = [process for process in self._processes if process.is_connected]
+            return [process for process in self._processes if process.is_connected]
+
+    def _job_use(self) -> JobUse:
+        processes = self._connected()
         stalled = max((process.stalls.recent for process in processes), default=0.0)
         return job_use(self._region, self._command, self._sizes.local_bytes, [one.use for one in processes], stalled)
 
@@ -309,6 +337,11 @@ class _Process:
         with contextlib.suppress(OSError):
             self._connection.send(msgspec.json.encode({name: message}))
 
+    def hold(self) -> bool:
+        """Have it keep its limit, because its next place is late. Returns whether it still needs that."""
+        self.say("outage", {})
+        return self.is_connected
+
     def set_share(self, share_bytes: int) -> None:
         """Tell it how much of its memory may be here, unless that is nearly what it has."""
         if abs(share_bytes - self.share_bytes) * 16 <= self.share_bytes:
@@ -316,7 +349,8 @@ class _Process:
         if share_bytes < self.share_bytes:
             self._lowered_at_s = time.monotonic()
         is_first, self.share_bytes = self.share_bytes == 0, share_bytes
-        message = msgspec.json.encode({"local": {"size_bytes": share_bytes}})
+        timeout_ms = round(self._supervisor.outage.timeout_s * 1_000)
+        message = msgspec.json.encode({"local": {"size_bytes": share_bytes, "outage_timeout_ms": timeout_ms}})
         with contextlib.suppress(OSError):
             # What the library has to say goes to this process's standard error, whatever the program does with its own.
             socket.send_fds(self._connection, [message], [_STANDARD_ERROR] if is_first else [])
@@ -352,7 +386,10 @@ class _Process:
                 self._peak_use = max(self._peak_use, message, key=_moved_bytes)
                 self._report()
                 self._supervisor.share_out()
+                self._supervisor.outage.check(time.monotonic())
                 self._warn_of_stalls()
+            case "outage":
+                self._supervisor.outage.note(time.monotonic() - message["age_ms"] / 1_000)
             case "needs_file":
                 self._open_for_it(message["name"])
             case "page_lost":
@@ -391,7 +428,8 @@ class _Process:
     def _warn_of_stalls(self) -> None:
         """Say once that it is stalled most of the time."""
         part = self.stalls.note(self.use["stalled_us"] / 1e6, time.monotonic())
-        if part >= STALLED_PART_MIN and not self._has_warned_of_stalls:
+        had_outage = self._supervisor.outage.age_s(time.monotonic()) < WINDOW_S
+        if part >= STALLED_PART_MIN and not self._has_warned_of_stalls and not had_outage:
             self._has_warned_of_stalls = True
             self._advise(part, f"the last {WINDOW_S:.0f} s", may_grow=True)
 
@@ -435,7 +473,8 @@ class _Process:
         is_verbose = self._supervisor.is_verbose and has_evicted
         if is_verbose:
             click.echo(f"weft: {self._name} {_describe_use(self._peak_use, self.use)}", err=True)
-        if is_verbose or (part >= STALLED_PART_MIN and wall_s >= WINDOW_S):
+        had_outage = self._supervisor.outage.age_s(time.monotonic()) < wall_s
+        if is_verbose or (part >= STALLED_PART_MIN and wall_s >= WINDOW_S and not had_outage):
             self._advise(part, f"its {wall_s:.1f} s")
         self._await_place()
         for place in self._places:

@@ -56,7 +56,9 @@ def find_swap_obstacle() -> str | None:
     return find_swap_limit(parent, Path("/proc/sys/vm/swappiness").read_text(), has_zswap=is_zswap_enabled())
 
 
-def run_by_swap(coordinator: str, region: str, command: Sequence[str], sizes: Sizes) -> int:
+def run_by_swap(
+    coordinator: str, region: str, command: Sequence[str], sizes: Sizes, outage_timeout_s: float = 0.0
+) -> int:
     """Run the program and return its status. `region` is the name of its memory on other machines."""
     number = f"{os.getpid()}-{secrets.token_hex(4)}"
     setting = Setting(
@@ -68,13 +70,23 @@ def run_by_swap(coordinator: str, region: str, command: Sequence[str], sizes: Si
         local_bytes=sizes.local_bytes,
         remote_bytes=sizes.remote_bytes,
         replicas=sizes.replicas,
+        outage_timeout_s=outage_timeout_s,
     )
     with failures_as_sentences(), _kept(setting) as keeping:
         group = ControlGroup(Path(setting.group))
-        status = program.run(command, group.add_this_process, place=group.add)
+        status = program.run(
+            command, group.add_this_process, place=group.add, on_stop=lambda: _interrupt_file_server(keeping)
+        )
     if keeping.returncode not in (0, OUTGROWN):
         click.echo(f"weft: {command[0]} was killed because its remote memory was lost", err=True)
     return status
+
+
+def _interrupt_file_server(keeper: subprocess.Popen[str]) -> None:
+    """Tell it that the program should exit. During an outage, it then stops waiting."""
+    for process in program.descendants(keeper.pid):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process, signal.SIGINT)
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ import stat
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 
 from weft.cli.run import swap_area
@@ -18,9 +19,11 @@ from weft.cli.run.control_group import ControlGroup
 from weft.cli.run.helper_processes import SWAP_FILE, Setting
 from weft.cli.run.leftovers import remove_leftovers
 from weft.cli.run.locked_memory import stay_in_memory
+from weft.cli.run.outage_notice import OutageNotice
 from weft.client import connect
 from weft.client.mount.errors_and_attributes import Entry
 from weft.dataplane import FaultStats, Mount, RegionFile
+from weft.dataplane.outage import outage_age_s
 from weft.model.attachment import LOCAL_BYTES_MIN
 from weft.model.errors import WeftError
 
@@ -80,7 +83,7 @@ def serve(setting: Setting) -> int:
         return 0
     ended = threading.Event()
     threading.Thread(target=_await_end, args=(ended,), daemon=True).start()
-    with connect(setting.coordinator, holder=setting.holder) as cluster:
+    with connect(setting.coordinator, holder=setting.holder, outage_timeout=setting.outage_timeout_s) as cluster:
         region = cluster.region(
             setting.region, setting.remote_bytes, replicas=setting.replicas, temporary=True, elsewhere=True
         )
@@ -93,7 +96,14 @@ def serve(setting: Setting) -> int:
         mounted = Mount(setting.mount_folder, SwapFolder(region.size_bytes, file), threads=_THREADS)
         print("ready", flush=True)  # noqa: T201 - the keeper waits for it
         has_failed = False
+        outage = OutageNotice(setting.outage_timeout_s, partial(print, file=sys.stderr, flush=True), file.end)
+        signal.signal(signal.SIGINT, lambda *_: outage.note_signal(time.monotonic()))
         while not ended.wait(_LOOKED_S):
+            if (age_s := outage_age_s()) is not None:
+                outage.note(time.monotonic() - age_s)
+                if group.is_empty:
+                    file.end()
+            outage.check(time.monotonic())
             if file.has_failed and not has_failed:
                 # The keeper ends the program. Until the swap area is gone, its other pages can still be read.
                 has_failed = True

@@ -26,6 +26,7 @@ from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import ArrayAccess, ArrayChannel
+from weft.dataplane.outage import wait_out
 from weft.model.errors import (
     Disconnected,
     ExtentLost,
@@ -194,6 +195,9 @@ class ArrayLink:
             return self._ask().granted
 
     def _run(self, operation: Callable[[ArrayChannel, _Access], T], *, writes: bool = False) -> T:
+        return wait_out(self._session.outage_timeout_s, lambda: self._attempt(operation, writes), _lacks_coordinator)
+
+    def _attempt(self, operation: Callable[[ArrayChannel, _Access], T], writes: bool) -> T:
         try:
             channel = self._idle.pop()
         except IndexError:
@@ -310,6 +314,12 @@ class ArrayLink:
         return _Access(granted, native)
 
 
+def _lacks_coordinator(failure: WeftError) -> bool:
+    """Whether an operation has failed for want of a grant or a layout, which the coordinator could not give."""
+    is_its_own = isinstance(failure, _COORDINATOR_DOWN) and "node" not in failure.facts
+    return is_its_own or bool(failure.facts.get("is_coordinator_down"))
+
+
 def _errno_of(failure: WeftError) -> int:
     return int(failure.facts.get("errno", 0))
 
@@ -349,4 +359,5 @@ def _unavailable(
         offset=_extent(region.layout, index)[0],
         node=node,
         reason=reason,
+        is_coordinator_down=is_coordinator_down,
     )

@@ -29,6 +29,7 @@ class CoordinatorLease:
             if name in self.lenders
         }
         self._address_generation = 0
+        self._registered: frozenset[str] | None = None
         self.transports = LenderTransports(self._name, session.holder, only=only)
         self._layout = LayoutFollower(session, self._attachment_id, opened.region, self.transports)
 
@@ -39,6 +40,7 @@ class CoordinatorLease:
     def peers(self) -> list[Lender]:
         """The current addresses of the nodes, with their RDMA records where RDMA is used."""
         records = self._session.endpoint_records()
+        self._registered = frozenset(records)
         self.transports.log_changes(records, self.lenders)
         addresses = {name: (one.host, one.port) for name, one in records.items() if name in self.lenders}
         if addresses != self._addresses:
@@ -61,7 +63,10 @@ class CoordinatorLease:
     def follow_layout(self, memory: FollowedMemory) -> bool:
         """Take the region's newest layout, and report the one in use. Returns whether to do so again soon."""
         moving = self._layout.drop_refusing_lenders(memory)
-        return self._layout.report(memory, self.faults()) or moving
+        moving = self._layout.report(memory, self.faults()) or moving
+        if self._session.outage_timeout_s and self._registered is not None:
+            self._layout.forget_removed_lenders(memory, self._registered)
+        return moving
 
     def drop_refusing_lenders(self, memory: FollowedMemory) -> bool:
         """Stop using lenders that refused pages, if others have their extents; returns whether there were any."""

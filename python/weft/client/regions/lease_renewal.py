@@ -77,7 +77,9 @@ def flush_with_failover(
     """
     if not fails_over:
         return memory.flush(timeout_ms=timeout_ms)
-    return with_failover(memory, lease, lambda: memory.flush(timeout_ms=timeout_ms))
+    return memory.wait_out(
+        timeout_ms, lambda: with_failover(memory, lease, lambda: memory.flush(timeout_ms=timeout_ms))
+    )
 
 
 def with_failover(memory: FollowedMemory, lease: Lease, transfer: Callable[[], T]) -> T:

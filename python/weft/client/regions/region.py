@@ -209,6 +209,7 @@ class Region:
                 incarnation=secrets.randbits(63) + 1,
                 congestion=mapping.congestion,
                 fault_timeout_ms=mapping.fault_timeout_ms,
+                outage_timeout_s=session.outage_timeout_s,
                 near=only in (None, "ipc"),
                 greet=not salvage,
                 local_bytes=mapping.local_bytes,

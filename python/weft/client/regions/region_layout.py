@@ -69,6 +69,7 @@ class LayoutFollower:
         self._layout = region.layout
         self._transports = transports
         self._settled_generation = first_settled_generation(region.layout)
+        self._removed: set[str] = set()
         self._reported: Sequence[tuple[int, int, int]] = []
         self._taken = FaultsTaken()
         """Which fields the coordinator accepts."""
@@ -102,6 +103,13 @@ class LayoutFollower:
         """Stop using lenders that refused pages, if others have their extents; returns whether there were any."""
         with self._lock:
             return self._drop_refusing_lenders(memory)
+
+    def forget_removed_lenders(self, memory: FollowedMemory, registered: frozenset[str]) -> None:
+        """Drop the addresses of lenders that have left the cluster. Their memory is lost, so no fault may wait for it."""
+        with self._lock:
+            if not (removed := lenders_of(self._layout).keys() - registered) <= self._removed:
+                self._use(memory, self._layout)
+            self._removed = removed
 
     def _report(self, memory: FollowedMemory, faults: FaultsBody) -> bool:
         if memory.is_settled:
