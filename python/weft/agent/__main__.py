@@ -22,29 +22,26 @@ from weft.agent.encryption_watch import watch_encryption
 from weft.agent.following_http import FollowingHttp
 from weft.agent.gpu_meter import GpuMeter
 from weft.agent.load import LoadMeter
-from weft.agent.memory_server import Listen, Memory, NativeMemory
 from weft.agent.memory_watch import MachineMeter
+from weft.agent.native_servers import NativeServers
 from weft.agent.node import Agent
-from weft.agent.objects.changed_hostname import adopt
-from weft.agent.objects.service import NativeStock
-from weft.agent.objects.store import Store
 from weft.agent.objects.worker import SCRUB_EVERY_MS
+from weft.agent.restart import Restart
 from weft.agent.settings import NodeSettings, read_settings
 from weft.agent.sleep_watch import Logind
 from weft.agent.status_log import StatusLog
 from weft.client.announced_address import find_host
-from weft.client.local_nodes import mark_local_node
+from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.holder_lock import all_abandoned
-from weft.client.security import configure_encryption, configure_tls, rdma_choice
+from weft.client.security import configure_encryption, configure_tls
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.system_clock import AsyncSystemClock
-from weft.dataplane import Lender, RdmaRecord, measure_memory, prepare_rdma
+from weft.dataplane import measure_memory
 from weft.model.constants import DRAIN_MS_MAX, PORT_FIRST, PORT_LAST
-from weft.model.errors import Misconfigured, NotSupported, WeftError
+from weft.model.errors import Misconfigured, WeftError
 from weft.runtime.lending_caps import LendingCaps
 from weft.runtime.oom_score import LENDER_SCORE, offer_to_be_killed
 from weft.runtime.output import ignore_output_errors
-from weft.runtime.presence import Presence
 from weft.runtime.restarting import start_background
 from weft.runtime.system_clock import SystemClock
 
@@ -64,7 +61,9 @@ from weft.runtime.system_clock import SystemClock
     help="The address to bind; by default --host if it is local, otherwise all addresses.",
 )
 @click.option(
-    "--coordinator", metavar="URL", help="The coordinator's URL; by default WEFT_COORDINATOR, or http://127.0.0.1:8080."
+    "--coordinator",
+    metavar="URL",
+    help="The coordinator's URL, or a list; by default WEFT_COORDINATOR, or http://127.0.0.1:8080.",
 )
 @click.option("--port-first", type=int, default=PORT_FIRST, show_default=True, help="First port to try.")
 @click.option("--port-last", type=int, default=PORT_LAST, show_default=True, help="Last port to try.")
@@ -81,11 +80,13 @@ from weft.runtime.system_clock import SystemClock
     show_default=True,
     help="Time limit for migrating region memory to other nodes on shutdown.",
 )
+@click.option("--replace", is_flag=True, help="Take over from the running node of this name, and keep its lent memory.")
 @click.option("--remembered", is_flag=True, hidden=True, help="Join the cluster saved by `weft up`.")
 @click.option("--caps-socket", hidden=True, help="The socket at which local programs cap what is lent.")
-def node(coordinator: str | None, remembered: bool, caps_socket: str | None, **flags: Any) -> None:
+def node(coordinator: str | None, replace: bool, remembered: bool, caps_socket: str | None, **flags: Any) -> None:
     """Run this machine's node: join or create the cluster, and lend memory until stopped."""
     offer_to_be_killed(LENDER_SCORE)
+    raise_open_files_limit()
     gpus = GpuMeter()
     try:
         settings = read_settings(
@@ -102,18 +103,25 @@ def node(coordinator: str | None, remembered: bool, caps_socket: str | None, **f
         if (secret := config.find_secret(os.environ)) is not None:
             configure_encryption(os.environ, secret)
         with contextlib.ExitStack() as stack:
-            store = stack.enter_context(_open_store(settings)) if settings.objects is not None else None
-            if store is not None:
-                stack.callback(Presence(store.directory / "lock").close)
+            servers = NativeServers(settings, _remark)
+            stack.callback(servers.close_store)
+            if not replace:
+                servers.open_store()
             caps = stack.enter_context(contextlib.closing(LendingCaps(caps_socket))) if caps_socket else None
-            asyncio.run(_run(settings, store, gpus, caps, is_remembered=remembered))
+            asyncio.run(_run(settings, servers, gpus, caps, is_remembered=remembered, replaces=replace))
     except WeftError as error:
         click.echo(f"weft node: {error}", err=True)
         sys.exit(1)
 
 
 async def _run(
-    settings: NodeSettings, store: Store | None, gpus: GpuMeter, caps: LendingCaps | None, *, is_remembered: bool
+    settings: NodeSettings,
+    servers: NativeServers,
+    gpus: GpuMeter,
+    caps: LendingCaps | None,
+    *,
+    is_remembered: bool,
+    replaces: bool,
 ) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -134,7 +142,8 @@ async def _run(
             settings,
             token=config.client_token(os.environ),
             http=http,
-            listen=_listener(settings, store),
+            listen=servers.listen,
+            restart=Restart(settings, servers, _remark, replaces=replaces),
             clock=clock,
             chance=secrets.SystemRandom(),
             status_log=StatusLog(announce=_announce, remark=_remark),
@@ -153,14 +162,6 @@ async def _run(
         if following is not None:
             following.cancel()
         await http.close()
-
-
-def _open_store(settings: NodeSettings) -> Store:
-    assert settings.objects is not None, "only a node that keeps objects has a store"
-    config.check_disk(settings.objects)
-    if settings.is_named_by_host:
-        adopt(settings.objects, _remark)
-    return Store(settings.objects, capacity_bytes=settings.store_capacity_bytes)
 
 
 def _use_tls(settings: NodeSettings) -> None:
@@ -183,76 +184,6 @@ async def _renew_certificate() -> None:
     while config.is_tls_set(os.environ):
         await asyncio.sleep(LOOK_S)
         watch.look()
-
-
-def _lend_rdma(lender: Lender) -> RdmaRecord | None:
-    """Lend over RDMA too, if the machine has a device. Raises if the configured device is missing."""
-    state = prepare_rdma(rdma_choice(os.environ))
-    if state.device is None:
-        return None
-    try:
-        record = lender.lend_rdma()
-    except NotSupported as error:
-        _remark(f"cannot use RDMA device {state.device}, so memory is lent over TCP only: {error}")
-        return None
-    _remark(f"memory is lent over RDMA too ({state.device})")
-    return record
-
-
-def _lend_ipc(lender: Lender) -> None:
-    """Share memory directly with processes on this machine. If that fails, they use TCP like all others."""
-    try:
-        lender.lend_ipc()
-    except WeftError as error:
-        _remark(f"memory cannot be shared directly with processes on this machine, so they use TCP too: {error}")
-
-
-def _use_disk(lender: Lender, *, is_pinned: bool) -> None:
-    """Keep the earlier content of regions on disk, and extents too, as `WEFT_LEND_TO_DISK` says.
-
-    Without a folder there, all of it stays in memory. So do extents that an RDMA device pins.
-    """
-    choice = config.choice_of(os.environ, "WEFT_LEND_TO_DISK", ("auto", "off", "on"))
-    with contextlib.suppress(Misconfigured):
-        folder = config.make_directory(config.data_directory(os.environ))
-        lender.keep_undo_in(folder)
-        if choice == "on" and not is_pinned:
-            lender.keep_extents_in(folder)
-        elif choice != "off":
-            lender.spill_to(folder)
-
-
-def _listener(settings: NodeSettings, store: Store | None) -> Listen:
-    async def listen(cluster_id: bytes, incarnation: int) -> Memory:
-        # Read only now, because a coordinator on this machine makes the secret when it first starts, maybe after this
-        # node.
-        secret = config.require_secret(os.environ)
-        ipc = config.text_of(os.environ, "WEFT_TRANSPORT") in ("", "ipc")
-        lender = await asyncio.to_thread(
-            Lender.listen,
-            host=settings.listen_host,
-            port_first=settings.port_first,
-            port_last=settings.port_last,
-            cluster_id=cluster_id,
-            secret=secret,
-            name=settings.name,
-            incarnation=incarnation,
-            near=ipc,
-            say=_remark,
-        )
-        rdma = await asyncio.to_thread(_lend_rdma, lender)
-        _use_disk(lender, is_pinned=rdma is not None)
-        if ipc:
-            _lend_ipc(lender)
-        marker = None
-        if config.is_wildcard(settings.listen_host):
-            with contextlib.suppress(OSError):  # Without it, programs here use the announced address too.
-                marker = mark_local_node(settings.name, lender.port)
-        mint = functools.partial(secrets.randbits, 64)
-        stock = None if store is None else NativeStock(store, lender, mint=mint, now_ms=SystemClock().now_ms)
-        return NativeMemory(lender, stock, rdma, rdma_choice=rdma_choice(os.environ), marker=marker)
-
-    return listen
 
 
 def _remembered_url() -> str:

@@ -92,6 +92,15 @@ class HeldState(Struct, frozen=True, kw_only=True):
     error: str | None = None
 
 
+class SavedHoldings(Struct, frozen=True, kw_only=True):
+    """`Holdings` without a step under way, for the next process. That puts the fences in place again."""
+
+    target_generation: Generation = Generation(0)
+    fenced_generation: Generation = Generation(0)
+    target: tuple[WantedExtent, ...] = ()
+    held: tuple[tuple[ExtentKey, HeldState], ...] = ()
+
+
 class Holdings:
     """The wanted and the held extents of one incarnation of a node.
 
@@ -103,11 +112,12 @@ class Holdings:
         next_copy           filled or not_filled
     """
 
-    def __init__(self) -> None:
-        self._target: dict[ExtentKey, WantedExtent] = {}
-        self._target_generation = Generation(0)
-        self._fenced_generation = Generation(0)
-        self._held: dict[ExtentKey, HeldState] = {}
+    def __init__(self, saved: SavedHoldings | None = None) -> None:
+        saved = saved or SavedHoldings()
+        self._target = {extent.key: extent for extent in saved.target}
+        self._target_generation = saved.target_generation
+        self._fenced_generation = saved.fenced_generation
+        self._held = dict(saved.held)
         self._floors: dict[RegionId, Generation] = {}
         self._under_way: set[ExtentKey] = set()
         self._filling: set[ExtentKey] = set()
@@ -137,6 +147,16 @@ class Holdings:
     def alone_bytes(self) -> int:
         """The memory of extents that only this node has."""
         return sum(extent.size_bytes for extent in self._alone())
+
+    def save(self) -> SavedHoldings:
+        """The state, once no reservation is under way."""
+        assert not self._under_way, "its memory would belong to no extent"
+        return SavedHoldings(
+            target_generation=self._target_generation,
+            fenced_generation=self.generation,
+            target=tuple(self._target.values()),
+            held=tuple(self._held.items()),
+        )
 
     def aim(self, generation: Generation, extents: Sequence[WantedExtent]) -> bool:
         """Set the target; returns False if it is not newer than the current one."""

@@ -7,6 +7,7 @@ hands out a grant only after that.
 
 import asyncio
 import contextlib
+from collections.abc import Iterator
 
 from weft.agent.extent_plan import ExtentKey, Fence, Fill, Holdings, RaiseGeneration, Reserve
 from weft.agent.memory_server import Memory
@@ -20,6 +21,9 @@ from weft.model.sizes import format_size
 # A fence waits for transfers under older grants to end. If they do not within its deadline, it is repeated after this
 # pause.
 _FENCE_AGAIN_S = 0.5
+# How long a restart waits for the running steps, and how often it checks them.
+_PAUSING_S = 10.0
+_PAUSING_LOOK_S = 0.01
 
 
 class ReservationWorker:
@@ -37,6 +41,8 @@ class ReservationWorker:
         self._fences_due = asyncio.Event()
         self._reservations_due = asyncio.Event()
         self._copies_due = asyncio.Event()
+        self._is_paused = False
+        self._steps_running = 0
 
     def set_most(self, lend_bytes: int) -> None:
         """Change the most that the node may lend."""
@@ -48,16 +54,40 @@ class ReservationWorker:
         self._reservations_due.set()
         self._copies_due.set()
 
+    async def pause(self) -> bool:
+        """Finish the running fence and reservation, and begin no others. Returns False if that takes too long."""
+        self._is_paused, ends_s = True, self._clock.now_s() + _PAUSING_S
+        while self._steps_running and self._clock.now_s() < ends_s:
+            await self._clock.sleep(_PAUSING_LOOK_S)
+        self._is_paused = not self._steps_running
+        self.wake()
+        return self._is_paused
+
+    async def give_up_copies(self) -> None:
+        """Release the copies that have no content yet, after the lanes were cancelled. New ones are planned."""
+        for key, held in self._holdings.states():
+            if held.state == "reserved":
+                await self._give_up(key, "its node was restarted during this copy")
+
+    @contextlib.contextmanager
+    def _running_step(self) -> Iterator[None]:
+        self._steps_running += 1
+        try:
+            yield
+        finally:
+            self._steps_running -= 1
+
     async def run_fences(self) -> None:
         """Carry out fences and releases until cancelled."""
         while True:
-            step = self._holdings.next_fence()
+            step = None if self._is_paused else self._holdings.next_fence()
             if step is None:
                 self._fences_due.clear()
                 await self._fences_due.wait()
                 continue
             try:
-                await self._run_fence(step)
+                with self._running_step():
+                    await self._run_fence(step)
             except WeftError as error:
                 self._status_log.remark(f"{_described(step)} failed and will be retried: {error}")
                 await self._clock.sleep(_FENCE_AGAIN_S)
@@ -69,13 +99,14 @@ class ReservationWorker:
     async def run_reservations(self) -> None:
         """Carry out reservations until cancelled."""
         while True:
-            step = self._holdings.next_reservation()
+            step = None if self._is_paused else self._holdings.next_reservation()
             if step is None:
                 self._reservations_due.clear()
                 await self._reservations_due.wait()
                 continue
             self._holdings.begin(step)
-            refusal = await self._reserve(step)
+            with self._running_step():
+                refusal = await self._reserve(step)
             if refusal is None:
                 self._holdings.reserved(step)
                 self._copies_due.set()
@@ -136,9 +167,12 @@ class ReservationWorker:
 
     async def _give_up(self, key: ExtentKey, error: str) -> None:
         """Release an extent whose content is of no use, and report that."""
-        with contextlib.suppress(ExtentLost, UnknownHandle):
-            await self._memory.release_extent(*key)
-        self._holdings.spoiled(key, error)
+        try:
+            with contextlib.suppress(ExtentLost, UnknownHandle):
+                await self._memory.release_extent(*key)
+        finally:
+            # A cancelled release still ends, in its thread.
+            self._holdings.spoiled(key, error)
         self.changed.set()
 
     async def _reserve(self, step: Reserve) -> str | None:

@@ -264,9 +264,14 @@ class NativeMemory:
         threading.Thread(target=measure, name="weft measure", daemon=True).start()
         return await asyncio.wrap_future(outcome)
 
-    async def close(self) -> None:
+    async def detach(self) -> Lender:
+        """Stop serving objects, and return the lender, which still serves its memory."""
         if self.stock is not None:
             await self.stock.close()
         if self._marker is not None:
             self._marker.close()
+        return self._lender
+
+    async def close(self) -> None:
+        await self.detach()
         await asyncio.to_thread(self._lender.close)

@@ -16,6 +16,7 @@ from weft.agent.sleep_watch import PowerState
 from weft.agent.status_log import StatusLog
 from weft.api.heartbeat import Lending
 from weft.coordinator_client.interfaces import AsyncClock
+from weft.dataplane.lender import Lender
 from weft.dataplane.machine import measure_memory, measure_stalls
 from weft.model.sizes import format_size
 from weft.model.spilling import describe_obstacle, obstacle_number
@@ -142,11 +143,12 @@ class MachineMeter:
             self._battery, self._battery_at_s = read_battery(self._root), now_s
         try:
             memory = measure_memory(self._root)
+            unmapped_bytes = Lender.unmapped_bytes()
             status = (self._root / "proc/self/status").read_bytes()
             return MemoryReading(
                 total_bytes=memory.total_bytes,
                 available_bytes=memory.available_bytes,
-                lent_bytes=int(status.partition(b"RssShmem:")[2].split()[0]) << 10,
+                lent_bytes=(int(status.partition(b"RssShmem:")[2].split()[0]) << 10) + unmapped_bytes,
                 stalled=measure_stalls(self._root),
                 battery=self._battery,
                 cap_bytes=self._read_cap(),

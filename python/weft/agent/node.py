@@ -2,7 +2,8 @@
 
 An *incarnation* is one run of the memory server, with the extents that it holds and the heartbeats that report them. It
 goes on while the coordinator is away, and if the node was removed from the cluster, it joins again. It ends with the
-process. A new one begins if the URL leads to another cluster, whose nodes would not accept this server.
+process, unless a new process takes it over (`weft.agent.restart`). A new one begins if the URL leads to another
+cluster, whose nodes would not accept this server.
 """
 
 import asyncio
@@ -24,6 +25,7 @@ from weft.agent.membership import find_or_found, join, leave
 from weft.agent.memory_server import Listen, Memory
 from weft.agent.memory_watch import MemoryWatch, ReadMemory
 from weft.agent.objects.worker import ObjectWorker
+from weft.agent.restart import Restart, Running
 from weft.agent.rtt_probe import RttProbe
 from weft.agent.settings import NodeSettings
 from weft.agent.sleep_watch import PowerState, watch_sleep
@@ -39,6 +41,7 @@ from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX
 from weft.model.errors import ClusterNotFound, Misconfigured, NodeNotFound, Unauthorized, WeftError
 from weft.model.ids import Incarnation, NodeId
 from weft.model.sizes import format_size
+from weft.runtime.local_channel import LocalChannel
 from weft.runtime.restarting import Work, keep_running, start_background
 from weft.runtime.waiting import wait_for_first
 
@@ -54,6 +57,8 @@ _LEAVE_S = 2.0
 _PAUSE_FIRST_S = 0.1
 # The pause doubles up to half the time after which a node counts as silent.
 _PAUSE_LONGEST_S = 5.0
+# A new process takes over only if it reaches the coordinator within this time, which covers a failover.
+_REPLACE_S = 15.0
 _HEARTBEATS = "sending heartbeats"
 
 
@@ -83,6 +88,7 @@ class Agent:
         read_memory: ReadMemory | None = None,
         power: PowerState | None = None,
         now_ms: Callable[[], int] = lambda: 0,
+        restart: Restart | None = None,
     ) -> None:
         """`find_host` returns the address at which others reach this machine now. Without it, that never changes.
 
@@ -90,6 +96,7 @@ class Agent:
         always offers all that it may lend. `power` tells when the machine is about to sleep or shut down.
         `now_ms` is the wall clock, for people.
         """
+        self._restart = restart
         self._power = power
         self._now_ms = now_ms
         self._read_memory = read_memory
@@ -101,6 +108,7 @@ class Agent:
         self._read_token = read_token
         self._settings = settings
         self._coordinator = CoordinatorApi(token, _REQUEST_S)
+        self._token = token
         self._runner = FlowRunner(http, clock, chance)
         self._listen = listen
         self._clock = clock
@@ -127,6 +135,21 @@ class Agent:
 
     async def _run_incarnation(self, stopped: "asyncio.Future[Any]") -> None:
         """Run one incarnation, from listening to leaving."""
+        running = await self._begin(stopped)
+        try:
+            while running is not None and (restart := await self._serve(running, stopped)) is not None:
+                assert self._restart is not None, "it has accepted the successor"
+                running = await self._restart.hand_over(*restart)
+        finally:
+            if running is not None:
+                await running.memory.close()
+
+    async def _begin(self, stopped: "asyncio.Future[Any]") -> Running | None:
+        """Take over the incarnation of a running process, or join with a new one. None if the node is stopped first."""
+        if self._restart is not None and self._restart.replaces:
+            cluster = await self._runner.ask(CoordinatorApi(self._token, _REPLACE_S).cluster(members=False))
+            await self._update_address()
+            return None if stopped.done() else await self._restart.take_over(cluster.cluster_id)
         incarnation = Incarnation(self._chance.getrandbits(63) + 1)
         entering = asyncio.ensure_future(self._join(incarnation))
         await asyncio.wait((entering, stopped), return_when=asyncio.FIRST_COMPLETED)
@@ -135,9 +158,14 @@ class Agent:
             await asyncio.wait((entering,))
             if self._joining:
                 await self._leave(Holdings())
-            return
+            return None
         cluster_id, memory = entering.result()
-        settings, holdings = self._settings, Holdings()
+        return Running(cluster_id, incarnation, memory, None)
+
+    async def _serve(self, running: Running, stopped: "asyncio.Future[Any]") -> tuple[LocalChannel, Running] | None:
+        """Run the node's tasks until it has left, or until a successor is to get what this returns."""
+        cluster_id, incarnation, memory, saved = running
+        settings, holdings = self._settings, Holdings(saved)
         reservation_worker = ReservationWorker(
             holdings, memory, lend_bytes=settings.lend_bytes, clock=self._clock, status_log=self._status_log
         )
@@ -166,27 +194,43 @@ class Agent:
             read_load=self._read_load,
             wait_ms_max=WAIT_MS_MAX if settings.cloud is None else min(WAIT_MS_MAX, 1_000 * settings.cloud.heartbeat_s),
         )
+        tasks: dict[str, Work] = {}
+        if object_worker is not None:
+            tasks |= {"repairing objects": object_worker.run_tasks, "scrubbing": object_worker.scrub}
+        if engines is not None:
+            tasks["watching engines"] = engines.watch
+        tasks |= await self._watches(memory, holdings, heartbeats, reservation_worker)
+        tasks |= {
+            _HEARTBEATS: partial(self._send_heartbeats, heartbeats, running),
+            "fencing": reservation_worker.run_fences,
+            "reserving extents": reservation_worker.run_reservations,
+            "copying extents": reservation_worker.run_copies,
+            "probing peers": rtt_probe.run,
+        }
         ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
-        try:
-            tasks: dict[str, Work] = {}
-            if object_worker is not None:
-                tasks |= {"repairing objects": object_worker.run_tasks, "scrubbing": object_worker.scrub}
-            if engines is not None:
-                tasks["watching engines"] = engines.watch
-            tasks |= await self._watches(memory, holdings, heartbeats, reservation_worker)
-            tasks |= {
-                _HEARTBEATS: partial(self._send_heartbeats, heartbeats, cluster_id, memory.port),
-                "fencing": reservation_worker.run_fences,
-                "reserving extents": reservation_worker.run_reservations,
-                "copying extents": reservation_worker.run_copies,
-                "probing peers": rtt_probe.run,
-            }
-            await self._run_until(ready_to_go, tasks)
-            if stopped.done():
-                await self._leave(holdings)
-        finally:
-            ready_to_go.cancel()
-            await memory.close()
+        successor = asyncio.ensure_future(self._await_successor(cluster_id, reservation_worker, stopped))
+        await self._run_until([ready_to_go, successor], tasks)
+        if not successor.cancelled():
+            await reservation_worker.give_up_copies()
+            return successor.result(), running._replace(holdings=holdings.save())
+        if stopped.done():
+            await self._leave(holdings)
+        return None
+
+    async def _await_successor(
+        self, cluster_id: str, reservation_worker: ReservationWorker, stopped: "asyncio.Future[Any]"
+    ) -> LocalChannel:
+        """Return when a new process wants to take over, and no step is under way. A leaving node refuses it."""
+
+        async def pause() -> bool:
+            return not stopped.done() and await reservation_worker.pause()
+
+        if self._restart is not None:
+            try:
+                return await self._restart.await_successor(cluster_id, pause)
+            except Exception as error:  # The lent memory would be lost with the process.
+                self._status_log.failure("this node cannot be restarted with its memory", error)
+        return await asyncio.Future[LocalChannel]()
 
     async def _watches(
         self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender, reservation_worker: ReservationWorker
@@ -301,7 +345,12 @@ class Agent:
             scrub_every_ms=settings.scrub_every_ms,
         )
 
-    async def _send_heartbeats(self, heartbeats: HeartbeatSender, cluster_id: str, port: int) -> None:
+    async def _send_heartbeats(self, heartbeats: HeartbeatSender, running: Running) -> None:
+        cluster_id, port = running.cluster_id, running.memory.port
+        if running.holdings is not None:
+            # The RDMA endpoint is another one after a restart.
+            self._rdma = running.memory.rdma
+            await self._publish(port)
         wait_ms = 0
         while True:
             try:
@@ -449,8 +498,8 @@ class Agent:
         except WeftError as error:
             self._status_log.remark(f"could not notify the coordinator that this node is leaving: {error}")
 
-    async def _run_until(self, stopped: "asyncio.Future[Any]", tasks: Mapping[str, Work]) -> None:
-        """Run tasks until the node should stop or the coordinator refuses its heartbeats, then cancel them all.
+    async def _run_until(self, ends: Sequence["asyncio.Future[Any]"], tasks: Mapping[str, Work]) -> None:
+        """Run tasks until one of the `ends` is done or the coordinator refuses its heartbeats, then cancel them all.
 
         A task that fails otherwise is restarted, because the lent memory would be lost with the process.
         """
@@ -460,11 +509,11 @@ class Agent:
             for name, work in tasks.items()
         ]
         try:
-            await asyncio.wait([*running, stopped], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([*running, *ends], return_when=asyncio.FIRST_COMPLETED)
             for task in running:
                 if task.done():
                     task.result()
         finally:
-            for task in running:
+            for task in (*running, *ends):
                 task.cancel()
-            await asyncio.wait(running)
+            await asyncio.wait([*running, *ends])

@@ -162,6 +162,7 @@ def unit(directory: Path) -> str:
     # Once this machine takes part in a cluster, an empty directory means that a disk is missing.
     again = ["--again"] if config.read_machine(directory) is not None else []
     command = shlex.join([sys.executable, "-P", "-m", "weft.cli", "up", "--foreground", *again]).replace("%", "%%")
+    reload = shlex.join([sys.executable, "-P", "-m", "weft.cli", "up", "--restart"]).replace("%", "%%")
     data = str(directory.absolute()).replace("%", "%%")
     # Managers of users have no such target; the service then tries again until there is a network.
     network = "" if os.geteuid() else "Wants=network-online.target\nAfter=network-online.target\n"
@@ -173,6 +174,7 @@ StartLimitIntervalSec=0
 [Service]
 Type=notify
 ExecStart={command}
+ExecReload={reload}
 Environment="WEFT_DATA_DIR={data}"
 EnvironmentFile=-{data}/{SETTINGS_FILE}
 Restart=on-failure

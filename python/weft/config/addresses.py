@@ -123,7 +123,7 @@ def parse_web_address(text: str, name: str) -> str:
 
 
 def parse_web_addresses(text: str, name: str) -> tuple[str, ...]:
-    """Parse addresses that are separated by commas. A login or a path may contain commas, so the next needs a scheme."""
+    """Parse comma-separated addresses. A login or a path may contain commas, so the next needs a scheme."""
     text = clean(text)
     separator = r",\s*(?=https?://)" if re.search(r"@|[^:/]/[^/,]", text) else ","
     parts = [part for part in re.split(separator, text) if part.strip()] or [text]

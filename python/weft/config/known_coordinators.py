@@ -1,4 +1,4 @@
-"""The coordinators that this machine has learned of, so that a new process finds one although the configured one is down.
+"""The coordinators that this machine has learned of, so that a new process finds one if the configured one is down.
 
 `coordinators.json` in the data directory maps each configured URL to the URLs of all coordinators of its cluster. It is
 a cache: if it cannot be read or written, only the configured addresses are used. The library for C reads it too.

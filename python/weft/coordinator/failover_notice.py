@@ -1,4 +1,4 @@
-"""Prepares clients for a failover: every response names all coordinators, and a follower announces itself to the writer.
+"""Prepares clients for a failover: every response names all coordinators, and followers announce themselves.
 
 A follower also adopts the writer's encryption setting. Otherwise a failover could turn encryption off.
 """

@@ -1,7 +1,7 @@
 """Chooses which of a cluster's coordinators gets the next request.
 
-A client stays with the writer for as long as that responds. After any other outcome it turns to the next coordinator that
-it knows: the configured ones, and those that responses have named. The caller repeats the request.
+A client stays with the writer for as long as that responds. After any other outcome it turns to the next coordinator
+that it knows: the configured ones, and those that responses have named. The caller repeats the request.
 """
 
 import os
@@ -76,7 +76,7 @@ class Failover:
             config.store_coordinators(self._env, self._first, learned)
 
     def _is_usable(self, url: str, source: str) -> bool:
-        """A token that is sent through TLS is never sent without it, and another machine's loopback is not this one's."""
+        """A token sent through TLS is never sent without it, and another machine's loopback is not this one's."""
         if not config.is_base_url(url) or (urlsplit(self._first).scheme, urlsplit(url).scheme) == ("https", "http"):
             return False
         return _is_loopback(source) or not _is_loopback(url)

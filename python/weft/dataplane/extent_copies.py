@@ -64,10 +64,10 @@ class ExtentCopies:
             with suppress(StaleGeneration):  # It knows of a newer one.
                 peer.read_now(fence, buffer[:1])
             for offset in range(0, size_bytes, COPY_PART_BYTES):
-                if stopped():
-                    raise Cancelled(f"copying extent {index} of {region_id} was cancelled")
                 part = buffer[: min(COPY_PART_BYTES, size_bytes - offset)]
                 peer.read_now(advert, part, offset=offset)
+                if stopped():
+                    raise Cancelled(f"copying extent {index} of {region_id} was cancelled")
                 self._server.fill_extent(region_id, index, offset, part)
         self._server.complete_extent(region_id, index)
 

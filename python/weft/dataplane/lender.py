@@ -79,11 +79,12 @@ class Lender(Closeable):
         congestion: str | None = None,
         near: bool = True,
         say: Callable[[str], None] = _log.info,
+        inherited: int | None = None,
     ) -> Self:
         """Listen on the first free port of the range. Raises Unreachable naming the range when none is free.
 
         `near` allows exchanging objects with processes of this machine without the network. `say` logs the transport to
-        each peer, with the reasons.
+        each peer, with the reasons. With the `inherited` listening socket of another process, it starts paused.
         """
         native = _native.Endpoint(
             host=host,
@@ -99,6 +100,7 @@ class Lender(Closeable):
             # RDMA is used only after `lend_rdma`.
             transport="ipc" if near else "tcp",
             inbox=True,
+            inherited=inherited,
         )
         endpoint = Endpoint(native, name=name, incarnation=incarnation, cluster_id=cluster_id)
         return cls(endpoint, Server(native), secret=secret, say=say)
@@ -199,6 +201,11 @@ class Lender(Closeable):
         self._server.set_lendable(lendable_bytes)
         self._server.tidy_caches()
         return {cache_id: CacheCounts(*counts) for cache_id, counts in self._server.cache_counts()}
+
+    @staticmethod
+    def unmapped_bytes() -> int:
+        """About how much memory of a previous process is still missing from this one's resident size."""
+        return Server.unmapped_bytes()
 
     def counters(self) -> Mapping[str, int]:
         """Counts of what was served, by name."""

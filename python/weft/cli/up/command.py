@@ -14,10 +14,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
+from msgspec import structs
 
 from weft import config
 from weft.cli.failure import CommandFailed, failures_as_sentences
@@ -39,6 +41,7 @@ from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
+from weft.cli.up.restarting import request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
 from weft.model.constants import COORDINATOR_PORT
@@ -97,6 +100,9 @@ def up_options(command: Callable[..., Any]) -> Callable[..., Any]:
     help="Run in the foreground, and wait for the coordinator to start; for services and job scripts.",
 )
 @click.option("--again", is_flag=True, help="Rejoin the previous cluster, and fail if there is none.")
+@click.option(
+    "--restart", is_flag=True, help="Replace the running processes, as after an upgrade. Lent memory is kept."
+)
 @click.option("--ready-fd", type=int, hidden=True)
 def up(
     invitation: str | None,
@@ -107,11 +113,13 @@ def up(
     no_encryption: bool,
     foreground: bool,
     again: bool,
+    restart: bool,
     ready_fd: int | None,
 ) -> None:
     """Create a cluster on this machine, or join one, and lend memory.
 
-    The flags are saved: after a reboot, `weft up` alone rejoins the same cluster.
+    The flags are saved: after a reboot, `weft up` alone rejoins the same cluster. While Weft runs, --lend changes how
+    much it lends.
     """
     with failures_as_sentences(), contextlib.ExitStack() as turn:
         directory = config.data_directory(os.environ)
@@ -132,12 +140,7 @@ def up(
             or is_here(directory, invited)
             or (flags.has_only_invitation and follow_coordinator(directory, invited))
         ):
-            if not flags.has_only_invitation and (foreground or changes_settings(directory, flags)):
-                raise CommandFailed(
-                    "weft is already up on this machine; run `weft down`, then `weft up` with new flags"
-                )
-            _Starter(ready_fd).tell(None)  # Two of them were typed at once, and the other one was first.
-            describe(directory, config.read_machine(directory) or config.MachineSettings())
+            _change_running(directory, pid, flags, _Starter(ready_fd), foreground=foreground, restart=restart)
             return
         else:
             check_invitation(invited)
@@ -167,6 +170,22 @@ def up(
             is_first = others is not None and earlier is None
             for line in others.describe(config.find_secret(os.environ, directory)) if others and is_first else []:
                 click.echo(line)
+
+
+def _change_running(
+    directory: Path, pid: int, flags: Flags, starter: "_Starter", *, foreground: bool, restart: bool
+) -> None:
+    """Apply the flags to the `weft up` that runs as this process. Raises CommandFailed."""
+    if not flags.has_only_invitation and (foreground or changes_settings(directory, structs.replace(flags, lend=None))):
+        raise CommandFailed("weft is already up on this machine; run `weft down`, then `weft up` with new flags")
+    if restart or (flags.lend is not None and changes_settings(directory, flags)):
+        request_restart(pid, flags.lend, everything=restart)
+        # Without the command to join, which has the secret: a service manager logs this.
+        lent = "" if flags.lend is None else f" with --lend {flags.lend}"
+        click.echo(f"weft has restarted{lent}, and kept its lent memory")
+        return
+    starter.tell(None)  # Two of them were typed at once, and the other one was first.
+    describe(directory, config.read_machine(directory) or config.MachineSettings())
 
 
 def _warn_of_first_start(directory: Path, *, begins: bool) -> None:
@@ -306,7 +325,12 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
     def report(what: str, error: Exception) -> None:
         tell(f"weft up: {what}: {error!r}")
 
+    def parts_for(lend: str | None) -> list[Part]:
+        return _parts(directory, structs.replace(settings, lend=lend), node)
+
     def on_ready() -> None:
+        restarts = partial(serve_restarts, supervisor, directory, parts_for, stop)
+        background.add(start_background("serving restarts", restarts, report))
         if settings.coordinator is None and config.is_discovery_on(os.environ):
             background.add(start_background("announcing the cluster", lambda: announce(node, settings, tell), report))
             if has_own_log(directory):
@@ -315,7 +339,8 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
         starter.tell(None)
 
     try:
-        await Supervisor(_parts(directory, settings, node), write).run(stop, on_ready)
+        supervisor = Supervisor(parts_for(settings.lend), write)
+        await supervisor.run(stop, on_ready)
     finally:
         for task in background:
             task.cancel()
@@ -340,7 +365,7 @@ def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list
     if settings.host is not None:
         node += ["--host", settings.host]
     # A machine that starts before the coordinator's does waits for it.
-    return [*parts, Part("node", tuple(node), " lending ", "trying again until it answers")]
+    return [*parts, Part("node", tuple(node), " lending ", "trying again until it answers", "--replace")]
 
 
 def _notify_service_manager() -> None:

@@ -55,7 +55,7 @@ def parse_flags(flags: Flags) -> config.Invitation | None:
 
     Asks for it if the text is `-`, and looks for it on the local network if the text has no address.
     """
-    if flags.lend is not None:
+    if flags.lend is not None and flags.lend != "auto":
         parse_size(flags.lend)
     if flags.invitation is None:
         return None

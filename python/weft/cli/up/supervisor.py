@@ -24,6 +24,8 @@ Write = Callable[[bytes], None]
 
 READY_S: Final = 20.0
 """How long a process may take to be ready at the first start: loading Python, replaying a log, finding the cluster."""
+_TAKE_OVER_S: Final = 120.0
+"""The same for one that takes over. It has shorter deadlines of its own."""
 _STOP_S: Final = 40.0
 """How long a process may take to end: a node first moves its memory and finishes its engines' work, 10 s each."""
 _PAUSE_FIRST_S: Final = 1.0
@@ -36,13 +38,16 @@ _TAIL_BYTES: Final = 4_096
 class Part(NamedTuple):
     """A process to run: its name, its module with arguments, and what it prints when it is ready.
 
-    `waiting` is the line that it prints while it tries to reach something that is not there yet.
+    `waiting` is the line that it prints while it tries to reach something that is not there yet. With the argument
+    `replacing`, a new process takes over from the running one, which then exits.
     """
 
     name: str
     arguments: tuple[str, ...]
     ready: str
     waiting: str | None = None
+    replacing: str | None = None
+    python: str = sys.executable
 
 
 class _Child:
@@ -100,11 +105,13 @@ class Supervisor:
     def __init__(self, parts: list[Part], write: Write) -> None:
         self._parts = parts
         self._write = write
+        self._children: list[_Child] = []
+        self._changing = asyncio.Lock()
 
     async def run(self, stop: asyncio.Event, on_ready: Callable[[], None]) -> None:
         """Start every part after the one before it is ready, and call `on_ready`. Raises CommandFailed if one fails."""
         stopped = asyncio.create_task(stop.wait())
-        children: list[_Child] = []
+        children = self._children
         keepers: list[asyncio.Task[None]] = []
         try:
             for part in self._parts:
@@ -123,17 +130,43 @@ class Supervisor:
             for keeper in keepers:
                 keeper.cancel()
             await asyncio.gather(*keepers, return_exceptions=True)
-            for child in reversed(children):
-                await child.end()
+            async with self._changing:
+                while children:
+                    await children.pop().end()
+
+    async def restart(self, part: Part, stopped: "asyncio.Task[bool]") -> None:
+        """Replace a running part by this one of the same name. Raises CommandFailed or OSError."""
+        async with self._changing:
+            if stopped.done():
+                raise CommandFailed("weft is shutting down on this machine")
+            place = [one.name for one in self._parts].index(part.name)
+            old = self._children[place]
+            if part.replacing is None:
+                await old.end()
+                self._children[place] = await self._start(part)
+                await _is_ready(self._children[place], stopped)
+                return
+            new = await self._start(part, part.replacing)
+            try:
+                if not await _is_ready(new, stopped, _TAKE_OVER_S):
+                    raise CommandFailed("weft is shutting down on this machine")
+            except CommandFailed as error:
+                if old.process.returncode is None:
+                    await new.end()
+                if old.process.returncode is None:
+                    raise CommandFailed(f"{error.message} (the previous {part.name} continues)") from error
+                self._children[place] = new  # If it still runs, it has the memory.
+                raise
+            self._children[place] = new
 
     def _report(self, what: str, error: Exception) -> None:
         with contextlib.suppress(OSError):
             self._write(f"weft up: {what}: {error!r}\n".encode())
 
-    async def _start(self, part: Part) -> _Child:
+    async def _start(self, part: Part, *more: str) -> _Child:
         process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            *("-P", "-u", "-m", *part.arguments),
+            part.python,
+            *("-P", "-u", "-m", *part.arguments, *more),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
@@ -150,6 +183,9 @@ class Supervisor:
         while True:
             child = children[place]
             status = await child.ended()
+            async with self._changing:
+                if children[place] is not child:
+                    continue
             pause_s = _PAUSE_FIRST_S if clock() - began_s > _STEADY_S else pause_s
             name = child.part.name
             self._write(f"weft up: {name} exited with status {status}; restarting in {pause_s:g} s\n".encode())
@@ -157,23 +193,25 @@ class Supervisor:
             pause_s = min(2 * pause_s, _PAUSE_LONGEST_S)
             began_s = clock()
             try:
-                children[place] = await self._start(child.part)
+                async with self._changing:
+                    if children[place] is child:
+                        children[place] = await self._start(child.part)
             except OSError as error:
                 # The machine may be out of memory or processes just now. The next round tries again.
                 self._write(f"weft up: {name} could not be started: {error.strerror}\n".encode())
 
 
-async def _is_ready(child: _Child, stopped: "asyncio.Task[bool]") -> bool:
+async def _is_ready(child: _Child, stopped: "asyncio.Task[bool]", ready_s: float = READY_S) -> bool:
     """Wait until a part is ready. Returns False if all should stop instead. Raises CommandFailed."""
     ready, ended = asyncio.create_task(child.ready.wait()), asyncio.create_task(child.process.wait())
     try:
-        await asyncio.wait({ready, ended, stopped}, timeout=READY_S, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({ready, ended, stopped}, timeout=ready_s, return_when=asyncio.FIRST_COMPLETED)
         if stopped.done() or ready.done():
             return not stopped.done()
         if ended.done():
             await child.ended()
             raise CommandFailed(f"the {child.part.name} failed to start: {child.last_line}")
-        raise CommandFailed(f"the {child.part.name} is not ready after {READY_S:.0f} s; last output: {child.last_line}")
+        raise CommandFailed(f"the {child.part.name} is not ready after {ready_s:.0f} s; last output: {child.last_line}")
     finally:
         ready.cancel()
         ended.cancel()

@@ -105,7 +105,7 @@ class LayoutFollower:
             return self._drop_refusing_lenders(memory)
 
     def forget_removed_lenders(self, memory: FollowedMemory, registered: frozenset[str]) -> None:
-        """Drop the addresses of lenders that have left the cluster. Their memory is lost, so no fault may wait for it."""
+        """Drop the addresses of lenders that have left the cluster. Their memory is lost, so no fault may wait."""
         with self._lock:
             if not (removed := lenders_of(self._layout).keys() - registered) <= self._removed:
                 self._use(memory, self._layout)

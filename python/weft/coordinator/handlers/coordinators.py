@@ -1,7 +1,7 @@
 """The addresses of the coordinators that share a journal.
 
-They are observations, like heartbeats: followers announce themselves to the writer, and keep its reply, so that the next
-writer begins with the same list.
+They are observations, like heartbeats: followers announce themselves to the writer, and keep its reply, so that the
+next writer begins with the same list.
 """
 
 from collections.abc import Iterable

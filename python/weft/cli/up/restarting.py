@@ -1,0 +1,94 @@
+"""`weft up --restart` and `weft up --lend SIZE`: asks the running `weft up` to replace its processes.
+
+That process does the work and stores the new size, so an interrupted command leaves nothing half done. The node comes
+first. If the new version cannot start, the old node continues, and the coordinator is not touched.
+"""
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from msgspec import Struct, structs
+
+from weft import config
+from weft.cli.failure import CommandFailed
+from weft.cli.up.supervisor import Part, Supervisor
+from weft.model.errors import WeftError
+from weft.runtime.child_process import start_ticks
+from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_locally
+
+_MESSAGE_S: Final = 5.0
+_RESTART_S: Final = 240.0
+"""Longer than the supervisor's deadlines for both processes."""
+
+
+class _Request(Struct, frozen=True):
+    """The new processes run in `python`. Without `everything`, only the node is replaced."""
+
+    python: str
+    lend: str | None
+    everything: bool
+
+
+class _Reply(Struct, frozen=True):
+    failure: str | None = None
+
+
+def request_restart(pid: int, lend: str | None, *, everything: bool) -> None:
+    """Have the `weft up` with this process id restart its node, or `everything`. Raises CommandFailed."""
+    try:
+        with LocalChannel.connect(_socket_name(pid)) as channel:
+            if channel.peer_process != pid:
+                raise ConnectionRefusedError
+            channel.send(_Request(sys.executable, lend, everything), _MESSAGE_S)
+            failure = channel.receive(_Reply, _RESTART_S).failure
+    except ConnectionRefusedError:
+        failure = (
+            "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "
+            "`weft up`. If the pool is too full for that, first lend more with `weft node --name spare --lend SIZE`"
+        )
+    except OSError as error:
+        failure = f"process {pid} did not report the result ({error}); run this as its user, and check `weft status`"
+    if failure is not None:
+        raise CommandFailed(failure)
+
+
+async def serve_restarts(
+    supervisor: Supervisor,
+    directory: Path,
+    parts_for: Callable[[str | None], list[Part]],
+    stop: asyncio.Event,
+) -> None:
+    """Carry out one request after the other, until cancelled. `parts_for` takes the size to lend."""
+
+    async def restart(request: _Request) -> None:
+        settings = config.read_machine(directory) or config.MachineSettings()
+        *others, node = (part._replace(python=request.python) for part in parts_for(request.lend or settings.lend))
+        await supervisor.restart(node, stopped)
+        if request.lend is not None:
+            config.store_machine(directory, structs.replace(settings, lend=request.lend))
+        for part in others if request.everything else ():
+            await supervisor.restart(part, stopped)
+
+    listener, stopped = listen_locally(_socket_name(os.getpid())), asyncio.create_task(stop.wait())
+    try:
+        while True:
+            with await accept_own_user(listener) as channel, suppress(OSError):
+                try:
+                    await restart(await asyncio.to_thread(channel.receive, _Request, _MESSAGE_S))
+                except (CommandFailed, WeftError, OSError) as error:
+                    channel.send(_Reply(str(error)), _MESSAGE_S)
+                else:
+                    channel.send(_Reply(), _MESSAGE_S)
+    finally:
+        listener.close()
+        stopped.cancel()
+
+
+def _socket_name(pid: int) -> str:
+    """Containers may share a network namespace and their process ids, but not the time at which those started."""
+    return f"weft-up-{pid}-{start_ticks(pid)}"
