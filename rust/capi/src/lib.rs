@@ -19,7 +19,9 @@ macro_rules! with {
 }
 
 mod coordinator;
+mod coordinator_http;
 mod coordinator_tls;
+mod failover;
 mod handles;
 mod notifications;
 mod own_address;

@@ -59,7 +59,7 @@ pub fn secret() -> Result<Vec<u8>, String> {
 }
 
 /// A file in this user's data directory; `None` for a user without a home.
-fn data_file(name: &str) -> Result<Option<PathBuf>, String> {
+pub fn data_file(name: &str) -> Result<Option<PathBuf>, String> {
     for (variable, below) in [("WEFT_DATA_DIR", ""), ("XDG_DATA_HOME", "weft"), ("HOME", ".local/share/weft")] {
         let text = text_of(variable)?;
         if !text.is_empty() {

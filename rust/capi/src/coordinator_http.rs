@@ -1,0 +1,172 @@
+//! Sends requests to a cluster's coordinators: with the token, through TLS if the cluster is encrypted, and to the writer.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use ureq::config::Config;
+use ureq::http::{self, Method, Request, Response, StatusCode, Uri};
+use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
+use ureq::{Agent, Body};
+use weft_sys::lock::MutexExt;
+use weft_transport::{COORDINATOR_NAME, Encryption};
+
+use crate::failover::{Failover, host_of, is_loopback};
+use crate::{coordinator_tls, variables};
+
+/// How long one attempt may take, connecting included.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// How long connecting may take if there are other coordinators to turn to, and the pause before the next attempt.
+const CONNECT: Duration = Duration::from_secs(1);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A response, with the URL of its coordinator.
+pub type Answered = (String, Response<Body>);
+
+/// The connections to the coordinators of one cluster.
+pub struct CoordinatorHttp {
+    agent: Agent,
+    /// For the http:// coordinator with this URL, while the cluster is encrypted. The rules are in
+    /// `weft/coordinator_client/encryption.py`.
+    encrypted_agent: Mutex<Option<(String, Agent)>>,
+    secret: Vec<u8>,
+    encryption: Arc<Encryption>,
+    /// Whether their answers change that setting, and whether one has come yet.
+    follows: bool,
+    has_answered: AtomicBool,
+    failover: Mutex<Failover>,
+    authorization: String,
+}
+
+impl CoordinatorHttp {
+    /// For a comma-separated list of URLs.
+    pub fn new(urls: &str, secret: &[u8]) -> Result<Self, String> {
+        let tokens = variables::text_of("WEFT_TOKENS")?;
+        let token = match tokens.split(',').map(str::trim).find(|token| !token.is_empty()) {
+            Some(token) => token.to_owned(),
+            None => weft_wire::http_token(secret),
+        };
+        Ok(Self {
+            failover: Mutex::new(Failover::new(urls)?),
+            agent: config_with(RootCerts::PlatformVerifier).into(),
+            encrypted_agent: Mutex::default(),
+            secret: secret.to_vec(),
+            encryption: variables::encryption(secret)?,
+            follows: variables::switch("WEFT_ENCRYPTION")?.is_none(),
+            has_answered: AtomicBool::new(false),
+            authorization: format!("Bearer {token}"),
+        })
+    }
+
+    /// The address from which this machine reaches them. Nothing is sent: connecting a UDP socket only chooses a route.
+    pub fn own_address(&self) -> Option<IpAddr> {
+        let hosts: Vec<_> = self.failover.lock_unpoisoned().all().filter_map(|url| host_of(url)).collect();
+        let theirs =
+            hosts.into_iter().find_map(|host| (host, 9).to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6))?;
+        let socket = UdpSocket::bind(if theirs.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).ok()?;
+        socket.connect(theirs).and_then(|()| socket.local_addr()).ok().map(|address| address.ip())
+    }
+
+    /// Sends a request that is safe to repeat. Where there are several coordinators, it tries them in turn until the timeout.
+    pub fn send(&self, method: &Method, path: &str, body: &[u8], timeout: Duration) -> Result<Answered, String> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let url = self.failover.lock_unpoisoned().current().to_owned();
+            let left = deadline.saturating_duration_since(Instant::now()).clamp(PAUSE, ATTEMPT);
+            let answer = self.send_to(&url, method, path, body, left);
+            let has_failed = !answer.as_ref().is_ok_and(|answer| answer.status() != StatusCode::SERVICE_UNAVAILABLE);
+            let header = |name| answer.as_ref().ok()?.headers().get(name)?.to_str().ok();
+            let (role, named) = (header("weft-role"), header("weft-coordinators").unwrap_or_default());
+            let mut failover = self.failover.lock_unpoisoned();
+            failover.learn(&url, named.split_whitespace(), role == Some("writer"));
+            if role.map_or(has_failed, |role| role != "writer") {
+                failover.leave(&url);
+            }
+            drop(failover);
+            if !has_failed || !self.has_several() || Instant::now() + PAUSE >= deadline {
+                return answer.map_err(|error| self.explain(&url, &error)).map(|answer| (url, answer));
+            }
+            std::thread::sleep(PAUSE);
+        }
+    }
+
+    fn has_several(&self) -> bool {
+        self.failover.lock_unpoisoned().all().count() > 1
+    }
+
+    /// Sends a request with the token. First it learns, without the token, whether the cluster is encrypted.
+    fn send_to(
+        &self,
+        url: &str,
+        method: &Method,
+        path: &str,
+        body: &[u8],
+        timeout: Duration,
+    ) -> Result<Response<Body>, ureq::Error> {
+        let is_known = self.has_answered.load(Ordering::Relaxed) || self.encryption.is_required() || !self.follows;
+        if !is_known && url.starts_with("http://") && !is_loopback(url) {
+            self.exchange(url, Request::get(format!("{url}/health")).body(&[][..])?, timeout)?;
+        }
+        let mut request = Request::builder().method(method).uri(format!("{url}{path}"));
+        if !body.is_empty() {
+            request = request.header("content-type", "application/json");
+        }
+        self.exchange(url, request.header("authorization", &self.authorization).body(body)?, timeout)
+    }
+
+    fn exchange(
+        &self,
+        url: &str,
+        mut request: Request<&[u8]>,
+        timeout: Duration,
+    ) -> Result<Response<Body>, ureq::Error> {
+        let is_wrapped = self.encryption.is_required() && url.starts_with("http://");
+        let address = request.uri().clone();
+        if is_wrapped {
+            let target = address.path_and_query().map_or("/", |target| target.as_str());
+            *request.uri_mut() = format!("https://{COORDINATOR_NAME}{target}").parse().map_err(http::Error::from)?;
+            let host = address.authority().map_or("", |authority| authority.as_str());
+            request.headers_mut().insert("host", host.parse().map_err(http::Error::from)?);
+        }
+        let agent = if is_wrapped { self.encrypted_agent(url, address) } else { self.agent.clone() };
+        let request = agent.configure_request(request).timeout_connect(self.has_several().then_some(CONNECT));
+        let answer = agent.run(request.timeout_global(Some(timeout)).build())?;
+        match answer.headers().get("weft-encryption").filter(|_| self.follows).map(|said| said == "on") {
+            Some(true) => self.encryption.set_required(true),
+            Some(false) if is_wrapped || url.starts_with("https://") => self.encryption.set_required(false),
+            _ => {}
+        }
+        self.has_answered.store(true, Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    fn encrypted_agent(&self, url: &str, address: Uri) -> Agent {
+        let mut known = self.encrypted_agent.lock_unpoisoned();
+        known.take_if(|(known, _)| known != url);
+        known
+            .get_or_insert_with(|| (url.to_owned(), coordinator_tls::agent(address, &self.secret, config_with)))
+            .1
+            .clone()
+    }
+
+    fn explain(&self, url: &str, error: &ureq::Error) -> String {
+        let is_refused = self.encryption.is_required() && error.to_string().contains("invalid peer certificate");
+        if is_refused && url.starts_with("http://") {
+            return format!(
+                "the coordinator at {url} has a different secret; `weft join` there prints the correct one"
+            );
+        }
+        format!("cannot reach the coordinator at {url}: {error}")
+    }
+}
+
+fn config_with(roots: RootCerts) -> Config {
+    let tls = TlsConfig::builder()
+        .provider(TlsProvider::Rustls)
+        .root_certs(roots)
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .build();
+    // A web proxy must not come between machines of a cluster, and a refusal says why in its body.
+    Agent::config_builder().proxy(None).http_status_as_error(false).tls_config(tls).build()
+}
