@@ -304,9 +304,10 @@ sim: build $(BUILD)/tools $(BUILD)/stress  ## SEEDS=200 clusters of 50 machines 
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.simulation.sim --jobs $$(nproc) --seeds $(or $(SEEDS),$(if $(SEED),1,200)) $(if $(SEED),--seed $(SEED)) --agents 6 --regions
 
-chaos: build $(BUILD)/tools  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies; SEED=7 picks who
+chaos: build $(BUILD)/tools $(BUILD)/engines  ## coordinators, NATS servers, validators and layers killed at random for SECONDS=120, then lenders under a region, a cache and an array that are compared with copies, then failovers, an outage and restarts under jobs; SEED=7 picks who
 	@$(PYTHON) -m tests.process.chaos --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.shadow_run --unchanged $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.array_run --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.outage_run --seeds $(or $(SEEDS),1) $(if $(SEED),--seed $(SEED))

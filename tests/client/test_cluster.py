@@ -67,7 +67,8 @@ def test_missing_secret_names_searched_places(tmp_path: Path) -> None:
     assert str(tmp_path / "secret") in str(missing.value)
 
 
-def test_unreachable_coordinator_error_names_remedy() -> None:
+def test_unreachable_coordinator_error_names_remedy(monkeypatch) -> None:
+    monkeypatch.setenv("WEFT_SECRET", "without one, the remedy depends on whether another user runs Weft here")
     with weft.connect("http://127.0.0.1:9") as cluster, pytest.raises(Unreachable, match="`weft up`"):
         cluster.health(0.2)
 

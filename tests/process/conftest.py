@@ -178,6 +178,14 @@ def crew() -> Iterator[Crew]:
         yield made
 
 
+@pytest.fixture
+def own_pool(crew: Crew) -> Iterator[Pool]:
+    """A coordinator of this test alone, without lenders."""
+    url, secret = start_coordinator(crew), "a secret for tests"
+    with weft.connect(url, secret=secret) as cluster:
+        yield Pool(crew, url, secret, cluster)
+
+
 @pytest.fixture(scope="package")
 def pools() -> Iterator[SharedPool]:
     made = SharedPool()

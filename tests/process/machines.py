@@ -30,6 +30,7 @@ class Machine:
         self.name = name
         self.address = address
         self.home = home
+        self.namespace = namespace
         inherited = {name: value for name, value in os.environ.items() if name not in OWN_SETTINGS}
         path = f"{Path(sys.executable).parent}:{inherited['PATH']}"
         self._environment = {**inherited, "HOME": str(home), "PATH": path}
@@ -59,6 +60,13 @@ class Machine:
         done = self.try_run(*command)
         assert done.returncode == 0, f"{self.name}: {' '.join(command)}: {done.stdout}{done.stderr}"
         return done.stdout
+
+
+def set_connected(machine: Machine, is_connected: bool, *, is_silent: bool = True) -> None:
+    """Change a machine's port at the switch. Unless that `is_silent`, the machine sees its link go down."""
+    switch, port = machine.namespace.removesuffix(f"-{machine.name}"), f"port{machine.address.rpartition('.')[2]}"
+    change = ("master", "bridge", "up") if is_connected else ("nomaster",) if is_silent else ("down",)
+    _ip("-n", switch, "link", "set", port, *change)
 
 
 def set_addresses(machine: Machine, *addresses: str) -> None:

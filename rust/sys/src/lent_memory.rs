@@ -480,6 +480,7 @@ mod tests {
     use rustix::fs::fstat;
 
     use super::*;
+    use crate::parcel::{Parcel, Unpacking};
     use crate::view::View;
 
     /// The last piece is a short one.
@@ -529,6 +530,31 @@ mod tests {
         unspill(&memory);
         assert!(allocated(&memory) > CONTENT && memory.is_shared());
         assert_eq!([4, 5, 1500, last].map(|page| load(&memory, page)), [0, 55, 66, 77]);
+    }
+
+    #[test]
+    fn successor_continues_with_memory_that_has_partly_spilled() {
+        let (old, last, folder) = (memory(), CONTENT / PAGE_BYTES - 1, Path::new(env!("CARGO_MANIFEST_DIR")));
+        store(&old, 5, 55);
+        store(&old, last, 77);
+        assert_eq!(old.spill(folder, Haste::Urgent, || ()).expect("the disk has room"), 3 * PAGE_BYTES);
+        let mut parcel = Parcel::default();
+        old.pack(&mut parcel);
+        let unpack = |len| LentMemory::unpack(&mut Unpacking::new(&parcel.content[..len], &parcel.files));
+        assert!((0..parcel.content.len()).all(|len| unpack(len).is_err()));
+        let [new, other] = [(); 2].map(|()| unpack(parcel.content.len()).expect("a whole parcel"));
+        for frozen in [&old, &new] {
+            assert_eq!((spill(frozen), frozen.unspill().expect("nothing moves")), (0, 0));
+        }
+        drop(old);
+        new.thaw();
+        assert!(new.verify(0, CONTENT) && !new.is_shared());
+        assert_eq!([5, last].map(|page| load(&new, page)), [55, 77]);
+        store(&new, last, 78);
+        assert!(!other.verify(0, CONTENT), "the checksums are inherited too");
+        assert_eq!(spill(&new), 2 * PIECE_BYTES);
+        unspill(&new);
+        assert_eq!([4, 5, last].map(|page| load(&new, page)), [0, 55, 78]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, PROGRAMS
+from tests.process.machines import machines
 from tests.process.releases import python_of
 from tests.waiting import wait_until
 from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator
@@ -129,3 +130,33 @@ def test_earlier_coordinator_refuses_arrays_clearly(mixed: Mixed) -> None:
         for call in (lambda: cluster.array("x", 3), lambda: cluster.share("v", 3)):
             with pytest.raises(weft.errors.NotSupported, match="coordinator runs a version without arrays"):
                 call()
+
+
+@pytest.mark.timeout(600, func_only=True)
+def test_rolling_upgrade_from_0_3_under_its_programs(tmp_path, release_0_3):
+    """That version cannot pass its memory on, so it is drained once. The next restart needs no free memory."""
+    earlier = str(release_0_3.with_name("weft"))
+    writing = (
+        "import select, sys, weft; x = weft.connect().array('x', (24, 1 << 18), 'i4'); n = 0; print(flush=True)\n"
+        "while not select.select([sys.stdin], [], [], 0.05)[0]: assert (x[:, 0] == n).all(); x[:, 0] = n = n + 1"
+    )
+    with machines(tmp_path, "ada", "bob", "cyd") as three:
+        invitation = re.search(r"--join (\S+)", three[0].run(earlier, "up", "--lend", "128MiB"))[1]
+        for machine in three[1:]:
+            machine.run(earlier, "up", "--lend", "128MiB", "--join", invitation)
+        job = (earlier, "run", "--local", "32MiB", "--remote", "64MiB", "--", str(release_0_3))
+        with (
+            three[1].start(str(release_0_3), "-c", writing) as writer,
+            three[2].start(*job, str(PROGRAMS / "steady_load.py"), "job", "job", "48") as paged,
+        ):
+            writer.stdout.readline()
+            wait_until((three[2].home / "job.rounds").exists)
+            for machine in three:
+                assert "`weft down`, then `weft up`" in machine.try_run("weft", "up", "--restart").stderr
+                machine.run("sh", "-ec", "weft down </dev/null; weft up; weft up --restart")
+        assert (writer.returncode, paged.returncode) == (0, 0)
+
+
+@pytest.fixture
+def release_0_3():
+    return python_of("02248c6c")

@@ -1,0 +1,125 @@
+"""Nodes, programs and commands find the writer among several coordinators."""
+
+import json
+import re
+import secrets
+import signal
+from pathlib import Path
+
+import pytest
+
+import weft
+from tests.process.conftest import DEADLINE_S, run_command
+from tests.process.coordinator.test_terms import start  # noqa: F401 - a fixture
+from tests.process.machines import machines
+from tests.process.outage_run import PostgresOnMachine, run
+from tests.rust_libraries import built_libweft
+from tests.waiting import wait_until
+from weft import config
+from weft.cli.demo.cluster import OWN_SETTINGS, start_node
+from weft.cli.demo.crew import Crew
+from weft.model.errors import Unreachable
+
+pytestmark = pytest.mark.process
+on_nats = pytest.mark.parametrize("start", ["nats"], indirect=True)
+
+RECIPE = Path(__file__).parents[3] / "docs/recipes/run-three-coordinators.md"
+PAGER_IN_C = """
+import ctypes, mmap, sys
+library = ctypes.CDLL(sys.argv[1])
+library.weft_join_pager.restype = ctypes.c_void_p
+memory = mmap.mmap(-1, 4096, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+base = ctypes.byref(ctypes.c_char.from_buffer(memory))
+assert library.weft_join_pager(base, ctypes.c_size_t(4096), 0, 1, sys.argv[2].encode())
+print("joined", flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def pair(start, tmp_path, monkeypatch):  # noqa: F811
+    """The writer, a follower that it knows, and a crew with a lender that was told of the writer only."""
+    writer, follower = start(lease_ms=3_000), start(lease_ms=3_000)
+    wait_until(lambda: follower.url in writer.client.get("/health").headers["weft-coordinators"])
+    settings = {"WEFT_SECRET": writer.settings["WEFT_SECRET"], "WEFT_DATA_DIR": str(tmp_path / "machine")}
+    for name, value in settings.items():
+        monkeypatch.setenv(name, value)
+    with Crew(settings, without=OWN_SETTINGS) as crew:
+        start_node(crew, "a", writer.url, 16 << 20)
+        yield writer, follower, crew
+
+
+@on_nats
+@pytest.mark.parametrize("death", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "silent"])
+def test_lender_and_programs_follow_a_failover(pair, death):
+    writer, follower, _ = pair
+    with weft.connect(writer.url, timeout=DEADLINE_S) as running:
+        running.array("before", data=[1, 2])
+        writer.child.send_signal(death)
+        assert running.array("after", data=[3, 4]).sum() == 7
+    with weft.connect(writer.url, timeout=DEADLINE_S) as new:
+        assert new.array("before").sum() == 3
+    assert follower.writes()
+    writer.kill()
+    with weft.Client(writer.url, timeout=0.5) as monitor, pytest.raises(Unreachable):
+        monitor.show_health()
+
+
+@on_nats
+def test_follower_and_list_give_the_writers_answer(pair):
+    writer, follower, _ = pair
+    assert follower.get("/cluster")["members"][0]["lend_bytes_max"] == 0
+    for url in (follower.url, f"127.0.0.1:9, {follower.url}"):
+        listed = run_command(url, writer.settings["WEFT_SECRET"], "status", "--json")
+        assert f'"lend_bytes_max": {16 << 20}' in json.dumps(json.loads(listed.output))
+
+
+@on_nats
+def test_pager_in_c_follows_a_failover(pair, tmp_path):
+    writer, follower, crew = pair
+    node = {"node_id": 0, "hostname": "c", "ip_address": "127.0.0.1", "cpu_count": 1, "memory_mb": 1}
+    writer.post("/nodes", node).raise_for_status()
+    arguments = ("-c", PAGER_IN_C, str(built_libweft()), f"127.0.0.1:9,{writer.url}")
+    crew.start("pager", *arguments, environment={"WEFT_DATA_DIR": str(tmp_path / "new")}).line_with(
+        "joined", DEADLINE_S
+    )
+    writer.kill()
+    wait_until(follower.writes)
+    silences = [0]
+
+    def has_sent_heartbeat():
+        silences.extend(
+            one["last_beat_ms_ago"] or 0 for one in follower.get("/cluster")["members"] if one["node_id"] == 0
+        )
+        return silences[-1] < silences[-2]
+
+    wait_until(has_sent_heartbeat)
+
+
+@on_nats
+def test_follower_adopts_the_writers_encryption(pair, tmp_path):
+    writer, follower, _ = pair
+    for setting in ("on", "off"):
+        config.store_encryption(tmp_path / "0", writer.settings["WEFT_SECRET"].encode(), is_on=setting == "on")
+        wait_until(lambda: follower.client.get("/health").headers["weft-encryption"] == setting)  # noqa: B023
+
+
+@pytest.mark.timeout(300)
+def test_recipe_survives_the_loss_of_its_writer(tmp_path):
+    setup, join = re.findall(r"```\n(.*?)```", RECIPE.read_text(), re.DOTALL)[:2]
+    with machines(tmp_path, "ada", "bob", "cyd", "dee") as (*three, dee), PostgresOnMachine(dee) as database:
+        secret, journal = secrets.token_hex(32), f"postgres://weft@{dee.address}:{database.port}/postgres"
+        setup = re.sub(r"postgres://\S+", journal, setup.replace("=SECRET", f"={secret}"))
+        for machine in three:
+            machine.run("sh", "-ec", setup.replace("ADDRESS", machine.address))
+        dee.run("sh", "-ec", join.replace("SECRET@ada", f"{secret}@{three[0].address}"))
+        dee.run("python", "-c", "import weft; weft.connect().array('x', data=[1, 2], replicas=2)")
+        three[0].run("ip", "link", "set", "eth0", "down")
+        assert "encrypted" in dee.run("weft", "status")
+        dee.run("python", "-c", "import weft; assert weft.connect(timeout=40).array('x').sum() == 3")
+
+
+@pytest.mark.timeout(600)
+def test_programs_survive_a_failover_an_outage_and_restarts():
+    """The short form of `make chaos`."""
+    run(seed=1, outage_s=15, kills=1)

@@ -1,0 +1,161 @@
+"""A lender keeps its memory when a new process replaces it."""
+
+import os
+import signal
+import threading
+
+import numpy
+import pytest
+
+from tests.process.conftest import DEADLINE_S, PROGRAMS, content_of
+from tests.process.machines import machines
+from tests.waiting import wait_until
+from weft.model.errors import PageUnavailable
+
+pytestmark = pytest.mark.process
+
+MIB = 1 << 20
+STEPS = 12
+"""Before and after each of the six messages."""
+
+
+def start(pool, *flags, interrupted=(), **environment):
+    program = (str(PROGRAMS / "interrupted_node.py"), *map(str, interrupted)) if interrupted else ("-m", "weft.agent")
+    own = ("--name", "a", "--lend", "128MiB", "--drain-ms", "0", "--objects", str(pool.crew.folder / "a"))
+    arguments = (*program, *own, "--coordinator", pool.url, *pool.crew.ports.flags(), *flags)
+    return pool.crew.start("a", *arguments, environment=environment)
+
+
+def ready(node):
+    node.line_with("weft node a lending", DEADLINE_S)
+    return node
+
+
+def replace(pool, old, *flags, **environment):
+    new = ready(start(pool, "--replace", *flags, **environment))
+    assert old.wait(DEADLINE_S) == 0, old.lines
+    return new
+
+
+@pytest.fixture
+def numbers():
+    return numpy.arange(MIB)
+
+
+def test_restart_keeps_arrays_and_objects_under_a_writer(own_pool, numbers):
+    node, cluster = ready(start(own_pool)), own_pool.cluster
+    array, stored = cluster.array("x", data=numbers), cluster.put(b"an object", replicas=1)
+    restarted = threading.Event()
+
+    def restart():
+        try:
+            replace(own_pool, replace(own_pool, node), "--lend", "256MiB")
+        finally:
+            restarted.set()
+
+    threading.Thread(target=restart).start()
+    index = 0
+    while not restarted.wait(0.001):
+        index = (index + 4099) % MIB
+        array[index] = numbers[index] = -index
+    assert (array[:] == numbers).all()
+    assert cluster.get(stored) == b"an object"
+    assert cluster.array("larger", shape=200 * MIB, dtype="u1")[-1] == 0
+
+
+@pytest.mark.parametrize("to_disk", ["auto", "on", "off"])
+def test_unflushed_writes_are_still_undone_after_restarts(own_pool, to_disk):
+    node, content = ready(start(own_pool, WEFT_LEND_TO_DISK=to_disk)), content_of(32 * MIB)
+    region = own_pool.cluster.region("r", size=len(content))
+    memory = region.attach("exclusive", local="8MiB")
+    memory.write(0, content)
+    memory.flush()
+    for half in (0, 16 * MIB):
+        memory.write(half, changed := content_of(16 * MIB, "changed"))
+        failed = start(own_pool, "--replace", interrupted=("SIGKILL", 8))
+        assert failed.wait(DEADLINE_S) == -signal.SIGKILL
+        wait_until(lambda: own_pool.cluster.region(f"after-{half}", size=MIB).attach("exclusive")).detach()  # noqa: B023
+        node = replace(own_pool, node, WEFT_LEND_TO_DISK=to_disk)
+        assert memory.read(half, 16 * MIB) == changed
+    memory.detach(flush=False)
+    with region.attach("exclusive") as memory:
+        assert memory.read(0, len(content)) == content
+
+
+def assert_intact(pool, array, numbers):
+    """The new array also shows that the node sends heartbeats again."""
+    assert (array[:] == numbers).all()
+    assert pool.cluster.array(os.urandom(4).hex(), shape=1, temporary=True)[0] == 0
+
+
+def assert_lost(pool, array):
+    ready(start(pool))
+    with pytest.raises(PageUnavailable, match="is lost"):
+        array[:]
+
+
+def test_old_process_continues_if_new_one_is_killed_before_it_is_ready(own_pool, numbers):
+    ready(start(own_pool))
+    array, stored = own_pool.cluster.array("x", data=numbers), own_pool.cluster.put(b"an object", replicas=1)
+    for step in range(STEPS - 3):
+        assert start(own_pool, "--replace", interrupted=("SIGKILL", step)).wait(DEADLINE_S) == -signal.SIGKILL
+        assert_intact(own_pool, array, numbers)
+    assert own_pool.cluster.get(stored) == b"an object"
+
+
+@pytest.mark.parametrize("step", [pytest.param(STEPS - 3, marks=pytest.mark.long), STEPS - 2, STEPS - 1])
+def test_new_process_killed_at_the_end_leaves_intact_or_lost_memory(own_pool, numbers, step):
+    old = ready(start(own_pool))
+    array = own_pool.cluster.array("x", data=numbers)
+    assert start(own_pool, "--replace", interrupted=("SIGKILL", step)).wait(DEADLINE_S) == -signal.SIGKILL
+    wait_until(lambda: old.process.poll() is not None or "this process continues" in "".join(old.lines))
+    assert_intact(own_pool, array, numbers) if old.process.poll() is None else assert_lost(own_pool, array)
+
+
+@pytest.mark.parametrize(
+    "step", [step if step in (7, STEPS - 1) else pytest.param(step, marks=pytest.mark.long) for step in range(STEPS)]
+)
+def test_killed_old_process_loses_memory_unless_it_has_committed(own_pool, numbers, step):
+    old = ready(start(own_pool, interrupted=("SIGKILL", step)))
+    array, new = own_pool.cluster.array("x", data=numbers), start(own_pool, "--replace")
+    assert old.wait(DEADLINE_S) == -signal.SIGKILL
+    if step == STEPS - 1:
+        ready(new)
+        assert_intact(own_pool, array, numbers)
+    else:
+        assert new.wait(DEADLINE_S) == 1
+        assert "cannot replace node a" in new.last_line
+        assert_lost(own_pool, array)
+
+
+def test_new_process_that_hangs_never_serves(own_pool, numbers):
+    old = ready(start(own_pool))
+    array, new = own_pool.cluster.array("x", data=numbers), start(own_pool, "--replace", interrupted=("SIGSTOP", 8))
+    old.line_with("this process continues", DEADLINE_S)
+    array[0] = numbers[0] = 7
+    os.kill(new.pid, signal.SIGCONT)
+    assert new.wait(DEADLINE_S) == 1
+    assert_intact(own_pool, array, numbers)
+
+
+def test_replacing_names_what_is_in_the_way(own_pool):
+    ready(start(own_pool))
+    for flags, cause in [(("--name", "b"), "is not running"), (("--listen", "127.0.0.2"), "the same --listen")]:
+        new = start(own_pool, "--replace", *flags)
+        assert new.wait(DEADLINE_S) == 1
+        assert cause in new.last_line
+
+
+def test_weft_up_changes_and_restarts_a_full_lender(tmp_path):
+    with machines(tmp_path, "ada") as (ada,):
+        ada.run("weft", "up", "--lend", "16MiB")
+        ada.run("python", "-c", "import weft; weft.connect().array('x', 15 << 20, 'u1')[:] = 1")
+        refused = ada.try_run("weft", "up", "--lend", "1024TiB")
+        assert "exceeds this machine's memory" in refused.stderr
+        assert "the previous node continues" in refused.stderr
+        ada.run("weft", "up", "--lend", "64MiB")
+        ada.run("weft", "up", "--restart")
+        ada.run(
+            "python", "-c", "import weft; c = weft.connect(); c.array('y', 40 << 20, 'u1'); assert c.array('x').all()"
+        )
+        assert (ada.home / ".local/share/weft/up.log").read_text().count("coordinator listening") == 2

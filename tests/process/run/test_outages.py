@@ -1,0 +1,113 @@
+"""A job waits for memory that is unreachable, within its limit. Stopped processes stand for the network here, and
+`tests/process/outage_run.py` cuts a real one.
+"""
+
+import pickle
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+import weft
+from tests.process.conftest import DEADLINE_S, stop, stopped
+from tests.process.run.test_failing_jobs import finish, start
+from tests.process.run.test_failing_jobs import pytestmark as of_jobs
+from weft.model.errors import PageUnavailable
+
+pytestmark = of_jobs
+
+WAITS = "the job waits"
+PROGRAM = """
+import random, sys, zlib
+data = random.randbytes(1 << 20) * 48
+print("filled", flush=True)
+sys.stdin.readline()
+zlib.crc32(data)
+"""
+# It has no heap of its own that could be remote, so only eviction stops it.
+GROWING = """int main(int count, char **sizes) {
+    long *data = malloc(160 << 20), at = 0, text[4];
+    for (; at < atol(sizes[1]) << 17; at++) data[at] = random() << 33 ^ random();
+    if (count > 2 && fork()) return wait(&count), count != 0;
+    write(1, text, sprintf((char *)text, "filled %d\\n", getpid())), read(0, text, 1);
+    for (; at < 20 << 20; at++) data[at] = random() << 33 ^ random();
+    for (srandom(1), at = 0; at < 20 << 20; at++) if (data[at] != (random() << 33 ^ random())) return 1;
+}"""
+
+
+@pytest.fixture
+def lenders(own_pool):
+    own_pool.lend("a", 512)
+    return own_pool
+
+
+@contextmanager
+def outage(pool):
+    with ExitStack() as stack:
+        for child in pool.crew._children[:2]:
+            stack.callback(child.process.send_signal, signal.SIGCONT)
+            stop(child)
+        yield
+
+
+def filled(pool, options=""):
+    job = start(pool, f"--local 24MiB {options}", sys.executable, "-c", PROGRAM)
+    job.line_with("filled", 4 * DEADLINE_S)
+    return job
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [["0"], ["40"], pytest.param(["40", "forked"], marks=pytest.mark.long)],
+    ids=["without remote memory", "with remote memory", "forked"],
+)
+def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments):
+    headers = [f"-include{name}.h" for name in ("stdio", "stdlib", "unistd", "sys/wait")]
+    subprocess.run(["cc", "-w", *headers, "-xc", "-", "-o", tmp_path / "grow"], input=GROWING.encode(), check=True)
+    job = start(lenders, "--local 24MiB --remote 400MiB", str(tmp_path / "grow"), *arguments)
+    status = Path(f"/proc/{job.line_with('filled', 4 * DEADLINE_S).split()[1]}/status")
+    with outage(lenders):
+        job.say("go")
+        job.line_with(WAITS, DEADLINE_S)
+        time.sleep(12)  # Without an outage, the limit is lifted after 10 s.
+        assert int(re.search(r"RssAnon:\s*(\d+)", status.read_text())[1]) < 72 << 10
+    assert "exceed" not in "".join(finish(job))
+
+
+def test_interrupt_kills_a_waiting_job_that_handles_the_signal(lenders):
+    job = filled(lenders)
+    with outage(lenders):
+        job.say("go")
+        job.line_with(WAITS, DEADLINE_S)
+        job.process.send_signal(signal.SIGINT)
+        said = "".join(finish(job, 128 + signal.SIGKILL))
+    assert "killing the job" in said
+    assert "OOM" not in said
+
+
+@pytest.mark.parametrize("end", ["killed", "removed", "timeout"])
+def test_job_stops_waiting_for_memory_that_is_lost_or_overdue(lenders, end):
+    job = filled(lenders, "--outage-timeout 5" if end == "timeout" else "")
+    with stopped(lenders, "a"):
+        job.say("go")
+        job.line_with(WAITS, DEADLINE_S)
+        if end == "killed":
+            lenders.nodes["a"].child.kill()
+        elif end == "removed":
+            assert lenders.command("node", "remove", "a", "--force").exit_code == 0
+        assert job.wait(2 * DEADLINE_S) == 128 + signal.SIGBUS, job.lines
+
+
+def test_array_that_waits_out_outages_does_not_wait_for_lost_memory(lenders):
+    with weft.connect(lenders.url, secret=lenders.secret, outage_timeout=3_600) as cluster:
+        array = cluster.array("x", data=[1, 2])
+        assert pickle.loads(pickle.dumps(cluster)).outage_timeout_s == 3_600
+        lenders.nodes["a"].child.kill()
+        lenders.lend("a")
+        with pytest.raises(PageUnavailable, match="is lost"):
+            array[:]
