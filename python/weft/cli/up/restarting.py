@@ -49,7 +49,8 @@ def request_restart(pid: int, lend: str | None, *, everything: bool) -> None:
     except ConnectionRefusedError:
         failure = (
             "the running Weft is of version 0.3 or earlier, and cannot restart with its memory; run `weft down`, then "
-            "`weft up`. If the pool is too full for that, first lend more with `weft node --name spare --lend SIZE`"
+            "`weft up`. If the pool is too full for that, first lend more in another terminal with "
+            "`weft node --name spare --listen 0.0.0.0 --lend SIZE`"
         )
     except OSError as error:
         failure = f"process {pid} did not report the result ({error}); run this as its user, and check `weft status`"
