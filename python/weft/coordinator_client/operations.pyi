@@ -7,6 +7,7 @@ from typing import Any, Literal
 import weft.api.arrays
 import weft.api.caches
 import weft.api.cluster
+import weft.api.coordinators
 import weft.api.endpoints
 import weft.api.engine_nodes
 import weft.api.heartbeat
@@ -186,6 +187,8 @@ class Operations:
         """Take a snapshot now, and store it in the layers. (POST /state/snapshot)"""
     def rebuild_state(self, *, source: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.state.RebuildReport:
         """Rebuild a second state from the journal or from layers, and compare it with the live one. (POST /state/rebuild)"""
+    def announce_coordinator(self, *, address: str, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.coordinators.CoordinatorsReply:
+        """A follower tells the writer its address, which clients then use after a failover. (POST /coordinators)"""
     def request_receipt(self, *, workload: str, rf: int = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptRequestedBody:
         """Place a workload, and have the committee certify the placement. Idempotent. (POST /receipts)"""
     def list_receipts(self, *, after: int = ..., limit: int = ..., at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptLines:
@@ -304,6 +307,7 @@ class AsyncOperations:
     async def show_state(self, *, at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.state.StateInfo: ...
     async def take_snapshot(self, *, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.state.SnapshotTaken: ...
     async def rebuild_state(self, *, source: str = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.state.RebuildReport: ...
+    async def announce_coordinator(self, *, address: str, timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.coordinators.CoordinatorsReply: ...
     async def request_receipt(self, *, workload: str, rf: int = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptRequestedBody: ...
     async def list_receipts(self, *, after: int = ..., limit: int = ..., at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.api.receipts.ReceiptLines: ...
     async def show_receipt(self, workload: str | int, *, wait_ms: int = ..., at_least: int | None = ..., timeout: float | None = ..., patience_s: float | None = ...) -> weft.model.receipt_file.SignedReceipt: ...

@@ -140,7 +140,8 @@ typedef struct weft_pager weft_pager_t;
  * Returns NULL on failure. */
 weft_pager_t *weft_start_pager(void *base, size_t size, uint32_t node_id, const char *cluster_id);
 /* As weft_start_pager, for node `node_id` of the `total_nodes` in a coordinator's cluster: registers this node's address
- * there, and looks up the others'. coordinator_url is like "http://10.0.0.1:8080", or NULL for WEFT_COORDINATOR. The node
+ * there, and looks up the others'. coordinator_url is like "http://10.0.0.1:8080", a comma-separated list of such, or
+ * NULL for WEFT_COORDINATOR. The pager follows a failover between coordinators. The node
  * must be in the cluster already, for example by POST /nodes. Without WEFT_HOST it listens at the address that reaches the
  * coordinator. Pages come by RDMA where both ends have a device (WEFT_RDMA). */
 weft_pager_t *weft_join_pager(void *base, size_t size, uint32_t node_id, uint32_t total_nodes,

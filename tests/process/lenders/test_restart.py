@@ -3,6 +3,7 @@
 import os
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import numpy
 import pytest
@@ -47,17 +48,19 @@ def test_restart_keeps_arrays_and_objects_under_a_writer(own_pool, numbers):
     array, stored = cluster.array("x", data=numbers), cluster.put(b"an object", replicas=1)
     restarted = threading.Event()
 
-    def restart():
+    def write():
+        index = 0
+        while not restarted.wait(0.001):
+            index = (index + 4099) % MIB
+            array[index] = numbers[index] = -index
+
+    with ThreadPoolExecutor() as threads:
+        writing = threads.submit(write)
         try:
             replace(own_pool, replace(own_pool, node), "--lend", "256MiB")
         finally:
             restarted.set()
-
-    threading.Thread(target=restart).start()
-    index = 0
-    while not restarted.wait(0.001):
-        index = (index + 4099) % MIB
-        array[index] = numbers[index] = -index
+        writing.result()
     assert (array[:] == numbers).all()
     assert cluster.get(stored) == b"an object"
     assert cluster.array("larger", shape=200 * MIB, dtype="u1")[-1] == 0
@@ -74,7 +77,7 @@ def test_unflushed_writes_are_still_undone_after_restarts(own_pool, to_disk):
         memory.write(half, changed := content_of(16 * MIB, "changed"))
         failed = start(own_pool, "--replace", interrupted=("SIGKILL", 8))
         assert failed.wait(DEADLINE_S) == -signal.SIGKILL
-        wait_until(lambda: own_pool.cluster.region(f"after-{half}", size=MIB).attach("exclusive")).detach()  # noqa: B023
+        own_pool.cluster.array(f"shows-heartbeats-{half}", shape=1)[0]
         node = replace(own_pool, node, WEFT_LEND_TO_DISK=to_disk)
         assert memory.read(half, 16 * MIB) == changed
     memory.detach(flush=False)

@@ -62,20 +62,22 @@ def filled(pool, options=""):
 
 
 @pytest.mark.parametrize(
-    "arguments",
-    [["0"], ["40"], pytest.param(["40", "forked"], marks=pytest.mark.long)],
+    ("arguments", "outage_s"),
+    [(["0"], 12), pytest.param(["40"], 90, marks=pytest.mark.long), (["40", "forked"], 12)],
     ids=["without remote memory", "with remote memory", "forked"],
 )
-def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments):
+def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments, outage_s):
+    """Each outage is long enough that the job exceeds its limit with `--outage-timeout 0`."""
     headers = [f"-include{name}.h" for name in ("stdio", "stdlib", "unistd", "sys/wait")]
     subprocess.run(["cc", "-w", *headers, "-xc", "-", "-o", tmp_path / "grow"], input=GROWING.encode(), check=True)
     job = start(lenders, "--local 24MiB --remote 400MiB", str(tmp_path / "grow"), *arguments)
     status = Path(f"/proc/{job.line_with('filled', 4 * DEADLINE_S).split()[1]}/status")
+    limit_mib = 24 + 32 + 48 * ("forked" in arguments)  # The allowances for a process and for children.
     with outage(lenders):
         job.say("go")
         job.line_with(WAITS, DEADLINE_S)
-        time.sleep(12)  # Without an outage, the limit is lifted after 10 s.
-        assert int(re.search(r"RssAnon:\s*(\d+)", status.read_text())[1]) < 72 << 10
+        time.sleep(outage_s)
+        assert int(re.search(r"RssAnon:\s*(\d+)", status.read_text())[1]) < limit_mib << 10
     assert "exceed" not in "".join(finish(job))
 
 

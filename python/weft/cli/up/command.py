@@ -317,7 +317,7 @@ async def _run(directory: Path, settings: config.MachineSettings, starter: _Star
     lock = RunningLock(directory, node)
     write = RunningLog(directory).write if starter.is_there else _write_out
 
-    background = set()
+    background = set["asyncio.Task[None]"]()
 
     def tell(line: str) -> None:
         write(line.encode() + b"\n")
