@@ -149,7 +149,7 @@ class Agent:
         if self._restart is not None and self._restart.replaces:
             cluster = await self._runner.ask(CoordinatorApi(self._token, _REPLACE_S).cluster(members=False))
             await self._update_address()
-            return None if stopped.done() else await self._restart.take_over(cluster.cluster_id)
+            return None if stopped.done() else await self._restart.take_over(cluster.cluster_id, stopped.done)
         incarnation = Incarnation(self._chance.getrandbits(63) + 1)
         entering = asyncio.ensure_future(self._join(incarnation))
         await asyncio.wait((entering, stopped), return_when=asyncio.FIRST_COMPLETED)

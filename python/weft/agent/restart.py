@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 import hmac
 import os
+import time
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
@@ -34,8 +35,8 @@ from weft.runtime.local_channel import LocalChannel, accept_own_user, listen_loc
 
 FORMAT: Final = 1
 """Of `State`, including the native description. A later version must still read this one."""
-_PAUSED_S: Final = 3.0
-"""How long a paused lender waits for the new process: less than the 5 s that a page fault waits by default."""
+_PAUSED_S: Final = 4.0
+"""How long a lender stays paused for the new process: less than the 5 s that a page fault waits by default."""
 _STORE_S: Final = 20.0
 """How long the new process may take to list the objects. Heartbeats pause meanwhile; 30 s mark a node offline."""
 _OLD_PROCESS_S: Final = 40.0
@@ -82,11 +83,11 @@ class Restart:
         self.replaces = replaces
         self._settings, self._servers, self._remark = settings, servers, remark
 
-    async def take_over(self, cluster_id: str) -> Running:
+    async def take_over(self, cluster_id: str, is_stopped: Callable[[], bool]) -> Running:
         """Continue the incarnation of the running process. Raises Failed, and that process then continues itself."""
         self.replaces, name = False, self._settings.name
         try:
-            state, lender, rdma = await asyncio.to_thread(self._receive, cluster_id)
+            state, lender, rdma = await asyncio.to_thread(self._receive, cluster_id, is_stopped)
         except ConnectionRefusedError:
             raise Failed(
                 f"no node {name} of this cluster can be replaced on this machine: it is not running, is being "
@@ -138,14 +139,19 @@ class Restart:
         self._servers.close_store()
         successor.send(Step(), _PAUSED_S)
         successor.receive(Step, _STORE_S)
+        deadline_s = time.monotonic() + _PAUSED_S
+
+        def left_s() -> float:
+            return max(deadline_s - time.monotonic(), 0.01)
+
         listener, extents, files = lender.server.pause()
-        successor.send(State(FORMAT, running.incarnation, running.holdings, extents), _PAUSED_S, [listener, *files])
-        successor.receive(Step, _PAUSED_S)
-        successor.send(Step(), _PAUSED_S)
+        successor.send(State(FORMAT, running.incarnation, running.holdings, extents), left_s(), [listener, *files])
+        successor.receive(Step, left_s())
+        successor.send(Step(), left_s())
         # An orderly exit would free parts of the files that the successor has now.
         os._exit(0)
 
-    def _receive(self, cluster_id: str) -> tuple[State, Lender, RdmaRecord | None]:
+    def _receive(self, cluster_id: str, is_stopped: Callable[[], bool]) -> tuple[State, Lender, RdmaRecord | None]:
         with LocalChannel.connect(self._socket_name(cluster_id)) as old:
             if old.peer_user != os.geteuid():
                 raise Failed(f"node {self._settings.name} runs as user {old.peer_user}; replace it as that user")
@@ -157,6 +163,8 @@ class Restart:
             state = old.receive(State, _OLD_PROCESS_S)
             lender, rdma = self._servers.start(bytes.fromhex(cluster_id), state.incarnation, old.files[0])
             lender.server.inherit(state.extents, old.files[1:])
+            if is_stopped():
+                raise Failed(f"the restart of node {self._settings.name} was cancelled; the old process continues")
             old.send(Step(), _OLD_PROCESS_S)
             old.receive(Step, _OLD_PROCESS_S)
         self._servers.serve(lender)

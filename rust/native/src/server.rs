@@ -49,6 +49,13 @@ impl Server {
             self.engine.server().pause().map(|listener| (listener, self.store().pack()))
         });
         let (listener, parcel) = paused.ok_or_else(|| errors::argument("the server is closed"))?;
+        if parcel.data_bytes > weft_sys::parcel::DATA_BYTES_MAX {
+            return Err(errors::argument(&format!(
+                "{} MiB of undo logs are in memory, because the data directory's disk is full or slow; try again when \
+                 the writers have flushed",
+                parcel.data_bytes >> 20
+            )));
+        }
         Ok((listener.as_raw_fd(), PyBytes::new(py, &parcel.content), parcel.files))
     }
 

@@ -6,6 +6,9 @@ use std::collections::HashMap;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
+/// Most user data in one parcel. Both processes copy it several times, while their borrowers wait.
+pub const DATA_BYTES_MAX: usize = 256 << 20;
+
 /// A parcel that is being written. It only borrows its files, which must stay open until it has been sent.
 #[derive(Debug, Default)]
 pub struct Parcel {
@@ -13,6 +16,8 @@ pub struct Parcel {
     pub content: Vec<u8>,
     /// The files that the fields name by index.
     pub files: Vec<RawFd>,
+    /// How much user data was appended. Above [`DATA_BYTES_MAX`], the parcel is incomplete and must not be sent.
+    pub data_bytes: usize,
     indices: HashMap<RawFd, usize>,
 }
 
@@ -36,6 +41,14 @@ impl Parcel {
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.size(bytes.len());
         self.content.extend_from_slice(bytes);
+    }
+
+    /// Appends user data that is in no file, as [`bytes`](Self::bytes) does.
+    pub fn data(&mut self, bytes: &[u8]) {
+        self.data_bytes += bytes.len();
+        if self.data_bytes <= DATA_BYTES_MAX {
+            self.bytes(bytes);
+        }
     }
 
     /// Appends a file. It is sent once, however often it is appended.

@@ -4,6 +4,7 @@ import os
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import numpy
 import pytest
@@ -139,6 +140,25 @@ def test_new_process_that_hangs_never_serves(own_pool, numbers):
     os.kill(new.pid, signal.SIGCONT)
     assert new.wait(DEADLINE_S) == 1
     assert_intact(own_pool, array, numbers)
+
+
+def test_cancelled_restart_leaves_the_old_process(own_pool, numbers):
+    ready(start(own_pool))
+    array, new = own_pool.cluster.array("x", data=numbers), start(own_pool, "--replace", interrupted=("SIGINT", 0))
+    assert new.wait(DEADLINE_S) == 1
+    assert "was cancelled" in new.last_line
+    assert_intact(own_pool, array, numbers)
+
+
+def test_many_extents_survive_restarts_that_leak_no_files(own_pool):
+    node, counts = ready(start(own_pool, "--lend", "2GiB")), []
+    for number in range(260):  # More files than one message can pass.
+        own_pool.cluster.array(f"x{number}", data=[number])
+    for _ in range(3):
+        node = replace(own_pool, node, "--lend", "2GiB")
+        counts.append(len(list(Path(f"/proc/{node.pid}/fd").iterdir())))
+    assert counts[-1] < counts[0] + 10
+    assert [own_pool.cluster.array(f"x{number}")[0] for number in (0, 130, 259)] == [0, 130, 259]
 
 
 def test_replacing_names_what_is_in_the_way(own_pool):

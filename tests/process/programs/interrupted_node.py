@@ -4,9 +4,9 @@ The steps are the moments before and after each message that it sends or receive
 """
 
 import itertools
-import os
 import signal
 import sys
+import time
 
 from weft.agent.__main__ import node
 from weft.runtime.local_channel import LocalChannel
@@ -16,7 +16,9 @@ steps = itertools.count()
 
 def step():
     if next(steps) == int(sys.argv[2]):
-        os.kill(os.getpid(), signal.Signals[sys.argv[1]])
+        # To this thread, which would otherwise continue until another one has received it.
+        signal.raise_signal(signal.Signals[sys.argv[1]])
+        time.sleep(1)  # The event loop handles SIGINT meanwhile.
 
 
 def interrupted(method):

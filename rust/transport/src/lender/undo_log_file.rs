@@ -168,7 +168,7 @@ impl Kept {
         let content = self.content.lock_unpoisoned();
         parcel.flag(matches!(&*content, Content::Memory(_)));
         match &*content {
-            Content::Memory(bytes) => parcel.bytes(bytes),
+            Content::Memory(bytes) => parcel.data(bytes),
             Content::File(Slot { number, checksums, slots }) => {
                 parcel.number(slots.file.as_fd().as_raw_fd() as u64);
                 slots.file.pack(parcel);
