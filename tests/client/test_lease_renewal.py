@@ -16,6 +16,9 @@ class MovingRegion:
         self.generation = 1
         self.flushes = 0
 
+    def wait_out(self, timeout_ms, attempt):
+        return attempt()
+
     def flush(self, timeout_ms: int | None) -> int:
         self.flushes += 1
         used = self.generation

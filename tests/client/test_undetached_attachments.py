@@ -21,6 +21,9 @@ class Held:
         self.gone = self.lenders & set(gone)
         self.waits: list[float | None] = []
 
+    def wait_out(self, timeout_ms, attempt):
+        return attempt()
+
     def flush(self, timeout_ms: int | None) -> int:
         self.waits.append(timeout_ms)
         if self.gone:

@@ -31,6 +31,7 @@ from weft.coordinator_client.coordinator_api import PATIENCE_S
 from weft.coordinator_client.http import SyncHttpxHttp
 from weft.coordinator_client.remembered_url import RememberedUrlHttp
 from weft.coordinator_client.token_source import TokenSource
+from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.durations import milliseconds_of, seconds_of
 from weft.model.errors import BadArgument, InvalidField, RegionNotFound, WeftError
 from weft.model.grant import http_token
@@ -78,6 +79,8 @@ def connect(
     WEFT_TLS_CERT and the related variables, memory traffic uses them. Raises BadArgument for an empty secret.
     """
     patience_s = seconds_of(timeout, patience_s, PATIENCE_S, "timeout")
+    if (outage_timeout_s := seconds_of(outage_timeout, None, 0.0, "outage_timeout")) > OUTAGE_TIMEOUT_S_MAX:
+        raise BadArgument(f"outage_timeout must be at most {OUTAGE_TIMEOUT_S_MAX}: leases expire in a longer outage")
     raise_open_files_limit()
     config.clean_native_settings(os.environ)
     configure_tls(os.environ)
@@ -93,7 +96,7 @@ def connect(
         token=tokens.current,
         holder=holder or None,
         patience_s=patience_s,
-        outage_timeout_s=seconds_of(outage_timeout, None, 0.0, "outage_timeout"),
+        outage_timeout_s=outage_timeout_s,
     )
     cluster._given = (holder or None, token, patience_s)  # noqa: SLF001 - this is its constructor.
     return cluster

@@ -82,3 +82,6 @@ def transfer_ms_max(size_bytes: int) -> int:
 
 COORDINATORS_MAX: Final = 16
 """Coordinators of one cluster that clients are told of. Three to five are usual."""
+
+OUTAGE_TIMEOUT_S_MAX: Final = 2_700
+"""The longest outage that can be waited out. A lease may expire 50 minutes after its renewals begin to fail."""

@@ -17,6 +17,7 @@ import weft
 from tests.process.conftest import DEADLINE_S, stop, stopped
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as of_jobs
+from weft.cli.run.outage_notice import OutageNotice
 from weft.model.errors import PageUnavailable
 
 pytestmark = of_jobs
@@ -81,6 +82,16 @@ def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments, outage
     assert "exceed" not in "".join(finish(job))
 
 
+@pytest.mark.parametrize(("signalled_s", "is_killed"), [(80, False), (98, True), (101, True)])
+def test_signal_counts_from_just_before_the_outage_is_noticed(signalled_s, is_killed):
+    kills = []
+    notice = OutageNotice(600, lambda _: None, lambda: kills.append(True))
+    notice.note_signal(signalled_s)
+    for at_s in range(100, 110):
+        notice.note(at_s)
+    assert kills == [True] * is_killed
+
+
 def test_interrupt_kills_a_waiting_job_that_handles_the_signal(lenders):
     job = filled(lenders)
     with outage(lenders):
@@ -106,9 +117,9 @@ def test_job_stops_waiting_for_memory_that_is_lost_or_overdue(lenders, end):
 
 
 def test_array_that_waits_out_outages_does_not_wait_for_lost_memory(lenders):
-    with weft.connect(lenders.url, secret=lenders.secret, outage_timeout=3_600) as cluster:
+    with weft.connect(lenders.url, secret=lenders.secret, outage_timeout=2_700) as cluster:
         array = cluster.array("x", data=[1, 2])
-        assert pickle.loads(pickle.dumps(cluster)).outage_timeout_s == 3_600
+        assert pickle.loads(pickle.dumps(cluster)).outage_timeout_s == 2_700
         lenders.nodes["a"].child.kill()
         lenders.lend("a")
         with pytest.raises(PageUnavailable, match="is lost"):

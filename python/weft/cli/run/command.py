@@ -22,6 +22,7 @@ from weft.cli.run.unservable_programs import find_obstacle, find_obstacle_in_fil
 from weft.client import connect
 from weft.client.regions.lenders_elsewhere import describe_lack
 from weft.dataplane import measure_memory, report_machine
+from weft.model.constants import OUTAGE_TIMEOUT_S_MAX
 from weft.model.errors import Unreachable
 from weft.model.sizes import parse_size
 from weft.runtime.container import in_container
@@ -48,7 +49,7 @@ _ALONE: Final = (
 @replicas_option
 @click.option(
     "--outage-timeout",
-    type=click.IntRange(0, 86_400),
+    type=click.IntRange(0, OUTAGE_TIMEOUT_S_MAX),
     default=OUTAGE_TIMEOUT_S,
     show_default=True,
     metavar="SECONDS",

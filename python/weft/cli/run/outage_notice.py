@@ -15,6 +15,8 @@ _REPORTED_S: Final = 2.0
 """A shorter outage is not reported."""
 _QUIET_S: Final = 10.0
 """An outage is over when nothing has failed for this long, as in `rust/sys/src/outage.rs`."""
+_UNNOTICED_S: Final = 5.0
+"""A job may wait this long before an outage is first noted."""
 _EXITING_S: Final = 1.0
 """How long a program has to exit by itself after a signal."""
 
@@ -43,15 +45,15 @@ class OutageNotice:
                     f"remote memory is unreachable; the job waits for up to {self.timeout_s:g} s (--outage-timeout), "
                     "and Ctrl-C kills it. `weft status` shows which machines are down"
                 )
-            if at_s - self._signalled_s >= _EXITING_S:
+            if self._is_reported and self._began_s - _UNNOTICED_S <= self._signalled_s <= at_s - _EXITING_S:
                 self._signalled_s = float("inf")
                 self._report("killing the job, because it cannot exit while its memory is unreachable")
                 self._kill()
 
     def note_signal(self, now_s: float) -> None:
         """Note that the job was told to exit. It is killed if it still waits a moment later."""
-        if self._is_reported:
-            self._signalled_s = min(self._signalled_s, now_s)
+        if not 0 <= now_s - self._signalled_s < _UNNOTICED_S:  # Repeated signals do not postpone it.
+            self._signalled_s = now_s
 
     def check(self, now_s: float) -> None:
         """Report the end of an outage."""

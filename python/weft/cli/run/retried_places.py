@@ -55,7 +55,7 @@ class RetriedPlaces:
                     end_abandoned_regions(cluster)  # An earlier attempt may have left its region behind.
                 return make()
             except WeftError as failure:
-                if _is_outage(cluster, failure):
+                if _is_outage(cluster, failure, self._outage.timeout_s):
                     unreachable_at_s = time.monotonic()
                 is_late = time.monotonic() - began_s >= self._outage.timeout_s
                 if is_late or time.monotonic() - unreachable_at_s > _REJOINING_S or not hold():
@@ -64,13 +64,15 @@ class RetriedPlaces:
             time.sleep(_PAUSE_S)
 
 
-def _is_outage(cluster: Cluster, failure: WeftError) -> bool:
-    """A pool that seems full is not if the coordinator is cut off from all its lenders."""
+def _is_outage(cluster: Cluster, failure: WeftError, timeout_s: float) -> bool:
+    """A pool that seems full is not if the coordinator has just been cut off from the lenders of all other machines."""
     if not isinstance(failure, CapacityExceeded):
         return failure.temporary
     with suppress(WeftError):
-        lenders = [member for member in cluster.describe().members if member.lend_bytes]
-        return bool(lenders) and all(
-            (member.last_beat_ms_ago or 0) > _LATE_S * 1_000 or member.status == "failed" for member in lenders
-        )
+        heard, silent = set[str](), set[str]()
+        for lender in cluster.describe().members:
+            silent_s = (lender.last_beat_ms_ago or 0) / 1_000
+            if lender.lend_bytes and silent_s < timeout_s:
+                (silent if silent_s > _LATE_S or lender.status == "failed" else heard).add(lender.ip_address)
+        return len(heard) <= 1 and not silent <= heard
     return True
