@@ -162,14 +162,14 @@ class PagerHandle:
             raise
         self._refresher.start()
         # A program may end without `stop`. Its connection to the coordinator is closed then.
-        atexit.register(self._refresher.stop)
+        atexit.register(self._exit, os.getpid())
 
     def stop(self) -> None:
         """Stop the pager and stop serving peers. Stopping twice is harmless."""
         if self._is_stopped:
             return
         self._is_stopped = True
-        atexit.unregister(self._refresher.stop)
+        atexit.unregister(self._exit)
         self._refresher.stop()
         self._beat()
         self._leave()
@@ -210,6 +210,11 @@ class PagerHandle:
             self._has_joined = True
         self._beat()
         self._register()
+
+    def _exit(self, process_id: int) -> None:
+        self._refresher.stop()
+        if os.getpid() == process_id:
+            self._leave()
 
     def _leave(self) -> None:
         """Remove the node that `_join` added, unless another process has taken over its number."""

@@ -241,7 +241,10 @@ class JobHandlers:
         """Whether a job that fits no engine is accepted anyway, as callers of the home profile expect."""
         if not self._home or body.placement is not None or body.lease_ms is not msgspec.UNSET:
             return False
-        is_failing = any(pool.is_unresponsive for pool in self._observations.pools_of(LOCAL).values())
+        is_failing = any(
+            pool.is_unresponsive and (body.model is None or body.model in pool.models_available)
+            for pool in self._observations.pools_of(LOCAL).values()
+        )
         return not is_failing and self._observations.pools.keys() <= {LOCAL}
 
     def _reserve(self, body: JobBody, strategy: Strategy, pools: Pools) -> Job:
