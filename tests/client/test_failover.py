@@ -15,10 +15,11 @@ def own_directory(tmp_path, monkeypatch):
     monkeypatch.setenv("WEFT_DATA_DIR", str(tmp_path))
 
 
-def respond(failover, role, *named):
+def respond(failover, role, *named, cluster="ours"):
     """Returns where the request went; None stands for the first configured URL."""
     with failover.route(PROBE) as request:
-        failover.learn(request, 200, {"weft-role": role, "weft-coordinators": " ".join(named)} if role else {})
+        headers = {"weft-role": role, "weft-coordinators": " ".join(named), "weft-cluster": cluster}
+        failover.learn(request, 200, headers if role else {})
     return request.at
 
 
@@ -69,3 +70,12 @@ def test_damaged_file_is_replaced(tmp_path):
     (tmp_path / "coordinators.json").write_text("[")
     respond(Failover([A]), "writer", B)
     assert Failover([A]).has_others
+
+
+@pytest.mark.parametrize("role", ["writer", None], ids=["another journal", "another server"])
+def test_learned_address_outside_the_cluster_is_skipped(role):
+    respond(failover := Failover([A]), "writer", A, B, C)
+    fail(failover)
+    with pytest.raises(Unreachable, match="no longer a coordinator of this cluster"):
+        respond(failover, role, B, cluster="theirs")
+    assert respond(failover, "writer", C) == C

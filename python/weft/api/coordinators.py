@@ -11,6 +11,8 @@ from weft.model.constants import COORDINATORS_MAX
 
 COORDINATORS_HEADER: Final = "weft-coordinators"
 """In every response: the URLs of all coordinators, separated by spaces, beginning with the writer's."""
+CLUSTER_HEADER: Final = "weft-cluster"
+"""In every response: the cluster id; empty while the log is."""
 ROLE_HEADER: Final = "weft-role"
 """In every response: the `CoordinatorRole` of the one that responds."""
 

@@ -2,6 +2,7 @@
 
 `coordinators.json` in the data directory maps each configured URL to the URLs of all coordinators of its cluster. It is
 a cache: if it cannot be read or written, only the configured addresses are used. The library for C reads it too.
+A coordinator keeps its own list there, under the cluster id.
 """
 
 import os

@@ -254,6 +254,7 @@ async def _answer_requests(
         failover = FailoverNotice(server, coordinator.coordinators, os.environ, settings, log)
         following.append(start_background("naming the coordinators", failover.update_headers))
         following.append(start_background("announcing this coordinator", failover.announce))
+        following.append(start_background("saving the list of coordinators", failover.save))
     serving = asyncio.create_task(server.serve(sockets=[listener]))
     failing = asyncio.create_task(coordinator.failed())
     try:

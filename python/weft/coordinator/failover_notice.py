@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from weft import config
-from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator_client.call import as_request, build_call, parse
 from weft.coordinator_client.encryption import CoordinatorEncryption
@@ -27,7 +27,7 @@ _FAILURES_WARNED: Final = 15
 
 
 class FailoverNotice:
-    """The two background tasks of a coordinator on a shared journal."""
+    """The background tasks of a coordinator on a shared journal."""
 
     def __init__(
         self,
@@ -39,13 +39,25 @@ class FailoverNotice:
     ) -> None:
         self._server, self._known, self._settings, self._log = server, known, settings, log
         self._env = {**env, "WEFT_DATA_DIR": str(settings.data_dir)}
+        # A coordinator that restarts alone must still name the others, or clients would forget them.
+        known.adopt(config.known_coordinators(self._env, known.cluster_id))
 
     async def update_headers(self) -> None:
         """Keep the headers current until cancelled."""
         while True:
+            self._server.set_header(CLUSTER_HEADER.encode(), self._known.cluster_id.encode())
             self._server.set_header(ROLE_HEADER.encode(), self._known.role.encode())
             self._server.set_header(COORDINATORS_HEADER.encode(), " ".join(self._known.addresses()).encode())
             await asyncio.sleep(_HEADERS_S)
+
+    async def save(self) -> None:
+        """Save each change of the list, until cancelled."""
+        saved: list[str] = []
+        while True:
+            if self._known.cluster_id and (addresses := sorted(self._known.addresses())) != saved:
+                await asyncio.to_thread(config.store_coordinators, self._env, self._known.cluster_id, addresses)
+                saved = addresses
+            await asyncio.sleep(_ANNOUNCE_S)
 
     async def announce(self) -> None:
         """Announce this coordinator to each writer in turn, until cancelled."""

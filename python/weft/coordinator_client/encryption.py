@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from weft import config
+from weft.api.coordinators import ROLE_HEADER, CoordinatorRole
 from weft.api.errors import ENCRYPTION_HEADER
 from weft.coordinator_client.interfaces import Request
 from weft.model.errors import Misconfigured
@@ -80,11 +81,13 @@ class CoordinatorEncryption:
         said = headers.get(ENCRYPTION_HEADER)
         if self._given is not None:
             return
+        # A new follower says "off" until it has heard from the writer.
+        decides = headers.get(ROLE_HEADER, CoordinatorRole.WRITER) == CoordinatorRole.WRITER
         if said == "on":
             self._is_on = True
             if not _requires_encryption(self._secret):
                 _require_encryption(self._secret, is_required=True)
-        elif self._is_on and said == "off" and is_verified and self._can_verify:
+        elif self._is_on and said == "off" and is_verified and self._can_verify and decides:
             self._is_on = False
             _require_encryption(self._secret, is_required=False)
         elif self._is_on is None and (said == "off" or not is_verified):

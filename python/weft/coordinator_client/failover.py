@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 from msgspec import structs
 
 from weft import config
-from weft.api.coordinators import COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
-from weft.coordinator_client.interfaces import Request
+from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.coordinator_client.interfaces import Request, Response
 from weft.model.constants import COORDINATORS_MAX
-from weft.model.errors import WeftError
+from weft.model.errors import Unreachable, WeftError
 
 __all__ = ["COORDINATORS_HEADER", "ROLE_HEADER", "CoordinatorRole", "Failover"]
 
@@ -27,6 +27,8 @@ class Failover:
         self._configured, self._is_on, self._env = tuple(configured), is_on, dict(os.environ)
         self._first = self._current = configured[0]
         self._learned = config.known_coordinators(self._env, self._first) if is_on else ()
+        self._cluster_id = ""
+        self._redirected_to: str | None = None
 
     @property
     def has_others(self) -> bool:
@@ -36,7 +38,9 @@ class Failover:
     @contextmanager
     def route(self, request: Request) -> Iterator[Request]:
         """Around one attempt: the request with its coordinator. After an error, the next one goes elsewhere."""
-        if request.at is None and not request.is_pinned and (current := self._current) != self._first:
+        if request.at is not None:
+            self._redirected_to = request.at
+        elif not request.is_pinned and (current := self._current) != self._first:
             request = structs.replace(request, at=current)
         try:
             yield request
@@ -45,10 +49,12 @@ class Failover:
             raise
 
     def learn(self, request: Request, status: int, headers: Mapping[str, str]) -> None:
-        """Follow the response to a request from `route`."""
+        """Follow the response to a request from `route`. Raises Unreachable if it is not from this cluster."""
         if not self._is_on:
             return
         url, role = request.at or self._first, headers.get(ROLE_HEADER)
+        if not self._is_member(url, status, headers.get(CLUSTER_HEADER, "")):
+            raise Unreachable(f"{url} is no longer a coordinator of this cluster; check its WEFT_JOURNAL")
         named = [one for one in headers.get(COORDINATORS_HEADER, "").split() if self._is_usable(one, url)]
         if role == CoordinatorRole.WRITER:
             self._current = url
@@ -61,6 +67,25 @@ class Failover:
             self._current = url
             if url == self._first:
                 self._remember([])
+
+    def accept(self, request: Request, response: Response) -> Response:
+        """`learn`, and return the response. It names no writer if this client must not use that address."""
+        self.learn(request, response.status, response.headers)
+        writer = response.headers.get(COORDINATORS_HEADER, "").partition(" ")[0]
+        if not writer or self._is_usable(writer, request.at or self._first):
+            return response
+        return structs.replace(response, headers={**response.headers, COORDINATORS_HEADER: ""})
+
+    def _is_member(self, url: str, status: int, cluster_id: str) -> bool:
+        """A learned address may belong to another cluster by now. A node that joined that one would drop its memory."""
+        if not cluster_id:
+            # A coordinator of an earlier version sends no id, but its followers redirect to it.
+            return url in self._configured or url == self._redirected_to or status >= 500
+        if url in self._configured or not self._cluster_id:
+            self._cluster_id = cluster_id
+        if url == self._redirected_to:
+            self._redirected_to = None
+        return cluster_id == self._cluster_id
 
     def _all(self) -> list[str]:
         return list(dict.fromkeys([*self._configured, *self._learned]))

@@ -68,9 +68,7 @@ class SyncHttpxHttp:
         """Send the request and read the whole answer."""
         with self._failover.route(request) as routed:
             self._probe(routed, timeout_s)
-            response = self._send(routed, timeout_s)
-        self._failover.learn(routed, response.status, response.headers)
-        return response
+            return self._failover.accept(routed, self._send(routed, timeout_s))
 
     @contextmanager
     def stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
@@ -174,9 +172,7 @@ class AsyncHttpxHttp:
         """Send the request and read the whole answer."""
         with self._failover.route(request) as routed:
             await self._probe(routed, timeout_s)
-            response = await self._send(routed, timeout_s)
-        self._failover.learn(routed, response.status, response.headers)
-        return response
+            return self._failover.accept(routed, await self._send(routed, timeout_s))
 
     @asynccontextmanager
     async def stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:

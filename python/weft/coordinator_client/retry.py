@@ -38,7 +38,7 @@ T = TypeVar("T")
 _PAUSE_FIRST_S = 0.05
 _PAUSE_LONGEST_S = 2.0
 # The same once a follower has responded: a new writer is then only seconds away.
-_PAUSE_ELECTION_S = 0.5
+_PAUSE_ELECTION_S = 1.0
 # What a request may take in addition to the time the coordinator was asked to wait.
 REQUEST_S = REQUEST_MS_MAX / 1000
 
@@ -101,7 +101,8 @@ def _send(request: Request, timeout_s: float, deadline_s: float) -> Flow[Respons
     if response.status < 500 and is_base_url(writer) and left_s > 0:
         with suppress(Unreachable, Disconnected, TimedOut):
             newer: Response = yield Send(structs.replace(request, at=writer), left_s)
-            return newer if newer.status < 500 else response
+            is_writer = newer.headers.get(ROLE_HEADER) == CoordinatorRole.WRITER
+            return newer if newer.status < (500 if is_writer else 300) else response
     return response
 
 

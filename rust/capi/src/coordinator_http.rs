@@ -75,6 +75,7 @@ impl CoordinatorHttp {
             let url = self.failover.lock_unpoisoned().current().to_owned();
             let left = deadline.saturating_duration_since(Instant::now()).clamp(PAUSE, ATTEMPT);
             let answer = self.send_to(&url, method, path, body, left);
+            let answer = answer.and_then(|answer| self.check_cluster(&url, answer));
             let has_failed = !answer.as_ref().is_ok_and(|answer| answer.status() != StatusCode::SERVICE_UNAVAILABLE);
             let header = |name| answer.as_ref().ok()?.headers().get(name)?.to_str().ok();
             let (role, named) = (header("weft-role"), header("weft-coordinators").unwrap_or_default());
@@ -89,6 +90,12 @@ impl CoordinatorHttp {
             }
             std::thread::sleep(PAUSE);
         }
+    }
+
+    fn check_cluster(&self, url: &str, answer: Response<Body>) -> Result<Response<Body>, ureq::Error> {
+        let cluster = answer.headers().get("weft-cluster").and_then(|id| id.to_str().ok());
+        let is_member = self.failover.lock_unpoisoned().is_member(url, cluster);
+        is_member.then_some(answer).ok_or_else(|| std::io::Error::other("it no longer serves this cluster").into())
     }
 
     fn has_several(&self) -> bool {
@@ -134,6 +141,7 @@ impl CoordinatorHttp {
         let answer = agent.run(request.timeout_global(Some(timeout)).build())?;
         match answer.headers().get("weft-encryption").filter(|_| self.follows).map(|said| said == "on") {
             Some(true) => self.encryption.set_required(true),
+            Some(false) if answer.headers().get("weft-role").is_some_and(|role| role != "writer") => {}
             Some(false) if is_wrapped || url.starts_with("https://") => self.encryption.set_required(false),
             _ => {}
         }

@@ -15,6 +15,7 @@ pub struct Failover {
     configured: Vec<String>,
     learned: Vec<String>,
     current: String,
+    cluster: Option<String>,
 }
 
 impl Failover {
@@ -36,7 +37,7 @@ impl Failover {
         else {
             return Err(format!("the coordinator URL must start with http:// or https://, not {list:?}"));
         };
-        let mut failover = Self { configured, learned: Vec::new(), current: first.clone() };
+        let mut failover = Self { configured, learned: Vec::new(), current: first.clone(), cluster: None };
         let stored = variables::data_file("coordinators.json")?.and_then(|path| std::fs::read(path).ok());
         let known: Option<HashMap<String, Vec<String>>> = stored.and_then(|json| serde_json::from_slice(&json).ok());
         failover.learn(&first, known.iter().filter_map(|known| known.get(&first)).flatten().map(String::as_str), true);
@@ -59,6 +60,16 @@ impl Failover {
             let next = self.all().skip_while(|known| *known != url).find(|known| *known != url);
             self.current = next.unwrap_or(&self.configured[0]).clone();
         }
+    }
+
+    /// Whether a response with this cluster id counts. A learned address may belong to another server by now.
+    pub fn is_member(&mut self, url: &str, cluster: Option<&str>) -> bool {
+        let is_configured = self.configured.iter().any(|known| known == url);
+        let Some(cluster) = cluster.filter(|id| !id.is_empty()) else { return is_configured };
+        if is_configured || self.cluster.is_none() {
+            self.cluster = Some(cluster.to_owned());
+        }
+        self.cluster.as_deref() == Some(cluster)
     }
 
     /// Adds the coordinators that `source` has named. The writer's list `is_complete`, and replaces the known one.

@@ -10,7 +10,7 @@ import pytest
 
 import weft
 from tests.process.conftest import DEADLINE_S, run_command
-from tests.process.coordinator.test_terms import start  # noqa: F401 - a fixture
+from tests.process.coordinator.test_terms import Candidate, start  # noqa: F401 - a fixture
 from tests.process.machines import machines
 from tests.process.outage_run import PostgresOnMachine, run
 from tests.process.transfers.test_c_and_python import built_libweft
@@ -102,6 +102,18 @@ def test_follower_adopts_the_writers_encryption(pair, tmp_path):
     for setting in ("on", "off"):
         config.store_encryption(tmp_path / "0", writer.settings["WEFT_SECRET"].encode(), is_on=setting == "on")
         wait_until(lambda: follower.client.get("/health").headers["weft-encryption"] == setting)  # noqa: B023
+
+
+@on_nats
+def test_coordinator_that_restarts_alone_still_names_the_others(pair, tmp_path):
+    writer, follower, _ = pair
+    saved = tmp_path / "0" / "coordinators.json"
+    wait_until(lambda: saved.exists() and follower.url in saved.read_text())
+    follower.kill()
+    writer.kill()
+    alone = Candidate(tmp_path / "0", **writer.settings)
+    wait_until(alone.writes)
+    assert follower.url in alone.client.get("/health").headers["weft-coordinators"]
 
 
 @pytest.mark.timeout(300)

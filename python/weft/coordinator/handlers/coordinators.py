@@ -36,6 +36,12 @@ class CoordinatorHandlers:
         return CoordinatorRole.WRITER if self._writer.holds_lease else CoordinatorRole.ISOLATED
 
     @property
+    def cluster_id(self) -> str:
+        """The id in the log; empty before its first event."""
+        ledger = self._writer.state.ledger
+        return "" if ledger is None else ledger.cluster_id.hex()
+
+    @property
     def writer_address(self) -> str:
         """The address of the last writer in the log; empty if it has named none."""
         ledger = self._writer.state.ledger
