@@ -11,6 +11,7 @@ from tests.api_client import running_coordinator
 from tests.client.fakes import FakeClock, ScriptedHttp, answer, refusal
 from weft.client import AsyncClient, Client
 from weft.coordinator_client.http import AsyncHttpxHttp, SyncHttpxHttp
+from weft.coordinator_client.interfaces import Response
 from weft.journal import MemoryJournal
 from weft.model.errors import Disconnected, NotTheWriter, Unavailable, Unreachable
 
@@ -159,3 +160,13 @@ def test_client_reaches_writer_through_follower() -> None:
             await made.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(("last_role", "expected"), [("writer", "new"), ("follower", "stale")])
+def test_read_from_isolated_writer_counts_only_without_another(last_role, expected):
+    def names(role, text):
+        headers = {"weft-role": role, "weft-coordinators": f"http://gone:1 {WRITER}"}
+        return Response(status=200, headers=headers, body=answer({"names": [], "next": text}).body)
+
+    http = ScriptedHttp(names("isolated", "stale"), Unreachable("down"), names(last_role, "new"))
+    assert client(http, FakeClock()).list_names().next == expected

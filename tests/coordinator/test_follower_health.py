@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 from tests.api_client import FakeLender, node_body, running_coordinator
+from tests.coordinator.test_watch import watching
 from tests.fakes import CountingRandom
 from weft.availability.layers import MemoryLayer
 from weft.coordinator.app import Limits
@@ -131,3 +132,15 @@ async def test_stopping_coordinator_reports_unavailable() -> None:
         writer.coordinator.writer.close()
         health = await writer.ok("GET", "/health")
         assert (health["status"], health["role"]) == ("unavailable", "stopping")
+
+
+async def test_follower_that_is_cut_off_closes_its_event_streams() -> None:
+    journal = SharedJournal()
+    async with start_coordinator(journal, "one"), start_coordinator(journal, "other") as follower:
+        async with watching(follower) as watcher:
+            assert (watcher.status, watcher.ended) == (200, False)
+            journal.is_down = True
+            await follower.advance_time(LEASE_MS + 1)
+            await follower.settle()
+            assert watcher.ended
+        assert (await follower("GET", "/events")).status_code == 503

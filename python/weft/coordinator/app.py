@@ -258,7 +258,7 @@ class Coordinator:
 
     def _place_jobs(self, strategy: Strategy, home: bool, stopwatch: Callable[[], float] | None) -> None:
         self._watch = EventHandlers(
-            self._journal, lambda: self.writer.state.marks.position, self._changes, self.metrics
+            self._journal, lambda: self.writer.state.marks.position, self._changes, self.metrics, self._may_be_stale
         )
         self._dispatching = JobHandlers(
             self.writer,
@@ -444,6 +444,10 @@ class Coordinator:
         raise Failed(
             "this coordinator is no longer the writer: another one has started a newer term (see the log above)"
         )
+
+    def _may_be_stale(self) -> bool:
+        """Whether another coordinator may be writing, unnoticed by this one."""
+        return len(self.coordinators.addresses()) > 1 and not (self.writer.holds_lease or self._sees_writer())
 
     def _sees_writer(self) -> bool | None:
         """Whether this follower sees signs of a living writer; None while it does not follow."""

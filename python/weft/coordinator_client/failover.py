@@ -38,7 +38,7 @@ class Failover:
     @contextmanager
     def route(self, request: Request) -> Iterator[Request]:
         """Around one attempt: the request with its coordinator. After an error, the next one goes elsewhere."""
-        if request.at is not None:
+        if request.at is not None and not request.is_pinned:
             self._redirected_to = request.at
         elif not request.is_pinned and (current := self._current) != self._first:
             request = structs.replace(request, at=current)
@@ -55,7 +55,7 @@ class Failover:
         url, role = request.at or self._first, headers.get(ROLE_HEADER)
         if not self._is_member(url, status, headers.get(CLUSTER_HEADER, "")):
             raise Unreachable(f"{url} is no longer a coordinator of this cluster; check its WEFT_JOURNAL")
-        named = [one for one in headers.get(COORDINATORS_HEADER, "").split() if self._is_usable(one, url)]
+        named = self._named(headers, url)
         if role == CoordinatorRole.WRITER:
             self._current = url
             self._remember(named)
@@ -69,12 +69,16 @@ class Failover:
                 self._remember([])
 
     def accept(self, request: Request, response: Response) -> Response:
-        """`learn`, and return the response. It names no writer if this client must not use that address."""
+        """`learn`, and return the response. It then names only the other coordinators that this client may ask."""
         self.learn(request, response.status, response.headers)
-        writer = response.headers.get(COORDINATORS_HEADER, "").partition(" ")[0]
-        if not writer or self._is_usable(writer, request.at or self._first):
+        if response.headers.get(ROLE_HEADER) in (None, CoordinatorRole.WRITER):
             return response
-        return structs.replace(response, headers={**response.headers, COORDINATORS_HEADER: ""})
+        url = request.at or self._first
+        others = " ".join(one for one in self._named(response.headers, url) if one != url)
+        return structs.replace(response, headers={**response.headers, COORDINATORS_HEADER: others})
+
+    def _named(self, headers: Mapping[str, str], source: str) -> list[str]:
+        return [one for one in headers.get(COORDINATORS_HEADER, "").split() if self._is_usable(one, source)]
 
     def _is_member(self, url: str, status: int, cluster_id: str) -> bool:
         """A learned address may belong to another cluster by now. A node that joined that one would drop its memory."""

@@ -15,8 +15,8 @@ from msgspec import Struct
 class Request(Struct, frozen=True, kw_only=True):
     """One HTTP request to the coordinator; `target` is the path with its query.
 
-    `at` is the address of the writer, if a follower named it. A request that `is_pinned` asks about the configured
-    coordinator itself, so no other one gets it.
+    `at` is the address of the writer, if a follower named it. A request that `is_pinned` is meant for that
+    coordinator only, or without `at` for the configured one.
     """
 
     method: str

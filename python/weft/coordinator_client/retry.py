@@ -89,20 +89,21 @@ def perform(call: ApiCall[T], deadline_s: float) -> Flow[T]:
 
 
 def _send(request: Request, timeout_s: float, deadline_s: float) -> Flow[Response]:
-    """Send a request. A follower's response to a read is used only if the writer gives none.
+    """Send a request. The response of a follower or an isolated writer to a read is used only if no writer gives one.
 
-    A follower may lag behind, and receives no heartbeats.
+    Those may lag behind, and receive no heartbeats.
     """
     response: Response = yield Send(request, timeout_s)
-    if response.headers.get(ROLE_HEADER) != CoordinatorRole.FOLLOWER or request.method != "GET" or request.is_pinned:
+    may_lag = response.headers.get(ROLE_HEADER) not in (None, CoordinatorRole.WRITER)
+    if not may_lag or request.method != "GET" or request.is_pinned or response.status >= 500:
         return response
-    writer = response.headers.get(COORDINATORS_HEADER, "").partition(" ")[0]
-    left_s = min(timeout_s, deadline_s - (yield from now()))
-    if response.status < 500 and is_base_url(writer) and left_s > 0:
+    for other in filter(is_base_url, response.headers.get(COORDINATORS_HEADER, "").split()):
+        if (left_s := min(timeout_s, deadline_s - (yield from now()))) <= 0:
+            break
         with suppress(Unreachable, Disconnected, TimedOut):
-            newer: Response = yield Send(structs.replace(request, at=writer), left_s)
-            is_writer = newer.headers.get(ROLE_HEADER) == CoordinatorRole.WRITER
-            return newer if newer.status < (500 if is_writer else 300) else response
+            newer: Response = yield Send(structs.replace(request, at=other, is_pinned=True), left_s)
+            if newer.status < 500 and newer.headers.get(ROLE_HEADER) == CoordinatorRole.WRITER:
+                return newer
     return response
 
 

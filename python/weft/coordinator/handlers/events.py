@@ -52,7 +52,16 @@ class Cursor(NamedTuple):
 class EventHandlers:
     """Handles GET /events, and makes any other read wait until the log has reached a position."""
 
-    def __init__(self, journal: Journal, position: Callable[[], Position], changes: Changes, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        journal: Journal,
+        position: Callable[[], Position],
+        changes: Changes,
+        metrics: Metrics,
+        may_be_stale: Callable[[], bool],
+    ) -> None:
+        """While this coordinator `may_be_stale`, it closes idle streams, so that clients turn to another one."""
+        self._may_be_stale = may_be_stale
         self._journal = journal
         self._position = position
         self._changes = changes
@@ -67,6 +76,8 @@ class EventHandlers:
         since = parse_cursor(call.query.since)
         if (last_seen := call.header(LAST_EVENT_ID)) is not None:
             since = parse_cursor(last_seen.decode("latin-1"), "Last-Event-ID")
+        if self._may_be_stale():
+            raise Unavailable("this coordinator has lost contact with the journal; ask another one", reason="journal")
         await self._check(since)
         if self._watching >= WATCHERS_MAX:
             raise Unavailable(f"{self._watching} event streams are already open", reason="watchers")
@@ -118,7 +129,7 @@ class EventHandlers:
                     return
                 reached = after
                 if not await self._changes.until(lambda: self._position() > reached, WATCH_QUIET_MS):  # noqa: B023
-                    if self._changes.is_draining:
+                    if self._changes.is_draining or self._may_be_stale():
                         return
                     yield QUIET
         finally:
