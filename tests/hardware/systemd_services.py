@@ -82,6 +82,9 @@ def service_survives_a_reboot() -> None:
     with booted() as system:
         system.run(INSTALL)
         system.run("echo kept >/root/file; weft put /root/file --name file")
+        system.run("""python -c 'import weft; weft.connect(timeout=300).array("x", data=[7])'""")
+        system.run("systemctl reload weft")
+        assert system.run("""python -c 'import weft; print(weft.connect(timeout=300).array("x")[0])'""") == "7\n"
     with booted() as system:
         system.wait_for("systemctl is-active weft")
         assert system.run("weft get file -o /root/copy >&2; cat /root/copy") == "kept\n"

@@ -26,6 +26,7 @@ from weft.dataplane.rdma import report_rdma
 
 T = TypeVar("T")
 URL = "http://10.77.0.1:8080"
+LENDER = "weft.agent --name one --lend 16MiB --objects none --host 10.77.0.1"
 PAGE, PAGES, BLOCK = 4096, 16_384, 64 << 10
 DISCARDED = PAGES - 1
 """The page that its owner replaces while a device has it pinned."""
@@ -54,11 +55,11 @@ def messages(member: weft.Member) -> Iterator[weft.Notification]:
 
 
 def own() -> None:
-    for server in (
-        "weft.coordinator --host 10.77.0.1",
-        "weft.agent --name one --lend 16MiB --objects none --host 10.77.0.1",
-    ):
-        subprocess.Popen([sys.executable, "-m", *server.split()], stdin=subprocess.DEVNULL)
+    def start(server: str) -> "subprocess.Popen[bytes]":
+        return subprocess.Popen([sys.executable, "-m", *server.split()], stdin=subprocess.DEVNULL)
+
+    start("weft.coordinator --host 10.77.0.1")
+    lender = start(LENDER)
     with weft.Client(patience_s=PATIENCE_S) as client:
         until("the lender's start", lambda: time.sleep(1) or client.list_endpoints().endpoints)
         for node_id in (0, 1):
@@ -78,6 +79,9 @@ def own() -> None:
             if message.name == b"discard":
                 pages.madvise(mmap.MADV_DONTNEED, DISCARDED * PAGE, PAGE)
                 pages[DISCARDED * PAGE :] = content("new")
+            elif message.name == b"restart":
+                start(f"{LENDER} --replace")
+                assert lender.wait(PATIENCE_S) == 0
             elif message.name == b"remove":
                 # The command ends only when all programs have closed the device.
                 removal = subprocess.Popen(["ip", "link", "delete", "adapter"])
@@ -192,6 +196,11 @@ def use() -> None:
     by_rdma("a buffer", use_buffer, 8 * BLOCK)
     by_rdma("a region", use_region, 8 * BLOCK)
     by_rdma("an array", use_array, 8 * BLOCK)
+    before = array[:].tobytes(), memory.read(0, 32 * BLOCK)
+    ask(b"restart")
+    assert (array[:].tobytes(), memory.read(0, 32 * BLOCK)) == before, "the lender's restart has changed its memory"
+    by_rdma("a region after its lender's restart", use_region, 8 * BLOCK)
+    by_rdma("an array after its lender's restart", use_array, 8 * BLOCK)
     by_rdma("start_pager", lambda: use_pager(downwards), 32 * PAGE)
     ask(b"discard")
     assert pages[DISCARDED * PAGE :] == content("new"), "a discarded page was read"
