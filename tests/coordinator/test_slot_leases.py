@@ -115,3 +115,11 @@ async def test_home_profile_limits_only_jobs_with_leases() -> None:
             assert (job["node_id"], job["node_address"], job["pool_id"], job["url"]) == (None, None, "p", URL)
         client.coordinator.take_local_pools([pool])
         assert await fill(client, lease_ms=5_000) == 1
+
+
+async def test_unresponsive_engine_of_home_profile_refuses_only_its_own_models() -> None:
+    async with running_coordinator() as client:
+        pool = PoolSnapshot(pool_id="p", ready=False, slots_free=0, slots_total=2, url=URL, models_available=("m",))
+        client.coordinator.take_local_pools([pool])
+        assert await refusal(client, model="m") == FULL
+        assert (await place(client, model="other"))["pool_id"] == "default"

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -84,6 +85,21 @@ def test_unflushed_writes_are_still_undone_after_restarts(own_pool, to_disk):
     memory.detach(flush=False)
     with region.attach("exclusive") as memory:
         assert memory.read(0, len(content)) == content
+
+
+def test_restart_is_refused_while_large_undo_logs_are_in_memory(own_pool):
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as no_disk:
+        old = ready(start(own_pool, "--lend", "1GiB", WEFT_DATA_DIR=no_disk))
+        with own_pool.cluster.region("r", size=300 * MIB).attach("exclusive", local="8MiB") as memory:
+            memory.write(0, os.urandom(MIB) * 300)
+            memory.flush()
+            memory.write(0, (changed := os.urandom(MIB)) * 300)
+            assert start(own_pool, "--replace").wait(DEADLINE_S) == 1
+            old.line_with("of undo logs are in memory", DEADLINE_S)
+            memory.flush()
+            own_pool.cluster.array("shows-heartbeats", shape=1)[0]
+            replace(own_pool, old, "--lend", "1GiB")
+            assert memory.read(0, MIB) == changed
 
 
 def assert_intact(pool, array, numbers):
