@@ -208,7 +208,11 @@ class Agent:
             "probing peers": rtt_probe.run,
         }
         ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
-        successor = asyncio.ensure_future(self._await_successor(cluster_id, reservation_worker, stopped))
+        successor = asyncio.Future[LocalChannel]()
+        if self._restart is not None:
+            tasks["awaiting a restart"] = partial(
+                self._await_successor, successor, cluster_id, reservation_worker, stopped
+            )
         await self._run_until([ready_to_go, successor], tasks)
         if not successor.cancelled():
             await reservation_worker.give_up_copies()
@@ -218,19 +222,19 @@ class Agent:
         return None
 
     async def _await_successor(
-        self, cluster_id: str, reservation_worker: ReservationWorker, stopped: "asyncio.Future[Any]"
-    ) -> LocalChannel:
-        """Return when a new process wants to take over, and no step is under way. A leaving node refuses it."""
+        self,
+        successor: "asyncio.Future[LocalChannel]",
+        cluster_id: str,
+        reservation_worker: ReservationWorker,
+        stopped: "asyncio.Future[Any]",
+    ) -> None:
+        """Set `successor` when a new process wants to take over and no step is under way. A leaving node refuses it."""
+        assert self._restart is not None, "only then is this task started"
 
         async def pause() -> bool:
             return not stopped.done() and await reservation_worker.pause()
 
-        if self._restart is not None:
-            try:
-                return await self._restart.await_successor(cluster_id, pause)
-            except Exception as error:  # The lent memory would be lost with the process.
-                self._status_log.failure("this node cannot be restarted with its memory", error)
-        return await asyncio.Future[LocalChannel]()
+        successor.set_result(await self._restart.await_successor(cluster_id, pause))
 
     async def _watches(
         self, memory: Memory, holdings: Holdings, heartbeats: HeartbeatSender, reservation_worker: ReservationWorker

@@ -29,7 +29,7 @@ def test_three_machine_cluster_survives_restarts(tmp_path: Path) -> None:
         assert host == first.address
         refused = bob.type(["up", "--join", f"{'0' * 64}@{host}"], status=1)
         assert "has a different secret; `weft join` there prints the correct command" in refused
-        assert "is already up on this machine" in ada.type(["up", "--lend", "1GiB"], status=1)
+        assert "is already up on this machine" in ada.type(["up", "--name", "eve"], status=1)
 
         joining = ["up", "--join", invitation[1], "--lend", "64MiB"]
         list(threads.map(lambda machine: machine.type(joining), (bob, cyd)))
