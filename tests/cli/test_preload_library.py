@@ -1,8 +1,6 @@
 """What the files of programs say about whether a library can serve them."""
 
 import struct
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -36,8 +34,8 @@ def _machine_serves_faults(monkeypatch: pytest.MonkeyPatch) -> None:
         ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, None),
         ("tool", {}, "statically linked"),
         ("tool", {INTERPRETER: b"/lib/ld-musl-x86_64.so.1\0"}, "ld-musl"),
-        ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0", NOTES: GO}, "the Go runtime"),
-        ("java", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, "the Java runtime"),
+        ("tool", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0", NOTES: GO}, None),
+        ("java", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}, None),
     ],
 )
 def test_program_is_served_unless_its_file_says_otherwise(
@@ -56,22 +54,16 @@ def test_script_is_judged_by_its_interpreter(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("first_line", ["#!/usr/bin/env node", "#!/usr/bin/env -S KEY=1 node --flag"])
 def test_interpreter_is_found_as_env_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_line: str) -> None:
-    program(tmp_path / "node", {INTERPRETER: b"/lib64/ld-linux-x86-64.so.2\0"}).chmod(0o755)
+    program(tmp_path / "node", {}).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
     script = tmp_path / "script"
     script.write_text(f"{first_line}\n")
-    assert "the Node.js runtime" in str(unservable_programs.find_obstacle(script))
+    assert "statically linked" in str(unservable_programs.find_obstacle(script))
 
 
-def test_limited_address_space_is_reported() -> None:
-    limited = (
-        "import resource; from pathlib import Path; from weft.cli.run import unservable_programs as library; "
-        "resource.setrlimit(resource.RLIMIT_AS, (8 << 30, 8 << 30)); "
-        "library.report_machine = lambda: {'userfaultfd': True, 'kernel_faults': True}; "
-        "print(library.find_obstacle(Path('/bin/sh')))"
-    )
-    found = subprocess.run([sys.executable, "-c", limited], check=True, capture_output=True, text=True)
-    assert "ulimit -v unlimited" in found.stdout
+def test_go_program_is_recognized_by_its_note(tmp_path: Path) -> None:
+    assert unservable_programs.is_go_program(program(tmp_path / "go", {NOTES: GO}))
+    assert not unservable_programs.is_go_program(program(tmp_path / "c", {}))
 
 
 def test_loader_gets_a_path_without_spaces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,9 @@ from typing import cast
 import pytest
 
 from weft.cli.failure import CommandFailed
-from weft.cli.run.sizes import plan_sizes
+from weft.cli.run.sizes import plan_local, plan_sizes
 from weft.client import Cluster
+from weft.dataplane import MachineMemory
 
 MIB = 1 << 20
 
@@ -28,3 +29,12 @@ def test_program_gets_half_of_what_is_free_or_what_was_asked_for(remote: str | N
 def test_too_little_memory_names_its_cause(remote: str | None, replicas: int, said: str) -> None:
     with pytest.raises(CommandFailed, match=said):
         plan_sizes(cluster_with(40), "32MiB", remote, replicas)
+
+
+@pytest.mark.parametrize(("total_mib", "local_mib"), [(650, 500), (1 << 30, 307)])
+def test_default_is_nearly_all_of_a_cgroup_and_half_of_a_machine(
+    monkeypatch: pytest.MonkeyPatch, total_mib: int, local_mib: int
+) -> None:
+    memory = MachineMemory(total_bytes=total_mib * MIB, available_bytes=614 * MIB)
+    monkeypatch.setattr("weft.cli.run.sizes.measure_memory", lambda: memory)
+    assert plan_local(None) == local_mib * MIB

@@ -12,10 +12,10 @@ from weft._native import (
     RegionFile,
     RegionPages,
     block_checksum,
-    end_child,
     fail_at_exit,
     find_guest_kernel_obstacle,
     qemu_library,
+    serve_job,
 )
 from weft.dataplane.lender import HeldExtent, Lender, Message
 from weft.dataplane.machine import MachineMemory, limits, measure_memory, report_machine
@@ -65,7 +65,6 @@ __all__ = [
     "Unknown",
     "WayReport",
     "block_checksum",
-    "end_child",
     "fail_at_exit",
     "find_guest_kernel_obstacle",
     "issue_certificate",
@@ -81,5 +80,6 @@ __all__ = [
     "report_machine",
     "report_rdma",
     "retry_transfer",
+    "serve_job",
     "tls_names",
 ]

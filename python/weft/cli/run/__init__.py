@@ -1,5 +1,7 @@
 """`weft run`: any program, unchanged, with more memory than this machine gives it.
 
+Library mode is `preload_library.py`, `supervisor.py` and `supervision/`. Swap mode is:
+
     weft run (command.py) ── starts ──► swap_keeper.py ── starts ──► swap_file_server.py ── pages ──► lenders
        │ the program, in a control group        │ group, swap area, their removal
 

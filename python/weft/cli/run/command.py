@@ -38,7 +38,8 @@ _ALONE: Final = (
 @click.option(
     "--local",
     metavar="SIZE",
-    help="Local memory limit; by default half of the free memory, or under `weft job` nearly all of the job's.",
+    help="Local memory limit; by default half of the free memory, or nearly all of it in a cgroup with a memory limit "
+    "or under `weft job`.",
 )
 @click.option(
     "--remote",

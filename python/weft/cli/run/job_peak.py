@@ -1,4 +1,4 @@
-"""Measures the peak memory of a job that is not paged, for `weft run -v`. Small processes never report theirs."""
+"""Measures the peak memory of a job that is not paged, for `weft run -v`. The pager reports none for it."""
 
 import os
 import resource
@@ -6,7 +6,7 @@ import threading
 import time
 from typing import Final
 
-from weft.cli.run.job_excess import measure_job
+from weft.cli.run.process_memory import proportional_bytes
 from weft.cli.run.program import descendants
 from weft.cli.run.stalls import fitting_mib
 from weft.model.sizes import format_size
@@ -27,7 +27,7 @@ class JobPeak:
         pause_s = _PAUSE_S
         while not has_ended.wait(pause_s):
             began_s = time.thread_time()
-            self._sampled_bytes = max(self._sampled_bytes, measure_job(descendants(os.getpid())))
+            self._sampled_bytes = max(self._sampled_bytes, sum(map(proportional_bytes, descendants(os.getpid()))))
             pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))
 
     def describe(self, reported_bytes: int, local_bytes: int) -> str:

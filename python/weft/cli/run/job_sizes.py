@@ -48,7 +48,7 @@ class JobSizes:
         # The shell of `salloc` may be on a login node, whose memory is not the job's.
         if local is None and slurm_name:
             local = str(_local_bytes(usable_bytes, count, node))
-        self.local_bytes = plan_local(local)
+        self.local_bytes = plan_local(local, owns_cgroup=bool(slurm_name))
         self._spare_bytes = max(0, usable_bytes - count * footprint_bytes(self.local_bytes))
 
     def capping_lender(self) -> AbstractContextManager[None]:

@@ -1,12 +1,13 @@
-"""Sums up the processes of one `weft run`, for `weft top` and the dashboard."""
+"""Describes one `weft run`, for `weft top` and the dashboard."""
 
 import re
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from weft.cli.run.supervision.use import Use
 from weft.client import JOB_COMMAND_LENGTH_MAX, JobUse
 from weft.model.url_redaction import redact
 
@@ -41,14 +42,14 @@ def command_line(command: Sequence[str]) -> str:
     return line if len(line) <= JOB_COMMAND_LENGTH_MAX else f"{line[: JOB_COMMAND_LENGTH_MAX - 1]}…"
 
 
-def job_use(name: str, command: str, budget_bytes: int, uses: Sequence[Mapping[str, int]], stalled: float) -> JobUse:
-    """The job's row, from the last report of each process."""
+def job_use(name: str, command: str, budget_bytes: int, use: Use, stalled: float) -> JobUse:
+    """The job's row, from the pager's last report."""
     return JobUse(
         name=name,
         command=command,
         budget_bytes=budget_bytes,
-        local_bytes=sum(use.get("here_bytes", 0) for use in uses),
-        compressed_bytes=sum(use.get("compressed_bytes", 0) for use in uses),
-        remote_bytes=sum(use.get("away_bytes", 0) for use in uses),
+        local_bytes=use.here_bytes,
+        compressed_bytes=use.compressed_bytes,
+        remote_bytes=use.away_bytes,
         stalled=round(stalled, 2),
     )

@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 import click
 
+from weft.cli.run.process_memory import ProcessUse, measure_process
 from weft.cli.run.program import descendants
-from weft.cli.run.unserved_causes import find_cause
-from weft.cli.run.unserved_memory import ProcessUse, measure_process
+from weft.cli.run.unserved_causes import SMALL_PROCESSES, find_cause
 from weft.dataplane import measure_memory
 from weft.model.constants import MIB
 from weft.model.sizes import format_size
@@ -37,7 +37,7 @@ class _Sample(NamedTuple):
 
 
 class OomWatch:
-    """Watches the processes below this one. `served` returns how much of each the library accounts for."""
+    """Watches the processes below this one. `served` returns how much of each the pager manages."""
 
     def __init__(self, local_bytes: int, served: Callable[[], Mapping[int, int]]) -> None:
         self._local_bytes = local_bytes
@@ -95,7 +95,7 @@ class OomWatch:
             *((one.use.shared_bytes, one.use.name, "that is shared memory") for one in samples),
         ]
         if len(small) > 1:
-            holders.append((sum(small), f"{len(small)} processes", "paging begins at a quarter of --local in each"))
+            holders.append((sum(small), f"{len(small)} processes", SMALL_PROCESSES))
         size_bytes, holder, cause = max(holders, default=(0, "", ""))
         if size_bytes > _ORDINARY_BYTES:
             return f"Shortly before, {holder} had {format_size(size_bytes)} that could not be paged: {cause}"

@@ -13,16 +13,15 @@ import click
 from weft import config
 from weft.cli.failure import failures_as_sentences
 from weft.cli.run import program
+from weft.cli.run.heap_limits import dask_overrides
 from weft.cli.run.registration_caches import registration_cache_overrides
 from weft.cli.run.single_copy import single_copy_overrides
-from weft.cli.run.sizes import Sizes
+from weft.cli.run.sizes import Sizes, is_cgroup_limit
 from weft.cli.run.supervisor import Supervisor
-from weft.cli.run.unservable_programs import LIBRARY, SPACE_BYTES_MIN, fit_address_space, needs_gate
+from weft.cli.run.unservable_programs import LIBRARY, needs_gate
 from weft.client import connect
+from weft.dataplane import measure_memory
 
-_SPACE_PART: Final = 4
-# How much of a program usually fits into its local memory, compressed.
-_COMPRESSED_TIMES: Final = 3
 # What a shell returns for a program that touched a lost page.
 _LOST_PAGE: Final = 128 + signal.SIGBUS
 
@@ -46,21 +45,17 @@ def run_by_library(
         connect(coordinator, outage_timeout=outage_timeout_s) if coordinator is not None else nullcontext() as cluster,
         Supervisor(cluster, region, command, sizes, is_verbose=is_verbose) as supervisor,
     ):
-        space_bytes = max(SPACE_BYTES_MIN, _SPACE_PART * (_COMPRESSED_TIMES * sizes.local_bytes + sizes.remote_bytes))
-        space_bytes = fit_address_space(space_bytes)
         environment = {
             "LD_PRELOAD": " ".join([str(library), *os.environ.get("LD_PRELOAD", "").split()]),
-            "WEFT_RUN": f"{supervisor.socket_name} {supervisor.token} {sizes.local_bytes} {space_bytes}",
-            # tcmalloc then takes its memory with mmap, which the library serves, instead of brk.
-            "TCMALLOC_SKIP_SBRK": "true",
+            "WEFT_RUN": supervisor.variable,
+            **(dask_overrides(os.environ) if is_cgroup_limit(measure_memory()) else {}),
             **registration_cache_overrides(os.environ),
             **_gate_variables(),
         }
         status = program.run(
             command, lambda: os.environ.update(environment), supervisor.start, on_stop=supervisor.note_stop_signal
         )
-        if not supervisor.was_killed:
-            supervisor.oom_watch.conclude(status)
+        supervisor.explain(status)
     if status == 0 and supervisor.has_lost_page:
         # In a system call, a lost page gives EFAULT or a short count. A script may also ignore a killed step.
         click.echo(

@@ -1,5 +1,6 @@
 """How much memory a program gets here and elsewhere."""
 
+import os
 from typing import Final
 
 import click
@@ -7,7 +8,7 @@ from msgspec import Struct
 
 from weft.cli.failure import CommandFailed
 from weft.client import Cluster
-from weft.dataplane import measure_memory
+from weft.dataplane import MachineMemory, measure_memory
 from weft.model.sizes import format_size, parse_size
 
 # Below this, hardly any program finds room for its code.
@@ -40,8 +41,13 @@ def largest_local_bytes(memory_bytes: int) -> int:
     return (memory_bytes - _RUN_BYTES) * 10 // 11
 
 
+def is_cgroup_limit(memory: MachineMemory) -> bool:
+    """Whether this is the memory of a cgroup, and not of the whole machine."""
+    return memory.total_bytes < os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
 def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas: int) -> Sizes:
-    """Take what was asked for, or half of what is free here and elsewhere."""
+    """Take what was asked for, or the default of `plan_local` and half of what the lenders have free."""
     local_bytes = plan_local(local)
     if remote is not None:
         remote_bytes = parse_remote(remote)
@@ -72,11 +78,17 @@ def parse_remote(remote: str) -> int:
     return remote_bytes
 
 
-def plan_local(local: str | None) -> int:
-    """The value of --local as far as it fits, or half of the free memory. Raises CommandFailed."""
+def plan_local(local: str | None, *, owns_cgroup: bool = True) -> int:
+    """The value of --local as far as it fits. Raises CommandFailed.
+
+    The default is nearly all that is free in the job's cgroup. Without such a limit, it leaves half to other programs.
+    """
     memory = measure_memory()
     most_bytes = max(LOCAL_BYTES_MIN, largest_local_bytes(memory.total_bytes))
-    local_bytes = min(memory.available_bytes // 2, most_bytes) if local is None else parse_size(local)
+    default_bytes = memory.available_bytes // 2
+    if owns_cgroup and is_cgroup_limit(memory):
+        default_bytes = max(default_bytes, largest_local_bytes(memory.available_bytes))
+    local_bytes = min(default_bytes, most_bytes) if local is None else parse_size(local)
     if local_bytes > most_bytes:
         # The program would be OOM-killed before its first page is evicted.
         wanted_bytes, local_bytes = local_bytes, max(LOCAL_BYTES_MIN, min(most_bytes, memory.available_bytes * 7 // 8))

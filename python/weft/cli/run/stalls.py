@@ -1,11 +1,11 @@
-"""Finds the fraction of wall time in which a process is stalled on memory, and the `--local` that would avoid it."""
+"""Finds the fraction of wall time in which a job is stalled on memory, and the `--local` that would avoid it."""
 
 from typing import Final
 
 from weft.model.sizes import format_size
 
 WINDOW_S: Final = 30.0
-"""How long a process may be stalled most of the time before `weft run` says so."""
+"""How long a job may be stalled most of the time before `weft run` says so."""
 STALLED_PART_MIN: Final = 0.5
 _RECENT_S: Final = 5.0
 """The window of `weft top`, which is updated that often."""
@@ -16,7 +16,7 @@ _HEADROOM_BYTES_MIN: Final = 16 * _MIB
 
 
 class Stalls:
-    """The stalls of one process. Times are in seconds, from any monotonic clock."""
+    """The stalls of one job. Times are in seconds, from any monotonic clock."""
 
     def __init__(self, began_s: float) -> None:
         self._began_s = self._window_s = self._recent_s = began_s
@@ -44,7 +44,7 @@ class Stalls:
 
 
 def describe_stalls(name: str, part: float, time: str, peak_bytes: int, free_bytes: int, may_grow: bool = False) -> str:
-    """The advice for `--local`. A process is stalled while at least one of its threads waits for memory."""
+    """The advice for `--local`. A job is stalled while at least one of its threads waits for memory."""
     peak, kept = ("peak so far is", "that much") if may_grow else ("peak was", "all of it")
     sentence = (
         f"{name} was stalled on memory for {min(part, 1.0):.0%} of {time}. The job's {peak} "

@@ -3,7 +3,6 @@
 import mmap
 import os
 import re
-import resource
 import shutil
 import stat
 from pathlib import Path
@@ -15,12 +14,6 @@ from weft.dataplane import report_machine
 
 LIBRARY: Final = Path(weft.__file__).parent / "libweft_preload.so"
 SHELL: Final = Path("/bin/sh")
-SPACE_BYTES_MIN: Final = 64 << 30
-"""Address space for the program's memory. It fragments, and only what is used takes memory."""
-_OTHER_SPACE_BYTES: Final = 24 << 30
-"""For the heap's metadata (16 GiB), the library's own heap, and the program's stacks and files."""
-# <asm-generic/mman.h>
-_NO_RESERVE: Final = 0x4000
 _PAGE_BYTES: Final = 4096
 _ELF: Final = b"\x7fELF"
 _BITS_64: Final = 2
@@ -34,8 +27,6 @@ _CAPABILITIES: Final = "security.capability"
 _SANITIZER: Final = re.compile(rb"\0(lib[at]san)\.so\.\d+\0")
 _NAMES_BYTES_MAX: Final = 256 << 10
 """The names of the libraries that a program needs are near the start of its file."""
-_OWN_HEAPS: Final = {"java": "Java", "node": "Node.js"}
-"""Programs that take their heap from the kernel in ways that no library sees."""
 
 
 def find_obstacle(program: Path) -> str | None:
@@ -54,8 +45,6 @@ def find_obstacle(program: Path) -> str | None:
         return f"{LIBRARY.name} is not installed; run `make build`"
     if mmap.PAGESIZE != _PAGE_BYTES:
         return f"this kernel has {mmap.PAGESIZE >> 10} KiB pages, and the library needs 4 KiB"
-    if (limit := _find_address_limit()) is not None:
-        return f"this process cannot reserve {SPACE_BYTES_MIN >> 30} GiB of address space; {limit} allows it"
     return find_obstacle_in_file(program)
 
 
@@ -74,30 +63,16 @@ def is_shell_script(head: bytes) -> bool:
     return b"\0" not in head and not head.startswith(b"#!")
 
 
-def fit_address_space(space_bytes: int) -> int:
-    """As much of this address space as the library can reserve. With more, it would page nothing."""
-    while space_bytes > SPACE_BYTES_MIN // 4 and not _can_reserve(space_bytes + space_bytes // 32 + _OTHER_SPACE_BYTES):
-        space_bytes = space_bytes * 7 // 8 >> 30 << 30
-    return space_bytes
-
-
-def _can_reserve(size_bytes: int) -> bool:
-    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _NO_RESERVE
-    # The library fits itself into a limit on data, which counts only writable memory.
-    is_data_limited = resource.getrlimit(resource.RLIMIT_DATA)[0] != resource.RLIM_INFINITY
+def is_go_program(program: Path) -> bool:
+    """Whether the Go toolchain has built this executable."""
     try:
-        mmap.mmap(-1, size_bytes, flags, mmap.PROT_READ | (0 if is_data_limited else mmap.PROT_WRITE)).close()
-    except (OSError, OverflowError):
+        with program.open("rb") as file:
+            head = file.read(64)
+            return head.startswith(_ELF + bytes([_BITS_64])) and _GO_BUILD in _read_segments(file, head).get(
+                _NOTES, b""
+            )
+    except OSError:
         return False
-    return True
-
-
-def _find_address_limit() -> str | None:
-    """The command that lets this process reserve as much as the library does; None if it may."""
-    if _can_reserve(SPACE_BYTES_MIN):
-        return None
-    is_limited = resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY
-    return "`ulimit -v unlimited`" if is_limited else "`sysctl vm.overcommit_memory=0`"
 
 
 def _find_obstacle_in(program: Path, depth: int) -> str | None:
@@ -130,9 +105,6 @@ def _find_obstacle_in(program: Path, depth: int) -> str | None:
         return f"{program} uses the loader {loader}, and the library needs glibc's"
     if sanitizer is not None:
         return f"{program} is built with a sanitizer ({sanitizer[1].decode()}), which must be loaded first"
-    language = "Go" if _GO_BUILD in segments.get(_NOTES, b"") else _OWN_HEAPS.get(program.resolve().name)
-    if language is not None:
-        return f"{program} uses the {language} runtime, whose heap the library cannot page"
     return None
 
 

@@ -8,19 +8,16 @@ from typing import Final
 
 from weft.cli.run.unservable_programs import LIBRARY, find_obstacle_in_file
 
-INHERITED: Final = "it is a forked child, so that is probably inherited memory, which stays local"
-_RUNTIMES: Final = {"/libjvm.so": "Java", "/libnode.so": "Node.js", "/libcoreclr.so": ".NET"}
+SMALL_PROCESSES: Final = "thread stacks, the data of libraries, and processes below 8 MiB stay local"
 _ALLOCATORS: Final = re.compile(r"/lib(jemalloc|tcmalloc|mimalloc)")
 _MAPPING: Final = re.compile(
     r"^[0-9a-f]+-[0-9a-f]+ (?P<rights>\S+) \S+ \S+ \S+ *(?P<name>.*)\n(?:.*\n)*?Anonymous: +(?P<kib>\d+)", re.MULTILINE
 )
 _LOCKED: Final = re.compile(r"^Locked: +(\d+)", re.MULTILINE)
-_FORKED_WITHOUT_EXEC: Final = 0x40
-"""`PF_FORKNOEXEC` among a task's flags."""
 _AT_SECURE: Final = 23
 """getauxval(3): set if the loader ignores LD_PRELOAD."""
 _OPEN_FILES_MIN: Final = 32
-"""`FILES_MIN` of `rust/preload/src/obstacles.rs`."""
+"""With fewer, the library may be unable to open its descriptors."""
 
 
 def find_cause(process: Path, *, is_connected: bool) -> str | None:
@@ -33,11 +30,7 @@ def find_cause(process: Path, *, is_connected: bool) -> str | None:
             return obstacle
         if LIBRARY.name not in maps:
             return _why_not_loaded(process)
-        if (runtime := next((name for file, name in _RUNTIMES.items() if file in maps), None)) is not None:
-            return (
-                f"that is probably the heap of the {runtime} runtime that it has loaded, which the library cannot page"
-            )
-        return (None if is_connected else _why_not_connected(process)) or _describe_memory(process, maps)
+        return (None if is_connected else _why_not_connected(process)) or _describe_memory(maps)
     except PermissionError:
         return "`weft run` may not inspect it (it has other privileges, or is not dumpable), so the cause is unknown"
     except OSError:
@@ -64,25 +57,21 @@ def _why_not_connected(process: Path) -> str | None:
     return None
 
 
-def _describe_memory(process: Path, maps: str) -> str:
+def _describe_memory(maps: str) -> str:
     """Name the kind of mapping that has the most memory."""
     sizes = Counter[str]()
     for mapping in _MAPPING.finditer(maps):
         name = mapping["name"]
-        kind = name if name in ("[heap]", "[stack]") else "file" if name.startswith("/") else "anonymous"
+        kind = name if name == "[stack]" else "file" if name.startswith("/") else "anonymous"
         sizes["code" if kind == "anonymous" and "x" in mapping["rights"] else kind] += int(mapping["kib"])
     allocator = (
         "its allocator" if (found := _ALLOCATORS.search(maps)) is None else f"its allocator, probably {found[1]},"
     )
     if 2 * sum(map(int, _LOCKED.findall(maps))) > sizes.total():
         return "it has locked that memory (mlock)"
-    flags = int((process / "stat").read_text(errors="replace").rpartition(")")[2].split()[6])
     return {
-        "[heap]": f"{allocator} allocates with brk, which the library does not page",
         "[stack]": "that memory is its stack, which the library does not page",
         "file": "that memory is a private file mapping, which the library does not page",
         "code": "that memory is mapped executable, which the library does not page",
-        "anonymous": INHERITED
-        if flags & _FORKED_WITHOUT_EXEC
-        else f"the cause is unknown; {allocator} may bypass malloc and mmap, or map memory in a way that is not paged",
+        "anonymous": f"the cause is unknown; it may be thread stacks, or {allocator} may make raw mmap system calls",
     }[max(sizes, key=sizes.__getitem__, default="anonymous")]

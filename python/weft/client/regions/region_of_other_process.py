@@ -1,7 +1,6 @@
-"""A temporary region that another process of this machine writes to, while this one keeps its lease.
+"""A temporary region that the pager of `weft run` fills with the pages of other processes.
 
-The other process is an unchanged program under `weft run`, which knows nothing of a coordinator. What it needs to know
-is said through `say`, as `rust/preload/src/messages.rs` reads it.
+The pager knows nothing of a coordinator. This side keeps the lease, and sends the pager what it needs through `say`.
 """
 
 import os
@@ -33,13 +32,13 @@ from weft.model.errors import CapacityExceeded
 from weft.model.grant import hello_key
 
 Say = Callable[[str, Mapping[str, Any]], None]
-"""Sends a message of this name to the other process."""
+"""Sends a message of this name to the pager."""
 
 _RELEASE_PATIENCE_S: Final = 5.0
 
 
 class RemotePlace:
-    """The region's memory, as this process sees it: it passes on what the lease's thread learns."""
+    """The region's memory, as its lease sees it: it passes on what the lease's thread learns."""
 
     def __init__(
         self,
@@ -54,7 +53,7 @@ class RemotePlace:
     ) -> None:
         """Make the region. Raises as `Region.attach` does.
 
-        `number` tells the places of a process apart. The result of `job` is sent with each report.
+        `number` tells the places of a job apart. The result of `job` is sent with each report.
         """
         self.region = name
         self.closed = False
@@ -97,7 +96,7 @@ class RemotePlace:
         say("place", place)
 
     def report(self, use: Mapping[str, int], local_bytes: int) -> None:
-        """Take what the lease's thread reports next: the memory of the whole process, with one of its places."""
+        """Take what the lease's thread reports next: the memory of the whole job, with one of its places."""
         compressed = CompressedUse(
             size_bytes=use["compressed_bytes"],
             memory_bytes=use["compressed_memory_bytes"],
@@ -109,11 +108,11 @@ class RemotePlace:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the other process uses the last layout, and no earlier one. Its reports may cross a new layout."""
+        """Whether the pager uses the last layout, and no earlier one. Its reports may cross a new layout."""
         return self._settled_layouts == self._sent_layouts
 
     def note_state(self, *, layouts: int, is_settled: bool, is_failing: bool, refusing: Sequence[str]) -> None:
-        """Take what the other process says about the region, after it has taken so many `layouts`."""
+        """Take what the pager says about the region, after it has taken so many `layouts`."""
         if is_settled:
             self._settled_layouts = layouts
         self._is_failing |= is_failing
@@ -135,7 +134,7 @@ class RemotePlace:
             self._say("address", {"number": self._number, "lender": lender})
 
     def set_layout(self, bands: Bands, replicas: Extents, copies: Extents, lenders: Sequence[Lender]) -> None:
-        """Pass another layout on. It is in use once the other process says so."""
+        """Pass another layout on. It is in use once the pager says so."""
         self._sent_layouts += 1
         self._say("layout", {"number": self._number, "region": _region(bands, replicas, copies, lenders)})
 

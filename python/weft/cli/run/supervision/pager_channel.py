@@ -1,0 +1,59 @@
+"""Runs the job's pager in this process, and exchanges messages with it: one JSON object in each record."""
+
+import os
+import secrets
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from weft.cli.run.sizes import Sizes
+from weft.dataplane import serve_job
+
+_BACKLOG: Final = 4096
+_RECORD_BYTES_MAX: Final = 1 << 20
+
+
+class PagerChannel:
+    """The sockets of one pager. Processes may connect before it runs."""
+
+    def __init__(self) -> None:
+        self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
+        self.token = secrets.token_hex(16)
+        """Authenticates the job's processes, because every user can list the socket's name."""
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._listener.bind(f"\0{self.socket_name}")
+        self._listener.listen(_BACKLOG)
+        self._own_end, self._pager_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+
+    def serve(self, sizes: Sizes, outage_timeout_s: float) -> None:
+        """Run the pager until `stop` is called. Raises OSError."""
+        listener, control = self._listener.fileno(), self._pager_end.fileno()
+        try:
+            serve_job(listener, control, self.token, sizes.local_bytes, sizes.remote_bytes, outage_timeout_s)
+        finally:
+            # Unlike closing, this also applies to duplicates that the pager's threads may still hold.
+            with suppress(OSError):
+                self._pager_end.shutdown(socket.SHUT_RDWR)
+
+    def send(self, name: str, message: Mapping[str, Any]) -> None:
+        """Send a message, from any thread. Does nothing once the pager is stopped."""
+        with suppress(OSError):
+            self._own_end.send(msgspec.json.encode({name: message}))
+
+    def receive(self) -> Iterator[tuple[str, dict[str, Any]]]:
+        """The name and fields of each message, until the pager has returned."""
+        while record := self._own_end.recv(_RECORD_BYTES_MAX):
+            yield from msgspec.json.decode(record).items()
+
+    def stop(self) -> None:
+        """Have the pager send its last messages and return."""
+        with suppress(OSError):
+            self._own_end.shutdown(socket.SHUT_WR)
+
+    def close(self) -> None:
+        """Close the sockets."""
+        for one in (self._listener, self._own_end, self._pager_end):
+            one.close()

@@ -1,0 +1,69 @@
+"""Runs a command in library mode, with a script instead of the pager and with fake places: SCENARIO COMMAND..."""
+
+import json
+import os
+import signal
+import socket
+import sys
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import Mock, patch
+
+from weft.cli.run import program
+from weft.cli.run.sizes import Sizes
+from weft.cli.run.supervisor import Supervisor
+
+MIB = 1 << 20
+
+
+def fake_place(_cluster: object, _name: str, size_bytes: int, number: int, say: Callable, **_: object) -> Mock:
+    say("place", {"number": number})
+    return Mock(size_bytes=size_bytes, end=lambda: os.write(1, b"freed %d\n" % number))
+
+
+def serve_job(_listener: int, descriptor: int, *_: object) -> None:
+    """Play the scenario, print each answer, and then stop the job."""
+    control = socket.socket(fileno=os.dup(descriptor))
+
+    def send(name: str, /, **fields: Any) -> None:
+        control.send(json.dumps({name: fields}).encode())
+
+    def ask(name: str, **fields: Any) -> None:
+        send(name, **fields)
+        os.write(1, control.recv(MIB) + b"\n")
+
+    match sys.argv[1]:
+        case "failure":
+            raise OSError("no descriptors")
+        case "places":
+            for _attempt in range(3):
+                ask("place", size_bytes=32 * MIB)
+            send("release_place", number=1)
+            ask("place", size_bytes=32 * MIB)
+            send("place_state", number=1)
+        case "paging":
+            ask("use", is_paging=True, unpaged_bytes=48 * MIB, away_bytes=MIB)
+            send("exceeded", cause="no_remote", detail="all {are} full")
+        case "unconnected":
+            ask("use")
+        case "killed":
+            send("use", is_paging=True)
+            ask("place", size_bytes=32 * MIB)
+            os.kill(os.getpid(), signal.SIGKILL)
+    os.kill(os.getpid(), signal.SIGTERM)
+    while control.recv(MIB):
+        pass
+    for name, pages in (("small", 1), ("large", 9), ("idle", 0)):
+        send("process_ended", name=name, evicted_pages=pages)
+    send("use", is_paging=True, evicted_pages=10)
+
+
+if __name__ == "__main__":
+    sizes = Sizes(local_bytes=64 * MIB, remote_bytes=64 * MIB, replicas=1)
+    with (
+        patch("weft.cli.run.supervision.pager_channel.serve_job", serve_job),
+        patch("weft.cli.run.supervision.places.RemotePlace", fake_place),
+        Supervisor(Mock(outage_timeout_s=0.0), "run/test", sys.argv[2:], sizes, is_verbose=True) as supervisor,
+    ):
+        status = program.run(sys.argv[2:], lambda: None, supervisor.start)
+    sys.exit(status)
