@@ -35,7 +35,6 @@ mod lost_pages;
 mod mapped_lender_memory;
 mod options;
 mod own_events;
-mod page_bits;
 mod page_hash;
 mod page_operations;
 pub mod page_source;

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use weft_sys::memory::Span;
 
 use crate::FetchError;
-use crate::page_bits::bits_of;
 use crate::reactor::Reactor;
+use weft_paging::page_bits::bits_of;
 
 /// The page size as a length of memory.
 pub(crate) const PAGE: usize = weft_paging::PAGE_BYTES as usize;

@@ -18,6 +18,7 @@ pub mod faults;
 pub mod holes;
 pub mod inflight;
 pub mod mapped_addresses;
+pub mod page_bits;
 pub mod readahead;
 pub mod replaced_ranges;
 pub mod residency;

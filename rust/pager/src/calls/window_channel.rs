@@ -14,10 +14,10 @@ use crate::FetchError;
 use crate::calls::pager::Pager;
 use crate::compressed::codec::{COMPRESSED_BYTES_MAX, decompress_own};
 use crate::error_messages::PagerError;
-use crate::page_bits::{bits_of, runs_of};
 use crate::page_source::{Completion, PAGE, PageChannel, PageRead, Refusing};
 use crate::reactor::Reactor;
 use crate::split_reads::SplitReads;
+use weft_paging::page_bits::{bits_of, runs_of};
 
 struct WindowChannel {
     pager: Arc<Pager>,

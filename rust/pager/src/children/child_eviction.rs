@@ -23,10 +23,10 @@ use crate::children::child_faults::ChildFaults;
 use crate::children::child_link::ChildLink;
 use crate::children::orders::{Action, Order};
 use crate::eviction_method::EvictionMethod;
-use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_hash::checksum;
 use crate::page_source::PAGE;
 use crate::residency::removal::Pages;
+use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
 
 /// Blocks that are evicted together: 4 MiB, so that the round trip of their modified pages hardly counts.
 const EVICTED_BLOCKS: usize = 16;

@@ -23,9 +23,9 @@ use crate::children::child_pages::ChildPages;
 use crate::children::newborn::{Inheritance, Newborn};
 use crate::children::orders::{MeetingPages, RELEASE};
 use crate::engine::fault_loop::Served;
-use crate::page_bits::first_of;
 use crate::page_hash::checksum_of;
 use crate::page_source::{PAGE, PageReply, RUN_PAGES_MAX};
+use weft_paging::page_bits::first_of;
 
 /// Fewest pages that one fault brings while the child fits: one that saves a snapshot or collects garbage reads most of them.
 /// Once it evicts, they would only displace each other.

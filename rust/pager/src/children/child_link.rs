@@ -16,9 +16,9 @@ use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Message, Uffd};
 
 use crate::children::orders::{Action, Greeting, NO_CHILD, Order};
-use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
 use crate::residency::removal::Pages;
+use weft_paging::page_bits::runs_of;
 
 /// How long a child may take to show that it runs. Its faults wait meanwhile.
 const PING_PATIENCE: Duration = Duration::from_millis(50);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 
 use crate::children::child_budget::ChildBudget;
-use crate::page_bits::bits_of;
+use weft_paging::page_bits::bits_of;
 
 /// The charged pages of a block.
 pub(super) struct Charged {

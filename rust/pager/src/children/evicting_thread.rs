@@ -10,10 +10,10 @@ use weft_sys::uffd::Uffd;
 use crate::children::orders::{Action, MeetingPages, Order};
 use crate::eviction_method::EvictionMethod;
 use crate::fork_gate::FORKS;
-use crate::page_bits::runs_of;
 use crate::page_source::PAGE;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::removal::{Pages, Source};
+use weft_paging::page_bits::runs_of;
 
 /// The child's side of its eviction.
 pub(super) struct ChildEvictor {

@@ -8,7 +8,7 @@ use weft_paging::residency::BLOCK_PAGES;
 
 use crate::compressed::codec::CopyRoom;
 use crate::compressed::size_classes::SizeClasses;
-use crate::page_bits::{bits_between, first_of};
+use weft_paging::page_bits::{bits_between, first_of};
 
 /// The children that may need pages of a tier, by number.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use weft_paging::residency::BLOCK_PAGES;
 
-use crate::page_bits::bits_between;
+use weft_paging::page_bits::bits_between;
 
 /// The program may have changed them, so they are tried again: after this long, plus 40 times as long as that takes.
 const KEPT_MIN: Duration = Duration::from_secs(5);

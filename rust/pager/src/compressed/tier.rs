@@ -15,8 +15,8 @@ use crate::compressed::incompressible::Incompressible;
 use crate::compressed::records::{Entry, Record, Records};
 use crate::compressed::refaults::Refaults;
 use crate::compressed::size_classes::SizeClasses;
-use crate::page_bits::{bits_of, first_of};
 use crate::residency::free_room::Budget;
+use weft_paging::page_bits::{bits_of, first_of};
 
 /// What the tables take for each compressed page, roughly.
 const RECORD_BYTES: u64 = 24;

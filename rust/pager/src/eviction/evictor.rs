@@ -41,7 +41,6 @@ use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
 use crate::fork_gate::{Change, FORKS};
 use crate::options::RegionMode;
-use crate::page_bits::{bits_between, bridged, runs_of};
 use crate::page_operations::span_at;
 use crate::page_source::PageSink;
 use crate::page_source::RUN_PAGES_MAX;
@@ -51,6 +50,7 @@ use crate::threads::spawn;
 use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::WindowState;
 use crate::window::write_back::Outgoing;
+use weft_paging::page_bits::{bits_between, bridged, runs_of};
 
 /// The sink of a window, shared by flushes and the evictor; `None` if changed pages cannot leave.
 pub(crate) type SharedSink = Arc<Mutex<Option<Box<dyn PageSink>>>>;

@@ -22,10 +22,10 @@ use crate::eviction::entering::{Compression, Staged};
 use crate::eviction::evictor::{BATCHES_MAX, Evictor, Victims};
 use crate::eviction::pace::AIM;
 use crate::eviction::taking_out::Victim;
-use crate::page_bits::first_of;
 use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::{STAGED_BLOCKS, Staging};
 use crate::window::local_memory::LocalMemory;
+use weft_paging::page_bits::first_of;
 
 /// Blocks looked at for one batch, so that blocks that cannot leave do not keep the sink from a flush.
 const BLOCKS_MAX: usize = 4 * STAGED_BLOCKS;

@@ -10,11 +10,11 @@ use weft_sys::memory::Span;
 use crate::FetchError;
 use crate::eviction::entering::Staged;
 use crate::options::RegionMode;
-use crate::page_bits::{first_of, runs_of};
 use crate::page_source::PageSink;
 use crate::residency::pages_in_transit::Staging;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::pages_of;
+use weft_paging::page_bits::{first_of, runs_of};
 
 use crate::eviction::evictor::Evictor;
 use crate::eviction::write_job::Write;

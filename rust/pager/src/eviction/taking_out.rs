@@ -10,13 +10,13 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
 use crate::eviction_method::EvictionMethod;
-use crate::page_bits::{bits_between, bits_of, first_of, runs_of};
 use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::protected_pages::ProtectedPages;
 use crate::residency::removal::{Pages, Source, Taken};
 use crate::window::backend::Backend;
 use crate::window::local_memory::LocalMemory;
+use weft_paging::page_bits::{bits_between, bits_of, first_of, runs_of};
 
 use crate::eviction::evictor::{Evictor, mapped};
 

@@ -18,13 +18,13 @@ use weft_sys::readiness::Waker;
 use crate::FetchError;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
 use crate::options::{Options, RegionMode};
-use crate::page_bits::runs_of;
 use crate::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
 use crate::residency::pages_in_transit::Landing;
 use crate::stall_clock::StallClock;
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
+use weft_paging::page_bits::runs_of;
 
 /// The part of the budget that the readahead of one scan may take, beyond the usual two batches.
 const AHEAD_PART: u64 = 16;

@@ -38,7 +38,6 @@ use crate::error_messages::PagerError;
 use crate::eviction::pace::Pace;
 use crate::flushing::compared_copies::{COPIED_BYTES_MAX, ChangedPages};
 use crate::options::RegionMode;
-use crate::page_bits::bits_between;
 use crate::page_hash::checksum_of;
 use crate::page_operations::span_at;
 use crate::page_source::PAGE;
@@ -47,6 +46,7 @@ use crate::window::local_memory::{Exempt, LocalMemory};
 use crate::window::window_state::{WindowState, pages_of};
 use crate::window::write_back::Outgoing;
 use crate::window::write_back::WRITTEN_PAGES_MAX;
+use weft_paging::page_bits::bits_between;
 
 /// Most ranges given to the sink at once. Bounds the list, and how much is sent again when one write fails.
 const WRITES_MAX: usize = 256;

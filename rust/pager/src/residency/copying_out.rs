@@ -29,10 +29,10 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::reclaim::{self, HeldPages};
 
 use crate::announcer::{Announcer, Subject};
-use crate::page_bits::{bits_between, bits_of, runs_of, where_possible};
 use crate::residency::clean_pages::CLEAN_PAGES;
 use crate::residency::removal::{Pages, Remover, Source, Taken};
 use crate::residency::ring_buffers::RingBuffers;
+use weft_paging::page_bits::{bits_between, bits_of, runs_of, where_possible};
 
 pub(super) struct Copier {
     memory: OwnMemory,

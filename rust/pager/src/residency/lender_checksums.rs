@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
 
-use crate::page_bits::runs_of;
+use weft_paging::page_bits::runs_of;
 
 /// Those of consecutive pages, as many as one request fetches.
 pub(crate) type Checksums = [u64; BLOCK_PAGES as usize];

@@ -9,8 +9,8 @@ use std::io;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::uffd::{Features, Halt, Uffd, Why};
 
-use crate::page_bits::runs_of;
 use crate::residency::removal::{Pages, Remover, Source, Taken};
+use weft_paging::page_bits::runs_of;
 
 pub(super) struct Mover {
     uffd: Uffd,

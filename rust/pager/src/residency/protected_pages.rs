@@ -32,10 +32,10 @@ use weft_sys::{pinning_files, pins};
 
 use crate::announcer::Announcer;
 use crate::error_messages::ALLOW_USERFAULTFD;
-use crate::page_bits::{runs_of, where_possible};
 use crate::page_operations::{Installer, span_at};
 use crate::page_source::PAGE;
 use crate::residency::removal::Pages;
+use weft_paging::page_bits::{runs_of, where_possible};
 
 /// The kernel's default for `vm.max_map_count`.
 const MAPPINGS_DEFAULT: usize = 65_530;

@@ -9,8 +9,8 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Message, Uffd};
 
 use crate::own_events::OwnEvents;
-use crate::page_bits::{bits_between, runs_of};
 use crate::page_operations::span_at;
+use weft_paging::page_bits::{bits_between, runs_of};
 
 /// Up to 64 pages of the program's memory.
 #[derive(Clone, Copy, Debug, Default)]

@@ -17,8 +17,8 @@ use weft_sys::io_rings::IoRings;
 use weft_sys::reclaim::protection_keeps_pins;
 use weft_sys::uffd::{Halt, Uffd, Why};
 
-use crate::page_bits::where_possible;
 use crate::residency::removal::Pages;
+use weft_paging::page_bits::where_possible;
 
 /// Evicting a block takes a fraction of a millisecond, or some time slices on a busy machine.
 const BRIEF: Duration = Duration::from_millis(100);

@@ -14,13 +14,13 @@ use weft_sys::memory::Span;
 use weft_sys::uffd::{Halt, Why};
 
 use crate::FetchError;
-use crate::page_bits::runs_of;
 use crate::page_hash::checksum_of;
 use crate::page_source::{PAGE, PageReply};
 use crate::residency::lender_checksums::Checksums;
 use crate::residency::pages_in_transit::Landing;
 use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
+use weft_paging::page_bits::runs_of;
 
 /// The content to install in pages.
 #[derive(Clone, Copy)]

@@ -1,20 +1,20 @@
 //! Sets of pages in one block, as the bits of a word.
 
-use weft_paging::residency::BLOCK_PAGES;
+use crate::residency::BLOCK_PAGES;
 
 /// The first page of a block.
-pub(crate) fn first_of(block: u32) -> u64 {
+pub fn first_of(block: u32) -> u64 {
     u64::from(block) * BLOCK_PAGES
 }
 
 /// Bits `from..to`.
-pub(crate) fn bits_between(from: u64, to: u64) -> u64 {
+pub fn bits_between(from: u64, to: u64) -> u64 {
     let below = |count: u64| if count >= 64 { u64::MAX } else { (1 << count) - 1 };
     below(to) & !below(from)
 }
 
 /// The runs of set bits, as first bit and count.
-pub(crate) fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
+pub fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
     let mut base = 0;
     std::iter::from_fn(move || {
         if bits == 0 {
@@ -30,13 +30,13 @@ pub(crate) fn runs_of(mut bits: u64) -> impl Iterator<Item = (u32, u32)> {
 }
 
 /// The indices of the set bits.
-pub(crate) fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
+pub fn bits_of(bits: u64) -> impl Iterator<Item = u32> {
     runs_of(bits).flat_map(|(first, count)| first..first + count)
 }
 
 /// Calls `attempt` with the first bit and the count of each run, and again for each page of a run that fails. Returns the pages
 /// for which it succeeded. One system call often covers only one mapping of the kernel.
-pub(crate) fn where_possible(pages: u64, mut attempt: impl FnMut(u32, u32) -> bool) -> u64 {
+pub fn where_possible(pages: u64, mut attempt: impl FnMut(u32, u32) -> bool) -> u64 {
     let mut done = 0;
     for (first, count) in runs_of(pages) {
         if attempt(first, count) {
@@ -49,7 +49,7 @@ pub(crate) fn where_possible(pages: u64, mut attempt: impl FnMut(u32, u32) -> bo
 }
 
 /// `pages`, and the runs of `gaps` that have one of them on both sides.
-pub(crate) fn bridged(pages: u64, gaps: u64) -> u64 {
+pub fn bridged(pages: u64, gaps: u64) -> u64 {
     let bridges = runs_of(gaps & !pages).map(|(first, count)| bits_between(first.into(), (first + count).into()));
     bridges
         .filter(|bridge| ((bridge << 1 | bridge >> 1) & pages).count_ones() == 2)
