@@ -1,6 +1,6 @@
 # The checks and test suites. The Makefile at the root includes this file.
 
-.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
+.PHONY: lint quick test test-all test-release coverage test-arrays test-datasets test-nfs test-engines test-llama test-lowest test-install test-programs test-gate test-oom test-files test-kernels test-rdma test-slurm test-hosts test-deployment test-zswap test-systemd test-gpu check sim chaos
 
 # The Python tests test the other two.
 TESTED_CRATES := --workspace --exclude weft-native --exclude weft-preload
@@ -167,6 +167,10 @@ test-programs: build $(BUILD)/tools $(BUILD)/programs  ## over 200 Debian progra
 test-gate: build $(BUILD)/tools $(BUILD)/programs  ## the sweep and suites of system calls without privileges, evicting all memory before each call; as root, on Debian; LTP=FOLDER adds the Linux Test Project, PARTS="sweep test_os ltp" selects
 	@test -n "$(PARTS)" || $(PYTHON) -m pytest -q tests/process/run/test_unprivileged_forks.py  # Optimization has broken these before.
 	@$(PYTHON) -m tests.suites.without_privileges $(PARTS)
+
+test-oom: PROFILE := release
+test-oom: build  ## 20 jobs from public out-of-memory reports under weft run, in cgroups of 65% of their peaks; as root, on Debian; PARTS="jq saxon" selects
+	@$(PYTHON) -m tests.suites.out_of_memory $(PARTS)
 
 $(BUILD)/suites/installed: $(BUILD)/venv
 	@echo "weft: building public suites for file systems"

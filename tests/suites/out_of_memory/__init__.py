@@ -1,0 +1,1 @@
+"""Jobs from public out-of-memory reports, in a cgroup that is too small for them."""

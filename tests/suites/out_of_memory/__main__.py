@@ -1,0 +1,116 @@
+"""Runs each job of jobs.toml under `weft run` without sizes, in a cgroup of 65% of its native peak. Needs root.
+
+    python -m tests.suites.out_of_memory [--native] [NAME...]
+
+A job is rescued if it gives its native output within ten times its native time. The status is 0 if 85% of the jobs are
+rescued, none gives a wrong result, and Weft names a cause for each of the others. The lender is outside the cgroup.
+WEFT_HIDE_KERNEL_FEATURES=after-6.1 selects eviction by copying.
+"""
+
+import argparse
+import os
+import re
+import secrets
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import StrEnum
+
+import msgspec
+
+from tests.process.ordinary_user import HOME
+from tests.suites.out_of_memory.confined_run import Outcome, run_confined
+from tests.suites.out_of_memory.jobs import Job, prepare, read_jobs
+from weft.cli.demo.cluster import COORDINATOR, OWN_SETTINGS, start_coordinator, start_node
+from weft.cli.demo.crew import Crew
+
+_LIMIT_PERCENT = 65
+_RESCUED_PERCENT = 85
+_SLOWDOWN_MAX = 10
+_PEAK_BYTES_MIN = 1 << 30
+_NATIVE_TIMEOUT_S = 300
+_LENT_BYTES = 6 << 30
+_ROUTINE = re.compile("weft: (using the LD_PRELOAD|no other machine lends)")
+_CAUSE = re.compile(r"weft: .*(OOM-killed|stays local|limit is exceeded|stalled on memory for ([5-9]\d|100)%)")
+
+
+class Verdict(StrEnum):
+    RESCUED = "rescued"
+    EXPLAINED = "failed with a cause"
+    UNEXPLAINED = "FAILED WITHOUT A CAUSE"
+    WRONG = "WRONG OUTPUT"
+
+
+def run_native(job: Job, *, may_be_cached: bool) -> Outcome:
+    prepare(job)
+    cache = job.folder / "native.json"
+    if may_be_cached and cache.exists():
+        return msgspec.json.decode(cache.read_bytes(), type=Outcome)
+    native = run_confined(job, _NATIVE_TIMEOUT_S)
+    if native.status != 0:
+        raise SystemExit("\n".join([f"{job.name} fails without Weft, status {native.status}", *native.messages[-5:]]))
+    small = ", which is BELOW 1 GiB" if native.peak_bytes < _PEAK_BYTES_MIN else ""
+    print(f"{job.name}: native {native.seconds:.1f} s, peak {native.peak_bytes >> 20} MiB{small}", flush=True)
+    cache.write_bytes(msgspec.json.encode(native))
+    return native
+
+
+@contextmanager
+def weft_run() -> Iterator[list[str]]:
+    """Start a cluster, and yield the words before a command that uses it."""
+    shared = {"WEFT_SECRET": secrets.token_hex(16), "WEFT_TRANSPORT": "tcp"}
+    with Crew(shared, without=OWN_SETTINGS) as crew:
+        url = start_coordinator(crew)
+        start_node(crew, "lender", url, _LENT_BYTES)
+        kept = {name: os.environ[name] for name in os.environ.keys() - OWN_SETTINGS if name.startswith("WEFT_")}
+        settings = kept | shared | {COORDINATOR: url, "WEFT_DATA_DIR": HOME}
+        yield ["env", *map("=".join, settings.items()), sys.executable, "-m", "weft.cli", "run", "-v", "--"]
+
+
+def judge(native: Outcome, paged: Outcome) -> Verdict:
+    if paged.status == 0:
+        return Verdict.RESCUED if paged.digest == native.digest else Verdict.WRONG
+    return Verdict.EXPLAINED if any(map(_CAUSE.match, paged.messages)) else Verdict.UNEXPLAINED
+
+
+def run_paged(job: Job, native: Outcome) -> Verdict:
+    limit_bytes = native.peak_bytes * _LIMIT_PERCENT // 100
+    # A job that is killed leaves its remote memory reserved, so each has its own cluster.
+    with weft_run() as prefix:
+        paged = run_confined(job, _SLOWDOWN_MAX * native.seconds, limit_bytes, prefix)
+    verdict, ending = judge(native, paged), "stopped" if paged.status is None else f"status {paged.status}"
+    result = (
+        f"{job.name}: {verdict}; {ending} after {paged.seconds:.1f} s, {paged.seconds / native.seconds:.1f} times "
+        f"native; cgroup {limit_bytes >> 20} of {native.peak_bytes >> 20} MiB"
+    )
+    own = [line for line in paged.messages if line.startswith("weft:") and not _ROUTINE.match(line)]
+    others = [line for line in paged.messages if paged.status and not line.startswith("weft:")]
+    print(result, *own, *others[-3:], sep="\n    ", flush=True)
+    return verdict
+
+
+def main() -> int:
+    jobs = read_jobs()
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(jobs))
+    parser.add_argument("--native", action="store_true", help="only run natively, and replace the cached results")
+    options = parser.parse_args()
+    if unknown := set(options.names) - set(jobs):
+        parser.error(f"no such job: {', '.join(sorted(unknown))}")
+    if os.geteuid() != 0:
+        parser.error("run this as root, to create cgroups and to become an ordinary user")
+    os.umask(0o022)
+    verdicts = Counter[Verdict]()
+    for name in options.names or jobs:
+        native = run_native(jobs[name], may_be_cached=not options.native)
+        if not options.native:
+            verdicts[run_paged(jobs[name], native)] += 1
+    if verdicts:
+        print(", ".join(f"{count} {verdict}" for verdict, count in verdicts.items()))
+    has_enough = 100 * verdicts[Verdict.RESCUED] >= _RESCUED_PERCENT * verdicts.total()
+    return int(not has_enough or verdicts[Verdict.UNEXPLAINED] + verdicts[Verdict.WRONG] > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
