@@ -45,12 +45,25 @@ impl FarthestFirst {
     /// For a window of `blocks` blocks.
     pub fn new(blocks: u64) -> Self {
         Self {
-            arrivals: Arrivals::new(blocks),
+            arrivals: Arrivals::default(),
             walks: Walks::new(blocks),
-            passing: BlockSet::new(blocks),
-            in_use: BlockSet::new(blocks),
+            passing: BlockSet::default(),
+            in_use: BlockSet::default(),
             refaults: Refaults::new(),
         }
+    }
+
+    /// Forgets a block that was freed or unmapped.
+    pub fn forget(&mut self, block: u32) {
+        self.arrivals.remove(block);
+        self.in_use.remove(block);
+        self.passing.remove(block);
+        self.walks.stayed(block);
+    }
+
+    /// How many blocks it can name.
+    pub fn block_count(&self) -> usize {
+        self.arrivals.len()
     }
 
     /// A block behind a long read-only scan, if that is the only one and the blocks ahead of it are dirty.

@@ -14,8 +14,8 @@ pub struct Fifo {
 
 impl Fifo {
     /// For a window of `blocks` blocks.
-    pub fn new(blocks: u64) -> Self {
-        Self { queue: VecDeque::new(), queued: BlockSet::new(blocks) }
+    pub fn new(_blocks: u64) -> Self {
+        Self { queue: VecDeque::new(), queued: BlockSet::default() }
     }
 }
 

@@ -19,8 +19,8 @@ pub struct SecondChance {
 
 impl SecondChance {
     /// For a window of `blocks` blocks.
-    pub fn new(blocks: u64) -> Self {
-        Self { queue: VecDeque::new(), queued: BlockSet::new(blocks), in_use: BlockSet::new(blocks) }
+    pub fn new(_blocks: u64) -> Self {
+        Self { queue: VecDeque::new(), queued: BlockSet::default(), in_use: BlockSet::default() }
     }
 }
 

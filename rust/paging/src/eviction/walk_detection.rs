@@ -73,7 +73,7 @@ impl Walks {
     /// No walks, in a window of `blocks` blocks.
     pub fn new(blocks: u64) -> Self {
         let end = u32::try_from(blocks).expect("a window has fewer than 2^32 blocks").saturating_sub(1);
-        Self { walks: Default::default(), away: BlockSet::new(blocks), end, arrivals: 0 }
+        Self { walks: Default::default(), away: BlockSet::default(), end, arrivals: 0 }
     }
 
     /// Records that a block left.
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn interleaved_walks_are_told_apart() {
-        let (mut walks, resident) = (Walks::new(1000), BlockSet::new(1000));
+        let (mut walks, resident) = (Walks::new(1000), BlockSet::default());
         for step in 0..10 {
             assert!([step, 100 - step, 200 + 2 * step].into_iter().all(|block| walks.arrived(block, &resident)));
         }
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn walk_goes_on_behind_blocks_that_are_here() {
-        let (mut walks, resident) = (Walks::new(1000), BlockSet::new(1000));
+        let (mut walks, resident) = (Walks::new(1000), BlockSet::default());
         [10, 500, 700].into_iter().for_each(|block| walks.left(block));
         for (block, expected) in [(0, true), (1, true), (2, true), (700, false), (10, true), (500, true)] {
             assert_eq!(walks.arrived(block, &resident), expected, "{block}");
