@@ -76,7 +76,7 @@ impl Visit<'_> {
         let is_split = progress.total > 0;
         let mut call = transfer.filter(|_| is_split).map_or(whole, |it| streams::piece(&it, thread, &self.memory));
         self.hide_sigsys(&mut call);
-        let buffers = match refusals::buffers_of(&call, &self.memory) {
+        let buffers = match refusals::buffers_of(&call) {
             Ok(buffers) => buffers,
             Err(error) => return self.return_to_program(-i64::from(error)),
         };
@@ -100,7 +100,7 @@ impl Visit<'_> {
 
     /// Waits for other threads' split calls on the call's file, or ends paging for a write to an unknown device.
     fn prepare_file(&self, call: &Call, transfer: Option<Transfer>) {
-        let may_end_paging = transfer.is_some_and(|transfer| !transfer.reads) && call_pins::watched_until() > 0;
+        let may_end_paging = transfer.is_some_and(|transfer| !transfer.reads) && call_pins::is_watching();
         if !may_end_paging && Thread::running_ids().nth(1).is_none() {
             return;
         }
@@ -111,7 +111,7 @@ impl Visit<'_> {
         match file.kind {
             Kind::Regular => file_queue::enter(self.thread, Access::to(file, &transfer)),
             Kind::UnknownDevice if may_end_paging => {
-                refusals::end_paging(Unknown::Write(transfer.file), &self.memory);
+                refusals::end_paging(Unknown::Write(transfer.file));
             }
             _ => {}
         }
@@ -123,25 +123,19 @@ impl Visit<'_> {
         match call.number {
             libc::SYS_set_tid_address => self.memory.keep(&self.thread.stub.pins, Lasting::ThreadId, at, 4),
             libc::SYS_rseq => self.memory.pin(&self.thread.stub.pins, at, u64::from(len as u32), false),
-            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat if call_pins::watched_until() > 0 => {
+            libc::SYS_exit_group | libc::SYS_execve | libc::SYS_execveat if call_pins::is_watching() => {
                 Thread::running_ids().for_each(|id| self.pin_robust_mutexes(id));
             }
             _ => {}
         }
-        call.number == libc::SYS_rseq || refusals::may_leave_missing_pages(call)
+        call.number == libc::SYS_rseq
     }
 
     fn finish_later_access(&self, call: &Call, result: i64) {
         let [at, len, flags, ..] = call.arguments;
-        match call.number {
-            libc::SYS_rseq if result == 0 => {
-                let len = if flags & RSEQ_FLAG_UNREGISTER == 0 { u64::from(len as u32) } else { 0 };
-                self.memory.keep(&self.thread.stub.pins, Lasting::RestartableSequences, at, len);
-            }
-            _ if refusals::may_leave_missing_pages(call) && call_pins::is_all_pinned() => {
-                refusals::make_resident(at, len, &self.memory)
-            }
-            _ => {}
+        if call.number == libc::SYS_rseq && result == 0 {
+            let len = if flags & RSEQ_FLAG_UNREGISTER == 0 { u64::from(len as u32) } else { 0 };
+            self.memory.keep(&self.thread.stub.pins, Lasting::RestartableSequences, at, len);
         }
     }
 

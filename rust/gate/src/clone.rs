@@ -97,9 +97,14 @@ impl Visit<'_> {
             // SAFETY: it is the program's call. The lock gives the child a table of actions that matches the kernel's.
             self.thread.actions().locked(|_| unsafe { system_call(call.number, call.arguments) })
         };
-        let end_paging = &|| refusals::end_paging(Unknown::Fork, &self.memory);
+        let end_paging = &|| refusals::end_paging(Unknown::Fork);
         // The hook uses thread-local data in the child too.
-        let result = if request.has(libc::CLONE_SETTLS) { fork() } else { (hooks::get().fork)(end_paging, fork) };
+        let result = if request.has(libc::CLONE_SETTLS) {
+            end_paging();
+            fork()
+        } else {
+            (hooks::get().fork)(end_paging, fork)
+        };
         if result == 0 {
             self.thread.become_only();
             // Nobody serves the child's memory yet. This touches only the page that the parent has pinned.

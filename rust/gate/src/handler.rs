@@ -105,8 +105,7 @@ fn has_hidden_trap(visit: &Visit<'_>) -> bool {
 /// A signal has interrupted the handler itself.
 fn on_nested_signal(thread: &Thread, frame: &mut Frame) {
     // A lost page is no bad pointer. The call would transfer less, and few programs check for that.
-    let is_lost =
-        frame.info.signal == libc::SIGBUS && frame.info.is_fault() && (hooks::get().is_paged)(frame.info.details[0]);
+    let is_lost = frame.info.signal == libc::SIGBUS && frame.info.is_fault() && (hooks::get().has_lost_page)();
     match assembly::recovery_from(frame.context.get(REG_RIP)).filter(|_| !is_lost) {
         Some(next) if frame.info.is_fault() => frame.context.set(REG_RIP, next),
         None if frame.info.is_fault() => delivery::take_default_action(&frame.info, &actions::DEFAULT),

@@ -20,11 +20,11 @@ pub struct Hooks {
     pub refused: fn(&str, c_int),
     /// How much the calls of all threads may pin together. It must not use thread-local data.
     pub pinnable_bytes: fn() -> u64,
-    /// Whether a pager may serve this address, so that SIGBUS there means a lost page.
-    pub is_paged: fn(u64) -> bool,
+    /// Whether a SIGBUS may be that of a lost page.
+    pub has_lost_page: fn() -> bool,
     /// Whether all pages would fit into memory. If not, the unknown call fails, which this reports.
     pub can_end_paging: fn(Unknown) -> bool,
-    /// No page is evicted any more, and all are about to be fetched. It must make room for them, or end the process.
+    /// No page is evicted any more. It must fetch them all and unregister the mappings, or end the process.
     pub end_paging: fn(Unknown),
     /// Must make a fork with its second argument, and return the result on both sides. With the first, it can end paging.
     pub fork: fn(&dyn Fn(), &dyn Fn() -> i64) -> i64,

@@ -38,4 +38,3 @@ mod thread;
 
 pub use handler::{arm, leave};
 pub use hooks::{Hooks, Unknown};
-pub use program_memory::set_paged_range;

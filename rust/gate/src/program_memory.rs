@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::mem::MaybeUninit;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use weft_sys::call_pins::CallPins;
 use weft_sys::memory::PAGE_BYTES;
@@ -17,19 +16,12 @@ pub const BAD_ADDRESS: i64 = -(libc::EFAULT as i64);
 const FAULTS: u64 = bit(libc::SIGSEGV) | bit(libc::SIGBUS);
 /// The kernel takes no longer string: 32 pages, as an argument of `execve`.
 const STRING_BYTES_MAX: u64 = 32 * PAGE;
+/// The end of the addresses that programs get.
+const USER_END: u64 = 1 << 47;
 
-static PAGED: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
-
-/// Names the addresses whose pages may be evicted. Call it once, before the program can have any.
-pub fn set_paged_range(range: Range<u64>) {
-    PAGED[0].store(range.start, Ordering::Relaxed);
-    PAGED[1].store(range.end, Ordering::Release);
-}
-
-/// The part of `len` bytes whose pages may be evicted.
+/// The part of `len` bytes whose pages may be evicted. Any mapping may be paged, but a null pointer is in none.
 pub fn paged_part(at: u64, len: u64) -> Range<u64> {
-    let end = PAGED[1].load(Ordering::Acquire);
-    at.max(PAGED[0].load(Ordering::Relaxed))..at.saturating_add(len).min(end)
+    if at < PAGE { 0..0 } else { at..at.saturating_add(len).min(USER_END) }
 }
 
 /// Access to the program's memory, for one run of the signal handler.

@@ -11,7 +11,7 @@ use crate::buffers::{Buffer, Walk};
 use crate::commands::Obstacle;
 use crate::frame::Call;
 use crate::hooks::{self, Unknown};
-use crate::program_memory::{PAGE, ProgramMemory, paged_part};
+use crate::program_memory::ProgramMemory;
 use crate::table::{self, Entry};
 
 /// No system call has a number from here on, except in the x32 ABI.
@@ -27,7 +27,7 @@ static IS_RESIDENT: AtomicBool = AtomicBool::new(false);
 
 /// The buffers of a call, or the error with which it fails. If the gate does not know them, paging ends. Where that is
 /// impossible, the call fails as on a kernel that lacks it.
-pub fn buffers_of(call: &Call, memory: &ProgramMemory) -> Result<&'static [Buffer], c_int> {
+pub fn buffers_of(call: &Call) -> Result<&'static [Buffer], c_int> {
     let file = call.arguments[0] as c_int;
     let unknown = match table::find(call.number) {
         Some((_, Entry::Uses(buffers))) => return Ok(buffers),
@@ -50,7 +50,7 @@ pub fn buffers_of(call: &Call, memory: &ProgramMemory) -> Result<&'static [Buffe
             _ => libc::EINVAL,
         });
     }
-    end_paging(unknown, memory);
+    end_paging(unknown);
     Ok(&[])
 }
 
@@ -62,33 +62,17 @@ fn refuse(call: &Call, name: &str, error: c_int) -> c_int {
 }
 
 /// Returns when every page is resident, for good.
-pub fn end_paging(cause: Unknown, memory: &ProgramMemory) {
+pub fn end_paging(cause: Unknown) {
     if !IS_RESIDENT.load(Ordering::Acquire) {
         call_pins::pin_all();
         (hooks::get().end_paging)(cause);
-        make_resident(0, u64::MAX, memory);
         IS_RESIDENT.store(true, Ordering::Release);
-    }
-}
-
-/// Whether a call can drop pages, or make missing ones accessible. If paging has ended by the time it returns, they must be fetched.
-pub fn may_leave_missing_pages(call: &Call) -> bool {
-    let paged = paged_part(call.arguments[0], call.arguments[1]);
-    matches!(call.number, libc::SYS_madvise | libc::SYS_mprotect | libc::SYS_pkey_mprotect)
-        && paged.start < paged.end.min(call_pins::watched_until())
-}
-
-/// Faults in all pages of a range that can be read.
-pub fn make_resident(at: u64, len: u64, memory: &ProgramMemory) {
-    let paged = paged_part(at, len);
-    for page in (paged.start..paged.end.min(call_pins::watched_until())).step_by(PAGE as usize) {
-        memory.touch(page..page + 1, false);
     }
 }
 
 /// Reports an `EFAULT`, unless no page can be missing, or one of the call's pointers is bad.
 pub fn report_fault(call: &Call, memory: &ProgramMemory) {
-    let Some((name, _)) = table::find(call.number).filter(|_| call_pins::watched_until() > 0) else { return };
+    let Some((name, _)) = table::find(call.number).filter(|_| call_pins::is_watching()) else { return };
     // Without any buffer, a null pointer is the cause. Rust's standard library probes for `statx` that way.
     let are_valid = Cell::new(None);
     // The buffer of a plain read must be writable too.
@@ -102,7 +86,7 @@ pub fn report_fault(call: &Call, memory: &ProgramMemory) {
             .set(Some(are_valid.get() != Some(false) && at.checked_add(len).is_some_and(|end| is_usable(at..end))));
     };
     let walk = Walk { memory, wants_text: &|_| true, visit };
-    buffers_of(call, memory).unwrap_or_default().iter().for_each(|buffer| walk.buffer(call, *buffer));
+    buffers_of(call).unwrap_or_default().iter().for_each(|buffer| walk.buffer(call, *buffer));
     if are_valid.get() == Some(true) && is_first(call.number, FAULT) {
         (hooks::get().warn)(format_args!(
             "the system call {name} has failed with EFAULT. Unless the program has passed a bad pointer, paging is the cause, \

@@ -14,11 +14,11 @@ mod gpu;
 mod guests;
 mod host_names;
 mod interrupt;
+mod job_pager;
 mod lender_transports;
 mod mounting;
 mod number;
 mod numpy_allocator;
-mod orphaned_child;
 mod pager_over_own_memory;
 mod peer;
 mod private_pages;
@@ -58,9 +58,9 @@ mod _native {
         fail_at_exit,
         gpu::{GpuBuffer, gpu, gpu_count, gpu_fence, set_gpu_kernel},
         guests::{Guest, find_guest_kernel_obstacle, qemu_library},
+        job_pager::serve_job,
         mounting::{Mount, RegionFile},
         numpy_allocator::ArrayAllocator,
-        orphaned_child::end_child,
         peer::{Advert, Peer},
         private_pages::PrivatePages,
         rdma::{rdma_address, rdma_report, use_rdma},

@@ -12,7 +12,7 @@ use tikv_jemalloc_sys as jemalloc;
 use weft_sys::memory::PAGE_BYTES;
 
 use crate::other_allocator::{self, Allocator};
-use crate::{next_function, own_heap, page_properties, program_heap, set_errno, threads};
+use crate::{next_function, own_heap, program_heap, set_errno, threads};
 
 unsafe extern "C" {
     fn __libc_free(at: *mut c_void);
@@ -83,7 +83,7 @@ unsafe extern "C" fn realloc(at: *mut c_void, size: size_t) -> *mut c_void {
     let moved = unsafe {
         match Heap::of(at) {
             Heap::Own => own_heap::reallocate(at.cast(), size).cast(),
-            Heap::Program if page_properties::before_free(at) => jemalloc::realloc(at, size),
+            Heap::Program if program_heap::before_free(at) => jemalloc::realloc(at, size),
             // It has gaps, which can neither be copied nor used again.
             Heap::Program if size <= jemalloc::malloc_usable_size(at) => at,
             Heap::Program => null_mut(),
@@ -114,7 +114,7 @@ unsafe extern "C" fn free(at: *mut c_void) {
         match Heap::of(at) {
             Heap::Own => own_heap::free(at.cast()),
             Heap::Program => {
-                if page_properties::before_free(at) {
+                if program_heap::before_free(at) {
                     jemalloc::free(at);
                 }
             }

@@ -1,4 +1,5 @@
-//! Keeps this library's threads from reaching paged memory through the C library and the loader.
+//! Keeps this library's threads from reaching paged memory through the C library and the loader. An agent must not fault while it
+//! removes pages, and that of a forked child starts before its faults are served.
 //!
 //! | They would touch | When | Instead |
 //! |---|---|---|
@@ -7,8 +8,6 @@
 //! | the locale | a thread starts | it is never paged ([`crate::locale_calls`]) |
 //! | the locale's translations | an error is described | the texts from the start |
 //! | the data of a tracer that wraps `read` and the like | any call | this library calls the C library directly |
-//!
-//! `WEFT_RUN_CHECK_ACCESS` finds further ones; see [`weft_sys::access_check`].
 
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStringExt;
@@ -46,7 +45,7 @@ unsafe extern "C" {
 
 /// Called before the program's own code.
 pub fn begin() {
-    // The program's allocator must not start before there is a room.
+    // The program's allocator must not start before this library has.
     threads::as_ours(bypass_wrappers);
     let variables = std::env::vars_os().map(|(name, value)| (name.into_vec(), value.into_vec()));
     let read = variables.filter(|(name, _)| name.starts_with(b"WEFT_") || name.starts_with(b"RUST_"));

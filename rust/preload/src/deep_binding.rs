@@ -45,8 +45,8 @@ const REPLACED: [&CStr; 17] = [
     c"fork",
     c"forkpty",
     c"daemon",
-    c"_exit",
-    c"_Exit",
+    c"sbrk",
+    c"brk",
 ];
 
 /// The C library's `dlopen`, once this library has begun.
@@ -76,7 +76,7 @@ unsafe extern "C" fn dlopen(path: *const c_char, flags: c_int) -> *mut c_void {
         "jmp rax",
         "2: mov rdx, [rsp]",
     "jmp {bound}",
-        arm = sym crate::gate::arm,
+        arm = sym crate::gate::arm_early,
         real = sym DLOPEN,
         bound = sym open_for,
     );

@@ -9,14 +9,18 @@ use std::ffi::{CStr, c_int};
 use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use weft_run_protocol::Request;
 use weft_sys::io_rings::IoRings;
-use weft_sys::loaded_objects;
-use weft_sys::{call_pins, memory_left_for_others};
+use weft_sys::{loaded_objects, memory_left_for_others};
 
-use crate::{gate_stress, obstacles, reserved_range, set_errno, threads};
+use crate::job::barrier::Barrier;
+use crate::job::state::{Access, Phase, Process, STATE, job};
+use crate::{gate_stress, obstacles, set_errno, threads};
 
+/// The buffers of one process's calls may pin this part of the job's limit.
+const PINNABLE_PART: u64 = 32;
 /// With these, the C library starts threads past `pthread_create`.
 const THREAD_STARTERS: [&[u8]; 7] =
     [b"clone", b"thrd_create", b"timer_create", b"mq_notify", b"getaddrinfo_a", b"aio_", b"lio_listio"];
@@ -25,40 +29,19 @@ const REMEDY: &str = "ask an administrator for `sysctl vm.unprivileged_userfault
 const REPORTED_REFUSALS_MAX: u64 = 5;
 
 static REFUSALS: AtomicU64 = AtomicU64::new(0);
-/// Whether it is decided if this process has a gate.
-static IS_DECIDED: AtomicBool = AtomicBool::new(false);
-/// Why this process cannot be paged, or no longer.
-static OBSTACLE: OnceLock<String> = OnceLock::new();
-static PAGING: OnceLock<Paging> = OnceLock::new();
-
-/// What the gate must know of this process's paging.
-pub struct Paging {
-    pub is_own_memory: fn() -> bool,
-    pub absent_bytes: fn() -> u64,
-    pub pinnable_bytes: fn() -> u64,
-    /// The follower must learn of an [`obstacle`], and reports it. A forked child has none until it grows.
-    pub has_follower: fn() -> bool,
-    pub wake_follower: fn(),
-}
-
-/// Called before any page can be evicted.
-pub fn tell(paging: Paging) {
-    let _ = PAGING.set(paging);
-}
+/// Whether this process has a gate, or needs none; otherwise why it cannot be paged.
+static ARMED: OnceLock<Result<(), String>> = OnceLock::new();
 
 /// `weft run` sets this variable. It is read anew, because a library's constructor may start threads before this one's has run.
 fn is_wanted() -> bool {
     std::env::var_os("WEFT_RUN_GATE").is_some_and(|value| value == "on" || value == "stress")
 }
 
-/// Called before the program's own code, once there is a room.
+/// Called before the program's own code.
 pub fn begin() {
     if !is_wanted() {
         return;
     }
-    let (base, len) = reserved_range::span();
-    #[cfg(target_arch = "x86_64")]
-    weft_gate::set_paged_range(base as u64..base as u64 + len as u64);
     let own = loaded_objects::base_of(begin as *const _);
     let starts_threads = |name: &CStr| THREAD_STARTERS.iter().any(|each| name.to_bytes().starts_with(each));
     let mut is_needed = false;
@@ -66,27 +49,27 @@ pub fn begin() {
         is_needed |= object.base != own && object.imports().any(|one| !one.is_defined && starts_threads(one.name));
     });
     if is_needed {
-        arm();
+        arm_early();
     }
 }
 
 /// Called before a thread is started, or a library is loaded that may start one.
-pub extern "C" fn arm() {
-    if IS_DECIDED.load(Ordering::Relaxed) || IS_DECIDED.swap(true, Ordering::Relaxed) {
-        return;
+pub extern "C" fn arm_early() {
+    if ARMED.get().is_none() {
+        let _signals = threads::BlockedSignals::new();
+        let _ = arm();
     }
-    threads::as_ours(|| {
-        if is_wanted()
-            && let Err(cause) = arm_only_thread()
-        {
-            let _ = OBSTACLE.set(format!("{cause}; {REMEDY}"));
-        }
-    });
+}
+
+/// Arms the gate if this user needs it, unless that was tried. Returns why the process cannot be paged, with the remedy.
+pub fn arm() -> Result<(), String> {
+    let arm = || if is_wanted() { arm_only_thread().map_err(|cause| format!("{cause}; {REMEDY}")) } else { Ok(()) };
+    threads::as_ours(|| ARMED.get_or_init(arm).clone())
 }
 
 fn arm_only_thread() -> Result<(), String> {
     // A child of `vfork` would arm only itself, and its parent would find the gate's records.
-    if PAGING.get().is_some_and(|paging| !(paging.is_own_memory)()) {
+    if STATE.job.get().is_some_and(|job| !job.is_owner()) {
         return Err("it has grown in a child that `fork` has not created".to_owned());
     }
     // A folder has a link from itself, from its parent, and from each folder in it.
@@ -102,11 +85,11 @@ fn arm_only_thread() -> Result<(), String> {
     weft_gate::arm(weft_gate::Hooks {
         warn: |what| as_hook(|| obstacles::warn(&what.to_string())),
         refused: |call, error| as_hook(|| refused(call, error)),
-        pinnable_bytes: || PAGING.get().map_or(0, |paging| (paging.pinnable_bytes)()),
-        is_paged: |at| reserved_range::serves(at as *const u8),
+        pinnable_bytes: || STATE.job.get().map_or(0, |job| job.local_bytes / PINNABLE_PART),
+        has_lost_page: || STATE.job.get().is_some_and(|job| job.mailbox().has_lost_page.load(Ordering::SeqCst)),
         can_end_paging: |unknown| as_hook(|| can_end_paging(&describe(unknown))),
         end_paging: |unknown| as_hook(|| end_paging(&describe(unknown))),
-        fork: crate::announced_forks::intercepted,
+        fork: intercept_fork,
         before_call: gate_stress::begin(),
     })
     .map_err(|error| format!("its system calls cannot be intercepted ({error})"))?;
@@ -115,25 +98,24 @@ fn arm_only_thread() -> Result<(), String> {
 
 /// Calls `body` in place of a system call, which neither changes `errno` nor acts on a cancellation.
 fn as_hook<T>(body: impl FnOnce() -> T) -> T {
-    const PTHREAD_CANCEL_DISABLE: c_int = 1;
-    unsafe extern "C" {
-        fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;
-    }
-    let (error, mut state) = (io::Error::last_os_error().raw_os_error(), 0);
-    // SAFETY: the state is a live value.
-    unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state) };
+    let error = io::Error::last_os_error().raw_os_error();
     let result = threads::as_ours(body);
-    // SAFETY: as above.
-    unsafe { pthread_setcancelstate(state, &raw mut state) };
     error.into_iter().for_each(set_errno);
     result
 }
 
-/// Why this process cannot be paged, or no longer, with the remedy.
-pub fn obstacle() -> Option<&'static str> {
-    // This fence and that in `end_paging` order the follower's hand-over with the end of paging.
-    fence(Ordering::SeqCst);
-    OBSTACLE.get().map(String::as_str)
+/// No handler runs for `_Fork` or a raw `clone`, so nobody could serve that child. It gets all memory, once that is resident.
+fn intercept_fork(end_paging: &dyn Fn(), fork: &dyn Fn() -> i64) -> i64 {
+    let Some(access) = (!Barrier::is_held()).then(Access::exclusive).flatten() else { return fork() };
+    if access.process(|process| process.phase == Phase::Evicted) {
+        end_paging();
+    }
+    let result = fork();
+    if result == 0 {
+        // SAFETY: the child has only this thread, which has closed it.
+        unsafe { STATE.barrier.forget_other_threads() };
+    }
+    result
 }
 
 fn refused(call: &str, error: c_int) {
@@ -160,8 +142,8 @@ fn describe(unknown: weft_gate::Unknown) -> String {
 }
 
 /// Why the evicted pages cannot all be fetched, if they cannot.
-fn shortage(paging: &Paging) -> Option<String> {
-    let absent_bytes = (paging.absent_bytes)();
+fn shortage(process: &mut Process) -> Option<String> {
+    let absent_bytes = (process.phase == Phase::Evicted).then(|| job().call(Request::CountEvicted))?;
     let spare_bytes = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare());
     let (absent, spare) = (absent_bytes >> 20, spare_bytes >> 20);
     (absent_bytes > spare_bytes)
@@ -170,7 +152,7 @@ fn shortage(paging: &Paging) -> Option<String> {
 
 /// Whether all pages can be fetched, so that the program can use `what`. Warns if not.
 fn can_end_paging(what: &str) -> bool {
-    let Some(shortage) = PAGING.get().filter(|_| call_pins::watched_until() > 0).and_then(shortage) else {
+    let Some(shortage) = Access::shared().and_then(|access| access.process(shortage)) else {
         return true;
     };
     if REFUSALS.fetch_add(1, Ordering::Relaxed) < REPORTED_REFUSALS_MAX {
@@ -182,14 +164,17 @@ fn can_end_paging(what: &str) -> bool {
     false
 }
 
-/// The gate is about to fetch all pages, because the program uses `what`. Ends the process if they do not fit.
+/// Fetches all pages for good, because the program uses `what`. Ends the process if they do not fit.
 fn end_paging(what: &str) {
     let cause = format!("it uses {what}, whose memory cannot be pinned without privileges; {REMEDY}");
-    OBSTACLE.get_or_init(|| cause.clone());
-    fence(Ordering::SeqCst);
-    let Some(paging) = PAGING.get().filter(|_| call_pins::watched_until() > 0) else { return };
-    if let Some(shortage) = shortage(paging) {
-        obstacles::stop(&format!("{shortage}: {cause}"));
-    }
-    if (paging.has_follower)() { (paging.wake_follower)() } else { obstacles::report(&cause) }
+    let Some(access) = Access::exclusive() else { return };
+    access.process(|process| {
+        if let Some(shortage) = shortage(process) {
+            obstacles::stop(&format!("{shortage}: {cause}"));
+        }
+        if process.is_paged() {
+            job().call(Request::Release);
+        }
+        process.stay_local(cause);
+    });
 }

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use rustix::process::{Resource, getrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 
-/// The files that the pager needs, with a few lenders. Its threads have a table of their own, but the process's limit.
-pub const FILES_MIN: u64 = 32;
+/// The descriptors that an agent needs. It has a table of its own, but the process's limit.
+const FILES_MIN: u64 = 32;
 
 pub fn warn(what: &str) {
     let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {what}\n").as_bytes());
@@ -19,29 +19,48 @@ pub fn stop(cause: &str) {
     unsafe { libc::syscall(libc::SYS_exit_group, STOPPED) };
 }
 
+/// Kills a process whose memory is lost.
+pub fn kill(message: &str) {
+    warn(message);
+    let _ = kill_process(getpid(), Signal::KILL);
+    // SAFETY: this ends the process. The first of a PID namespace ignores its own signal.
+    unsafe { libc::syscall(libc::SYS_exit_group, 128 + libc::SIGKILL) };
+}
+
 /// Prints that this process's memory stays local.
 pub fn report(cause: &str) {
     let name = std::env::args_os().next().unwrap_or_default();
     warn(&format!("the memory of {} stays local: {cause}", name.display()));
 }
 
-/// Refuses a limit under which the pager could evict pages, and then fail to connect to their lender.
-///
-/// # Errors
-/// Names the limit.
-pub fn check_open_files() -> io::Result<()> {
-    match getrlimit(Resource::Nofile).current {
-        Some(limit) if limit < FILES_MIN => Err(io::Error::other(format!(
-            "it may open only {limit} files (RLIMIT_NOFILE), and paging needs {FILES_MIN}; raise `ulimit -n`"
-        ))),
-        _ => Ok(()),
+/// Fails if an agent could not open its files.
+pub fn check_file_limit() -> Result<(), String> {
+    getrlimit(Resource::Nofile).maximum.filter(|limit| *limit < FILES_MIN).map_or(Ok(()), |limit| {
+        Err(format!("it may open only {limit} files (RLIMIT_NOFILE), and paging needs {FILES_MIN}; raise `ulimit -n`"))
+    })
+}
+
+/// Raises a soft limit that is too low for that, until it is dropped.
+pub struct RaisedFileLimit(Option<Rlimit>);
+
+impl RaisedFileLimit {
+    pub fn new() -> Result<Self, String> {
+        check_file_limit()?;
+        let low = Some(getrlimit(Resource::Nofile)).filter(|limit| limit.current.is_some_and(|it| it < FILES_MIN));
+        Ok(Self(low.filter(|low| setrlimit(Resource::Nofile, Rlimit { current: Some(FILES_MIN), ..*low }).is_ok())))
     }
 }
 
-/// An error from starting the pager, with the limit that caused it.
+impl Drop for RaisedFileLimit {
+    fn drop(&mut self) {
+        self.0.into_iter().for_each(|low| _ = setrlimit(Resource::Nofile, low));
+    }
+}
+
+/// An error from starting the agent, with the limit that caused it.
 pub fn explain(error: &io::Error) -> String {
     let text = error.to_string();
-    // The pager's errors keep the kernel's only as text.
+    // Some errors keep the kernel's only as text.
     let is = |number| text.contains(&io::Error::from_raw_os_error(number).to_string());
     let limit = |resource| getrlimit(resource).current;
     let (name, flag, value) = match () {

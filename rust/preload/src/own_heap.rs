@@ -1,10 +1,9 @@
 //! The heaps of this library, which are never paged.
 //!
-//! Its threads bring the program's pages back, so they must never touch the program's heap. They must not wait for its locks
-//! either: `fork` holds those until one of these threads has read the kernel's message.
+//! Its code runs while the program's heap is locked: when that grows, and during a fork.
 //!
 //! * Why two? A thread of the program can fault at any instruction, if its stack is paged or a signal handler runs. So what it
-//!   allocates in this library's code comes from a second heap, whose lock no thread of the pager ever takes.
+//!   allocates in this library's code comes from a second heap, whose lock the agent never takes.
 //! * What if memory is freed on the other side? It is put on a list, without a lock, and its own side frees it later.
 //! * What if the process forks while a thread holds a lock? The child begins new heaps, and keeps what it finds in the old ones
 //!   for ever.
@@ -20,9 +19,7 @@ use weft_sys::spin_lock::Lock;
 use crate::{own_mappings, threads};
 
 /// Address space for the small allocations of each heap. Only what is used takes memory.
-const HEAP_BYTES: [usize; 2] = [1 << 30, 256 << 20];
-/// That of both.
-pub const SPACE_BYTES: usize = HEAP_BYTES[0] + HEAP_BYTES[1];
+const HEAP_BYTES: [usize; 2] = [8 << 20, 64 << 20];
 /// Larger allocations are mapped one by one: the kernel clears them, and only when they are touched.
 const LARGE_BYTES: usize = 256 << 10;
 
@@ -215,7 +212,7 @@ fn is_large(layout: Layout) -> bool {
     layout.size() >= LARGE_BYTES && layout.align() <= PAGE_BYTES
 }
 
-/// A mapping for one large allocation: the pager's tables, for example, which are as long as the room needs.
+/// A mapping for one large allocation.
 fn map_large(len: usize) -> *mut u8 {
     let Some(at) = own_mappings::map(len) else { return null_mut() };
     own_mappings::leave_out_of_core_files(at, len);

@@ -1,24 +1,84 @@
 //! The kernel's memory calls, past the functions of the same names that this library offers to programs.
 
 use std::ffi::{c_int, c_void};
+use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use libc::{MAP_ANONYMOUS, MAP_FAILED, MAP_NORESERVE, MAP_PRIVATE, PROT_NONE, PROT_READ, PROT_WRITE, off_t, syscall};
+use weft_sys::memory::{PAGE_BYTES, Span};
+
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+/// Addresses that this library asks the kernel for, in ascending order. Nothing is reserved.
+///
+/// They lie between a quarter and a half of the library's own address, where the kernel maps nothing unasked. So the heap is
+/// contiguous, `free` recognizes it, and nothing of this library lands in a gap that the program expects to be free.
+#[derive(Clone, Copy)]
+pub enum Zone {
+    Library,
+    /// jemalloc's metadata, which is not paged.
+    Metadata,
+    Heap,
+}
+
+static USED_BYTES: [AtomicUsize; 3] = [const { AtomicUsize::new(0) }; 3];
+
+impl Zone {
+    pub fn addresses(self) -> Range<usize> {
+        let unit = &raw const USED_BYTES as usize / 64;
+        let [start, end] =
+            [[16, 17], [17, 18], [18, 32]][self as usize].map(|part| (part * unit) & !(HUGE_PAGE_BYTES - 1));
+        start..end
+    }
+
+    /// Maps zeros after all earlier mappings of the zone.
+    pub fn map(self, len: usize, align: usize, protection: c_int) -> Option<*mut u8> {
+        let (used, zone, mut skipped) = (&USED_BYTES[self as usize], self.addresses(), 0);
+        loop {
+            let before = used.load(Ordering::Relaxed);
+            let wanted = (zone.start + before + skipped).checked_next_multiple_of(align.max(PAGE_BYTES))?;
+            let after = wanted.checked_add(len).filter(|end| *end <= zone.end)? - zone.start;
+            if used.compare_exchange(before, after, Ordering::Relaxed, Ordering::Relaxed).is_err() {
+                continue;
+            }
+            // SAFETY: a hint replaces nothing.
+            let at = unsafe {
+                mmap(wanted as *mut c_void, len, protection, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0)
+            };
+            if at as usize == wanted {
+                return Some(at.cast());
+            }
+            let _ = used.compare_exchange(after, before, Ordering::Relaxed, Ordering::Relaxed);
+            if at == MAP_FAILED {
+                return None;
+            }
+            // The program has asked for these addresses too.
+            unmap(at.cast(), len);
+            skipped = (2 * skipped).max(HUGE_PAGE_BYTES);
+        }
+    }
+}
 
 /// Maps memory that begins as zeros; `None` if there is no room.
 pub fn map(len: usize) -> Option<*mut u8> {
-    map_with(len, PROT_READ | PROT_WRITE)
+    Zone::Library.map(len, PAGE_BYTES, PROT_READ | PROT_WRITE)
 }
 
 /// Reserves addresses for [`open`]. Until then they are in no core file, and `RLIMIT_DATA` does not count them.
 pub fn reserve(len: usize) -> Option<*mut u8> {
-    map_with(len, PROT_NONE)
+    Zone::Library.map(len, PAGE_BYTES, PROT_NONE)
 }
 
-fn map_with(len: usize, protection: c_int) -> Option<*mut u8> {
-    let flags = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE;
-    // SAFETY: a new mapping at an address of the kernel's choice replaces nothing.
-    let at = unsafe { mmap(std::ptr::null_mut(), len, protection, flags, -1, 0) };
-    (at != MAP_FAILED).then_some(at.cast())
+/// A range of addresses, to pass to the kernel.
+pub fn span(range: &Range<u64>) -> Span {
+    // SAFETY: the callers do not dereference it.
+    unsafe { Span::from_raw(range.start as *mut u8, (range.end - range.start) as usize) }
+}
+
+/// As `munlock`.
+pub fn unlock(range: &Range<u64>) {
+    // SAFETY: this changes no content.
+    unsafe { syscall(libc::SYS_munlock, range.start, range.end - range.start) };
 }
 
 /// Makes reserved addresses memory that begins as zeros. Returns whether the kernel allows it.
@@ -33,8 +93,7 @@ pub fn leave_out_of_core_files(at: *mut u8, len: usize) {
     unsafe { madvise(at.cast(), len, libc::MADV_DONTDUMP) };
 }
 
-/// Keeps memory in small pages. The pager's tables are long and nearly empty, and where the kernel uses huge pages by default,
-/// each would take 2 MiB at its first entry.
+/// Keeps memory in small pages. Where the kernel uses huge pages by default, it would take 2 MiB at its first use.
 pub fn keep_small(at: *mut u8, len: usize) {
     // SAFETY: this changes no content.
     unsafe { madvise(at.cast(), len, libc::MADV_NOHUGEPAGE) };

@@ -1,20 +1,27 @@
-//! The program's heap: jemalloc, with memory from the [room](crate::reserved_range).
+//! The program's heap: jemalloc, whose extents are paged like any other mapping.
 //!
-//! jemalloc's records stay outside the room. So freeing an object touches no page that is away, and this library's threads
-//! never meet a page that they would have to bring themselves.
+//! The C library's allocator maps memory past this library. jemalloc also keeps its metadata apart, so freeing an object touches
+//! no evicted page.
 
 use std::ffi::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use tikv_jemalloc_sys as jemalloc;
+use weft_sys::memory::PAGE_BYTES;
 
-use crate::{announced_forks, mapping_calls, own_mappings, ranges_outside_room, releasing_calls, reserved_range};
+use crate::job::mappings::Flags;
+use crate::job::state::{Access, STATE};
+use crate::mapping_calls::{self, pages_at};
+use crate::own_mappings::{self, Zone};
+use crate::{releasing_calls, tracking};
 
+/// From this size on, the C library's `free` unmaps an allocation.
+const UNMAPPED_BYTES_MIN: usize = 128 << 10;
+const READ_WRITE: c_int = libc::PROT_READ | libc::PROT_WRITE;
 /// Most arenas: threads that allocate at the same time rarely wait for each other with so many.
 const ARENAS_MAX: usize = 8;
-/// How much memory an arena asks for at a time, at most. More would leave holes in what the pager watches.
+/// How much memory an arena asks for at a time, at most. More would start paging earlier.
 const GROWN_BYTES_MAX: usize = 4 << 20;
 /// How long an arena keeps memory that the program has freed.
 const KEPT_MS: isize = 1000;
@@ -60,24 +67,41 @@ unsafe extern "C" fn take_extent(
     if !at.is_null() {
         return null_mut();
     }
-    let Some(found) = reserved_range::take(len, align).or_else(|| take_outside(len, align)) else { return null_mut() };
+    let Some(found) = Zone::Heap.map(len, align, READ_WRITE) else { return null_mut() };
+    if let Some(access) = Access::shared() {
+        access.process(|process| tracking::add(process, pages_at(found.cast(), len), Flags::WRITABLE));
+    }
     // SAFETY: jemalloc passes pointers to two values of its own.
     unsafe { (*is_zero, *is_committed) = (true, true) };
     found.cast()
 }
 
-/// Ordinary memory, for when the room is full.
-fn take_outside(len: usize, align: usize) -> Option<*mut u8> {
-    if !reserved_range::may_take(len as u64) {
-        return None;
-    }
-    let at = ranges_outside_room::take(len.checked_add(align)?)? as usize;
-    Some(at.next_multiple_of(align) as *mut u8)
+/// Whether an allocation is from this heap.
+pub fn has(at: *const u8) -> bool {
+    (Zone::Metadata.addresses().start..Zone::Heap.addresses().end).contains(&(at as usize))
 }
 
-/// Whether an address is in the memory of this heap.
-pub fn has(at: *const u8) -> bool {
-    reserved_range::has(at) || ranges_outside_room::has(at)
+/// Resets the fork advice of a large allocation, as the C library's `munmap` would. Returns whether its memory can be used
+/// again: in a forked child, it may have gaps.
+///
+/// # Safety
+/// It is from this heap.
+#[inline]
+pub unsafe fn before_free(at: *mut c_void) -> bool {
+    // SAFETY: the caller's promise.
+    !STATE.has_fork_advice.load(Ordering::Relaxed) || reset_advice(at, unsafe { jemalloc::malloc_usable_size(at) })
+}
+
+fn reset_advice(at: *mut c_void, len: usize) -> bool {
+    let is_large = len >= UNMAPPED_BYTES_MIN && Zone::Heap.addresses().contains(&(at as usize));
+    let Some(access) = is_large.then(Access::shared).flatten() else { return true };
+    // No two large allocations share a page.
+    let (at, len) = (at.wrapping_byte_sub(at as usize % PAGE_BYTES), len + at as usize % PAGE_BYTES);
+    let is_plain =
+        || access.process(|it| it.mappings.within(pages_at(at, len)).eq([(pages_at(at, len), Flags::WRITABLE)]));
+    // SAFETY: these change no content.
+    let undo = |advice| unsafe { mapping_calls::advise(at, len, advice) } == 0;
+    is_plain() || undo(libc::MADV_DOFORK) && undo(libc::MADV_KEEPONFORK) && is_plain()
 }
 
 unsafe extern "C" fn empty_extent(
@@ -90,12 +114,12 @@ unsafe extern "C" fn empty_extent(
 ) -> bool {
     let at = at.wrapping_byte_add(offset);
     // A hook may replace this library's `madvise`, which would do this.
-    let _no_fork = announced_forks::exclude();
+    let _access = Access::shared();
     // SAFETY: jemalloc has no use for the content of this part of its extent.
     unsafe {
         match releasing_calls::programs_madvise() {
             Some(madvise) => madvise(at, len, libc::MADV_DONTNEED) != 0,
-            None => releasing_calls::would_bypass_hooks() || mapping_calls::discard(at, len, libc::MADV_DONTNEED) != 0,
+            None => releasing_calls::would_bypass_hooks() || own_mappings::madvise(at, len, libc::MADV_DONTNEED) != 0,
         }
     }
 }
@@ -114,18 +138,17 @@ unsafe extern "C" fn split_extent(
 
 unsafe extern "C" fn merge_extents(
     _: *mut jemalloc::extent_hooks_t,
-    one: *mut c_void,
+    _: *mut c_void,
     _: usize,
-    other: *mut c_void,
+    _: *mut c_void,
     _: usize,
     _: bool,
     _: c_uint,
 ) -> bool {
-    // Both are in the room, or in one mapping outside.
-    reserved_range::has(one.cast()) != reserved_range::has(other.cast())
+    false
 }
 
-/// Gives this thread's allocations memory from the room. Returns whether that worked.
+/// Makes this thread allocate paged memory. Returns whether that worked.
 pub fn serve_this_thread() -> bool {
     let place = &ARENAS[NEXT.fetch_add(1, Ordering::Relaxed) % ARENAS_MAX];
     if place.load(Ordering::Acquire) == 0 {
@@ -160,19 +183,6 @@ fn make_arena() -> Option<u32> {
     Some(arena)
 }
 
-/// Gives back what the program has freed, again and again. jemalloc does that only while the program allocates, so the garbage
-/// of an idle one would stay compressed or at lenders. This waits for locks of the heap, so it needs a thread of its own.
-pub fn purge_for_ever() {
-    loop {
-        std::thread::sleep(Duration::from_millis(KEPT_MS.cast_unsigned() as u64));
-        if releasing_calls::would_bypass_hooks() {
-            continue;
-        }
-        // SAFETY: this option takes no value. 4096 stands for all arenas.
-        unsafe { jemalloc::mallctl(c"arena.4096.decay".as_ptr(), null_mut(), null_mut(), null_mut(), 0) };
-    }
-}
-
 /// Sets an option of jemalloc.
 fn control<T>(name: &std::ffi::CStr, value: &T) -> bool {
     let value = (&raw const *value).cast_mut().cast();
@@ -190,20 +200,21 @@ unsafe extern "C" fn __wrap_mmap(
     file: c_int,
     offset: libc::off_t,
 ) -> *mut c_void {
-    if flags & libc::MAP_FIXED == 0 && file == -1 && protection == libc::PROT_READ | libc::PROT_WRITE {
-        return ranges_outside_room::take(len).map_or(libc::MAP_FAILED, <*mut u8>::cast);
+    if flags & libc::MAP_FIXED == 0 && file == -1 && protection == READ_WRITE {
+        return Zone::Metadata
+            .map(len, PAGE_BYTES, protection)
+            .inspect(|at| own_mappings::keep_small(*at, len))
+            .map_or(libc::MAP_FAILED, <*mut u8>::cast);
     }
     // SAFETY: the caller's promise.
     unsafe { own_mappings::mmap(at, len, protection, flags, file, offset) }
 }
 
-/// jemalloc's own `munmap`. The addresses stay reserved: nothing of another heap may lie between those of this one.
+/// jemalloc's own `munmap`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_munmap(at: *mut c_void, len: usize) -> c_int {
-    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_FIXED;
     // SAFETY: jemalloc is done with this memory.
-    let emptied = unsafe { own_mappings::mmap(at, len, libc::PROT_NONE, flags, -1, 0) };
-    if emptied == libc::MAP_FAILED { -1 } else { 0 }
+    unsafe { own_mappings::munmap(at, len) }
 }
 
 /// jemalloc's own `madvise`.

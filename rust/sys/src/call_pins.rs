@@ -2,7 +2,7 @@
 //!
 //! Each thread publishes the ranges of its call, and each evicting thread the block that it is about to take. Both then read what the
 //! other side has published, so at least one of them sees the other: the evictor spares the pages, or the caller waits and then
-//! faults them in. The same holds between a caller and the thread that [hands more memory to the pager](watch_until).
+//! faults them in. The same holds between a caller and the thread that [starts paging](watch).
 //!
 //! Nothing here allocates or takes a lock, because callers run in a signal handler.
 
@@ -20,7 +20,7 @@ const BLOCK_BYTES: u64 = 64 * PAGE;
 const RANGES_MAX: usize = 1040;
 /// How many ranges of a thread can outlast its calls.
 const LASTING: usize = 2;
-/// A process has one evictor, and a thread for each ancestor whose pages it has inherited.
+/// A process has one agent; tests have more.
 const EVICTORS_MAX: usize = 16;
 /// How often a caller checks whether a block has been taken.
 const PAUSE: Duration = Duration::from_micros(20);
@@ -30,8 +30,7 @@ static FIRST: AtomicPtr<CallPins> = AtomicPtr::new(std::ptr::null_mut());
 /// The blocks that are being taken; 0 in a free entry. The bits below the address tell one eviction of a block from the next.
 static EVICTING: [AtomicU64; EVICTORS_MAX] = [const { AtomicU64::new(0) }; EVICTORS_MAX];
 static EVICTIONS: AtomicU64 = AtomicU64::new(0);
-/// Below this address, pages can be missing.
-static WATCHED_UNTIL: AtomicU64 = AtomicU64::new(0);
+static IS_WATCHING: AtomicBool = AtomicBool::new(false);
 static IS_ALL_PINNED: AtomicBool = AtomicBool::new(false);
 
 /// The pins of one thread, which alone changes them. All zeros is a valid value, with none.
@@ -107,7 +106,7 @@ impl CallPins {
 
 /// Waits for the evictions that may have missed a new pin. Returns the part of it in which pages may be missing.
 fn await_evictors(range: Range<u64>) -> Range<u64> {
-    let watched = range.start..range.end.min(WATCHED_UNTIL.load(SeqCst));
+    let watched = if is_watching() { range } else { 0..0 };
     for entry in EVICTING.iter().filter(|_| !watched.is_empty()) {
         let found = entry.load(SeqCst);
         let base = found / PAGE * PAGE;
@@ -155,21 +154,23 @@ impl Drop for Eviction {
     }
 }
 
-/// Called before memory below the address `end` is registered with a userfaultfd. From then on, a page that was never touched is
-/// missing too, so this populates those that are pinned already.
-pub fn watch_until(end: u64) {
-    let start = WATCHED_UNTIL.fetch_max(end, SeqCst);
-    for range in enlisted().flat_map(CallPins::ranges) {
-        for page in (range.start.max(start) / PAGE * PAGE..range.end.min(end)).step_by(PAGE_BYTES) {
-            // SAFETY: the span is only passed to the kernel. A page that it refuses would fail the call natively too.
-            let _ = unsafe { Span::from_raw(page as *mut u8, PAGE_BYTES) }.fault_in();
+/// Called before these mappings are registered with a userfaultfd. From then on, a page that was never touched is missing too, so
+/// this populates those that are pinned already. Later mappings are registered before any call can use them.
+pub fn watch(mappings: impl Iterator<Item = Range<u64>>) {
+    IS_WATCHING.store(true, SeqCst);
+    for Range { start, end } in mappings {
+        for range in enlisted().flat_map(CallPins::ranges) {
+            for page in (range.start.max(start) / PAGE * PAGE..range.end.min(end)).step_by(PAGE_BYTES) {
+                // SAFETY: the span is only passed to the kernel. A page that it refuses would fail the call natively too.
+                let _ = unsafe { Span::from_raw(page as *mut u8, PAGE_BYTES) }.fault_in();
+            }
         }
     }
 }
 
-/// The address below which pages can be missing; 0 if none can.
-pub fn watched_until() -> u64 {
-    WATCHED_UNTIL.load(SeqCst)
+/// Whether pages can be missing.
+pub fn is_watching() -> bool {
+    IS_WATCHING.load(SeqCst)
 }
 
 /// Ends eviction for ever, in this process and its later children. Returns when no page is on its way out.
@@ -243,7 +244,7 @@ mod tests {
     #[test]
     fn caller_waits_for_an_eviction_that_has_missed_its_pin() {
         let (pins, base, has_ended) = (new_pins(), 1 << 20, AtomicBool::new(false));
-        watch_until(base + PAGE);
+        watch(std::iter::empty());
         let (eviction, spared) = Eviction::begin(base);
         assert_eq!(spared, 0);
         std::thread::scope(|scope| {
@@ -254,7 +255,7 @@ mod tests {
             std::thread::sleep(100 * PAUSE);
             has_ended.store(true, SeqCst);
             drop(eviction);
-            assert_eq!(caller.join().expect("no panic"), (base..base + PAGE, true));
+            assert_eq!(caller.join().expect("no panic"), (base..base + 2 * PAGE, true));
         });
     }
 }

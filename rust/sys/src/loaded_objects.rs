@@ -41,6 +41,8 @@ pub struct Object {
     pub end: usize,
     /// The size of its thread-local data, with padding.
     pub thread_local_bytes: usize,
+    /// Its largest range of static data that begins as zeros.
+    pub bss: Range<usize>,
     /// The part that the loader makes read-only.
     sealed: Range<usize>,
     /// Its dynamic section; null if it has none.
@@ -69,11 +71,16 @@ pub fn for_each(mut visit: impl FnMut(&Object)) {
         let base = info.dlpi_addr as usize;
         let range = |one: &libc::Elf64_Phdr| base + one.p_vaddr as usize..base + (one.p_vaddr + one.p_memsz) as usize;
         let of_kind = |kind| headers.iter().find(|header| header.p_type == kind);
+        let segments = headers.iter().filter(|header| header.p_type == libc::PT_LOAD);
         visit(&Object {
             base,
             end: headers.iter().map(|header| range(header).end).max().unwrap_or(base),
             thread_local_bytes: of_kind(libc::PT_TLS)
                 .map_or(0, |header| (header.p_memsz + 2 * header.p_align) as usize),
+            bss: segments
+                .map(|one| range(one).start + one.p_filesz as usize..range(one).end)
+                .max_by_key(Range::len)
+                .unwrap_or(0..0),
             sealed: of_kind(libc::PT_GNU_RELRO).map_or(0..0, range),
             entries: of_kind(libc::PT_DYNAMIC).map_or(0, |header| range(header).start) as *const Dynamic,
         });

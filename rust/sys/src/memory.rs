@@ -484,6 +484,19 @@ impl Mapping {
         Ok(mapping)
     }
 
+    /// Zeros behind a memfd that another process may map and write to, but not resize.
+    ///
+    /// # Errors
+    /// Out of descriptors or memory.
+    pub fn for_sharing(name: &str, len: usize) -> io::Result<Self> {
+        let memfd = memfd_create(name, MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
+        rustix::fs::ftruncate(&memfd, len as u64)?;
+        rustix::fs::fcntl_add_seals(&memfd, SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL)?;
+        let mut mapping = Self::shared(memfd, len)?;
+        mapping.is_shareable = true;
+        Ok(mapping)
+    }
+
     fn shared(file: OwnedFd, len: usize) -> io::Result<Self> {
         // SAFETY: as in `anonymous`; the descriptor is live for the call.
         let base =

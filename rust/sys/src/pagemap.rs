@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::FileExt;
 
 use crate::hidden_features::Feature;
@@ -78,7 +78,8 @@ impl Pagemap {
         File::open(PATH).map(Self::of)
     }
 
-    fn of(file: File) -> Self {
+    /// The page map behind an open file, which may be that of another process.
+    pub fn of(file: File) -> Self {
         let mut argument = ScanArgument { size: size_of::<ScanArgument>() as u64, ..ScanArgument::default() };
         // SAFETY: an empty range without a result vector; the kernel only writes `walk_end` of a live struct.
         let is_supported = unsafe { libc::ioctl(file.as_raw_fd(), PAGEMAP_SCAN, &raw mut argument) == 0 };
@@ -231,6 +232,12 @@ impl Pagemap {
             argument.start = argument.walk_end;
         }
         Ok(())
+    }
+}
+
+impl AsFd for Pagemap {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.file.as_fd()
     }
 }
 

@@ -480,6 +480,11 @@ impl Uffd {
         }
     }
 
+    /// Why the kernel installs nothing at an address that is not registered: [`Why::Changing`], [`Why::Exited`], or just that.
+    pub fn probe(&self, unregistered: u64) -> Why {
+        self.zero(unregistered, PAGE_BYTES).map_or_else(|halt| halt.why, |()| Why::Present)
+    }
+
     /// `COPY` and `MOVE` stop early for a present page, a signal, or lack of memory, and report how much they did.
     /// Repeating the call for the rest tells the reason.
     fn transfer(&self, request: libc::c_ulong, target: u64, source: u64, len: usize, mode: u64) -> Result<(), Halt> {

@@ -15,7 +15,6 @@ import pytest
 from tests.process.conftest import DEADLINE_S, PROGRAMS, Pool, lines_of_program, run_recipe
 from tests.waiting import wait_until
 from weft.cli.demo.crew import Child
-from weft.cli.run.shares import share_out, within_free_memory
 from weft.cli.run.unservable_programs import find_obstacle
 from weft.client.regions.region_of_other_process import RemotePlace
 
@@ -247,31 +246,3 @@ def test_kernel_that_could_lose_writes_is_refused(pool: Pool) -> None:
 def test_recipe(pool: Pool, tmp_path: Path) -> None:
     run_recipe("run-any-program.md", tmp_path, pool.url, pool.secret)
     assert (tmp_path / "sorted").read_text() == "".join(f"{number}\n" for number in range(1, 400_001))
-
-
-@pytest.mark.parametrize(
-    ("uses", "shares"),
-    [
-        ([0], [100]),
-        ([10, 500], [10, 90]),
-        ([500, 500], [50, 50]),
-        ([10, 20, 30], [23, 33, 43]),
-        ([500] * 20, [8] * 20),
-    ],
-)
-def test_memory_is_shared_out_by_use(uses: list[int], shares: list[int]) -> None:
-    assert share_out(100, uses, least_bytes=8) == shares
-
-
-@pytest.mark.parametrize(
-    ("due", "given", "held", "shares"),
-    [
-        ([100], [0], [0], [100]),
-        ([50, 50], [100, 0], [100, 0], [50, 8]),
-        ([50, 50], [50, 8], [70, 8], [50, 30]),
-        ([40, 20, 40], [40, 10, 10], [60, 10, 10], [40, 15, 25]),
-        ([50, 50], [50, 30], [50, 30], [50, 50]),
-    ],
-)
-def test_shares_grow_only_as_others_evict(due, given, held, shares) -> None:
-    assert within_free_memory(100, due, given, held, least_bytes=8) == shares

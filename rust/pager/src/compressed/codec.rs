@@ -15,7 +15,7 @@ const SAMPLE_PAGES: u32 = 31;
 pub(crate) type CopyRoom = [u8; COMPRESSED_BYTES_MAX];
 
 /// Compresses one page after the other.
-pub(crate) struct Compressor {
+pub struct Compressor {
     /// More than any page needs, so that LZ4 leaves out its checks of the end.
     room: Vec<u8>,
     /// Pages since the last one that compressed.
@@ -48,7 +48,7 @@ impl Compressor {
 
 /// Decompresses a page. Returns `false` if the bytes are not one.
 #[must_use]
-pub(crate) fn decompress(compressed: &[u8], page: &mut [u8]) -> bool {
+pub fn decompress(compressed: &[u8], page: &mut [u8]) -> bool {
     block::decompress_to_buffer(compressed, Some(PAGE as i32), &mut page[..PAGE]).is_ok_and(|len| len == PAGE)
 }
 

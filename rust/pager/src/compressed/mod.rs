@@ -28,5 +28,5 @@ mod incompressible;
 pub(crate) mod inherited;
 mod records;
 mod refaults;
-mod size_classes;
+pub(crate) mod size_classes;
 pub(crate) mod tier;

@@ -24,7 +24,7 @@ const SPARE_FRAMES_MIN: usize = 16;
 const SPARE_FRAMES_MAX: usize = 512;
 
 /// Compressed pages, each found by its length and its slot.
-pub(super) struct SizeClasses {
+pub struct SizeClasses {
     classes: Vec<Class>,
     frames: Frames,
 }

@@ -34,7 +34,8 @@ use crate::residency::removal::{Pages, Remover, Source, Taken};
 use crate::residency::ring_buffers::RingBuffers;
 use weft_paging::page_bits::{bits_between, bits_of, runs_of, where_possible};
 
-pub(super) struct Copier {
+/// Removes pages of this process by copying.
+pub struct Copier {
     memory: OwnMemory,
     /// An error tells why this kernel cannot do it safely.
     state: Result<Mutex<State>, String>,
@@ -50,6 +51,10 @@ struct State {
 }
 
 impl Copier {
+    /// Opens `/proc/self/mem`.
+    ///
+    /// # Errors
+    /// That fails.
     pub fn new() -> io::Result<Self> {
         let state =
             || Mutex::new(State { pipe: None, held: Pages::default(), rings: RingBuffers::new(), mapped: Vec::new() });

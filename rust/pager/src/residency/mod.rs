@@ -1,7 +1,7 @@
 //! Bookkeeping for the pages in local memory: the budget, checksums, and staging memory for evicted pages.
 
 pub(crate) mod clean_pages;
-mod copying_out;
+pub(crate) mod copying_out;
 pub(crate) mod footprint;
 pub(crate) mod free_room;
 pub(crate) mod lender_checksums;
@@ -9,7 +9,7 @@ mod moving_out;
 pub(crate) mod pages_in_transit;
 pub(crate) mod pinned_page_checksums;
 pub(crate) mod protected_pages;
-pub(crate) mod removal;
+pub mod removal;
 mod ring_buffers;
 pub(crate) mod share_of_free_memory;
 pub(crate) mod write_forecast;

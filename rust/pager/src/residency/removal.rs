@@ -14,9 +14,10 @@ use weft_paging::page_bits::{bits_between, runs_of};
 
 /// Up to 64 pages of the program's memory.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Pages {
+pub struct Pages {
     /// The address that bit 0 stands for. It need not be mapped.
     pub base: u64,
+    /// One for each page.
     pub bits: u64,
 }
 
@@ -63,7 +64,7 @@ impl Pages {
 
 /// The result of [`Remover::take`], as bits.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Taken {
+pub struct Taken {
     /// The pages whose content is in the place now, and that the program misses from now on.
     pub pages: u64,
     /// Those for which the kernel has reported a removal; see [`crate::own_events`].
@@ -72,9 +73,10 @@ pub(crate) struct Taken {
 
 /// The memory that pages are taken from.
 #[derive(Clone, Copy)]
-pub(crate) struct Source<'a> {
+pub struct Source<'a> {
     /// Its messages are read meanwhile, but not handled.
     pub uffd: &'a Uffd,
+    /// This process's page map.
     pub pagemap: &'a Pagemap,
     /// Whether one of them says that the program has moved or unmapped some of the pages.
     pub has_moved: &'a dyn Fn() -> bool,
@@ -83,7 +85,7 @@ pub(crate) struct Source<'a> {
 }
 
 /// Takes pages out of memory, for one thread at a time.
-pub(crate) trait Remover: Send + Sync {
+pub trait Remover: Send + Sync {
     /// Comes before each [`take`](Self::take) of these pages. It may fault, so call it without any lock that a fault needs.
     fn prepare(&self, _pages: Pages, _pagemap: &Pagemap) {}
 

@@ -1,0 +1,154 @@
+//! Introduces this process to the pager.
+
+use std::ffi::c_int;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd};
+
+use rustix::event::{EventfdFlags, eventfd};
+use rustix::mm::{MapFlags, ProtFlags, mmap};
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use weft_run_protocol::{Connection, Mailbox, Method, Order, Report};
+use weft_sys::granted_files::{MEMORY, PAGEMAP, USERFAULTFD};
+use weft_sys::uffd::{Features, Uffd};
+use weft_sys::{call_pins, files};
+
+use crate::job::state::{Membership, job};
+
+// <asm-generic/fcntl.h>
+const F_SETSIG: c_int = 10;
+const FEATURES: Features =
+    Features::EVENT_REMAP.with(Features::EVENT_UNMAP).with(Features::EVENT_REMOVE).with(Features::THREAD_ID);
+
+/// A connection that the pager has accepted.
+pub struct Welcome {
+    connection: Connection,
+    method: Method,
+}
+
+impl Welcome {
+    /// With a `parent`, the pager takes a snapshot of that address space for the child that joins through this.
+    pub fn request(parent: Option<u64>) -> io::Result<Self> {
+        let connection = Connection::connect(&job().socket).map_err(|error| match error.kind() {
+            kind @ io::ErrorKind::ConnectionRefused => {
+                io::Error::new(kind, "`weft run` cannot be reached from another network namespace, or has exited")
+            }
+            _ => error,
+        })?;
+        connection.send(Report::Hello { token: job().token, parent }, &[])?;
+        match connection.receive()?.0 {
+            Order::Welcome { method } => Ok(Self { connection, method }),
+            other => Err(refusal(other)),
+        }
+    }
+
+    /// Opens a userfaultfd with which this process can be paged.
+    pub fn open_uffd(&self) -> io::Result<Uffd> {
+        let open = || match self.method {
+            // Eviction by copying must exclude forks, and the kernel reports them only afterwards.
+            Method::Copy { protects: true } => Uffd::open(FEATURES.with(Features::WRITE_PROTECT)),
+            Method::Copy { protects: false } => Uffd::open(FEATURES),
+            Method::Move => Uffd::open(FEATURES.with(Features::MOVE).with(Features::EVENT_FORK))
+                .or_else(|_| Uffd::open(FEATURES.with(Features::MOVE))),
+        };
+        let is_usable = |uffd: &Uffd| uffd.kernel_faults() || call_pins::are_in_use();
+        if let Some(uffd) = open().ok().filter(is_usable) {
+            return Ok(uffd);
+        }
+        self.connection.send(Report::NeedsDevice, &[])?;
+        let cause = "it has no permission to handle page faults in system calls; set vm.unprivileged_userfaultfd=1";
+        let uffd = USERFAULTFD.lend(self.connection.receive::<Order>()?.1.pop(), open)?;
+        Some(uffd).filter(is_usable).ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, cause))
+    }
+
+    fn duplicate(&self) -> io::Result<Self> {
+        Ok(Self { connection: Connection(self.connection.0.try_clone()?), ..*self })
+    }
+}
+
+/// What the pager knows of a process that joins.
+#[derive(Clone, Copy)]
+pub enum Origin<'a> {
+    New,
+    /// Its parent has announced it through this connection.
+    Announced(&'a Welcome),
+    /// The kernel has reported its fork, or it has had an agent before.
+    Known(&'a Welcome, Membership),
+}
+
+/// The descriptors of an agent.
+pub struct Link {
+    /// First, so that it is closed first.
+    _lifeline: OwnedFd,
+    pub connection: Connection,
+    pub uffd: Uffd,
+    pub method: Method,
+    pub membership: Membership,
+    pub is_paging: bool,
+}
+
+impl Link {
+    /// If the calling thread `is_agent`, it gets its own table of descriptors.
+    pub fn join(origin: Origin<'_>, is_agent: bool) -> io::Result<Self> {
+        let (given, known) = match origin {
+            Origin::New => (None, None),
+            Origin::Announced(welcome) => (Some(welcome), None),
+            Origin::Known(welcome, membership) => (Some(welcome), Some(membership)),
+        };
+        if is_agent {
+            unshare_files(given)?;
+        }
+        let welcome = given.map_or_else(|| Welcome::request(None), Welcome::duplicate)?;
+        let opened = known.is_none().then(|| welcome.open_uffd()).transpose()?;
+        let (Welcome { connection, method }, area) = (welcome, job().control_area);
+        let (lifeline, far_end) = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+        let agent_thread = rustix::thread::gettid().as_raw_pid().cast_unsigned();
+        let sent: Vec<_> = [far_end.as_fd()].into_iter().chain(opened.as_ref().map(AsFd::as_fd)).collect();
+        connection.send(Report::Join { control_area: area.0, agent_thread, known: known.map(|it| it.space) }, &sent)?;
+        let (order, files) = connection.receive()?;
+        let Order::Joined { space, is_paging } = order else { return Err(refusal(order)) };
+        // This end is dropped only now, so that the signal comes even if the pager has just died.
+        kill_when_closed(&lifeline)?;
+        drop(far_end);
+        let mut files = files.into_iter();
+        let mut next = || files.next().ok_or(rustix::io::Errno::MFILE);
+        let (protection, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::SHARED | MapFlags::FIXED);
+        // SAFETY: these addresses are kept for the mailbox.
+        unsafe { mmap(area.mailbox() as *mut _, size_of::<Mailbox>(), protection, flags, next()?, 0) }?;
+        let uffd = Uffd::held(next()?);
+        if is_agent {
+            rustix::stdio::dup2_stderr(next()?)?;
+            [&PAGEMAP, &MEMORY].into_iter().zip(files).for_each(|(granted, file)| granted.set(file));
+        }
+        let reports_forks = opened.is_some_and(|uffd| uffd.features().has(Features::EVENT_FORK));
+        let membership = known.unwrap_or(Membership { space, reports_forks });
+        Ok(Self { _lifeline: lifeline, connection, uffd, method, membership, is_paging })
+    }
+}
+
+/// Leaves the calling thread only one connection, and placeholders for the standard streams.
+fn unshare_files(kept: Option<&Welcome>) -> io::Result<()> {
+    kept.map_or_else(files::begin_without, |kept| files::keep_only(kept.connection.0.as_raw_fd()).map(drop))?;
+    while eventfd(0, EventfdFlags::NONBLOCK)?.into_raw_fd() < libc::STDERR_FILENO {}
+    Ok(())
+}
+
+/// Has the kernel send SIGKILL when the other end is closed. That works even while this process is stopped or faults.
+fn kill_when_closed(socket: &OwnedFd) -> io::Result<()> {
+    let process = rustix::process::getpid().as_raw_pid();
+    let settings = [(libc::F_SETOWN, process), (F_SETSIG, libc::SIGKILL), (libc::F_SETFL, libc::O_ASYNC)];
+    // SAFETY: these commands take integers.
+    let is_set = |(command, value): (c_int, c_int)| unsafe { libc::fcntl(socket.as_raw_fd(), command, value) } == 0;
+    settings.into_iter().all(is_set).then_some(()).ok_or_else(io::Error::last_os_error)
+}
+
+fn refusal(order: Order) -> io::Error {
+    io::Error::other(match order {
+        Order::Refused { error: libc::EMFILE } => "`weft run` has too many open files; raise `ulimit -Hn`".to_owned(),
+        Order::Refused { error } => format!("`weft run` cannot serve it: {}", io::Error::from_raw_os_error(error)),
+        Order::Corrupted { address } => format!(
+            "the C library has touched its evicted memory at {address:#x} before that could be served. Run `weft run` as \
+             root on Linux 6.8 or newer, or raise --local"
+        ),
+        _ => "`weft run` has another version than its library; reinstall Weft".to_owned(),
+    })
+}

@@ -1,0 +1,5 @@
+//! This process as a member of its job.
+
+pub mod barrier;
+pub mod mappings;
+pub mod state;

@@ -1,0 +1,160 @@
+//! The pager's page table for one process.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+use rangemap::RangeSet;
+
+use crate::pages::Pages;
+use crate::sharing::Sharing;
+use crate::slots::{SlotId, Slots};
+use crate::victims::Victims;
+
+/// The state of 64 pages, as bits.
+#[derive(Debug, Default)]
+pub struct Block {
+    /// Present in the process.
+    pub resident: u64,
+    /// Resident, and shared with a relative until one writes.
+    pub shared: u64,
+    /// Resident, and the last eviction has left them: they are pinned, locked or not writable, or nothing could store them.
+    pub unevictable: u64,
+    /// With a slot. That of a resident page spares a write if the page is still unchanged at its next eviction.
+    pub stored: u64,
+    /// Shared between relatives until one changes it. The array holds the references, whoever shares it.
+    slots: Option<Rc<[Option<SlotId>; 64]>>,
+}
+
+impl Block {
+    /// The pages whose content is only in their slots.
+    pub fn evicted(&self) -> u64 {
+        self.stored & !self.resident
+    }
+
+    /// The slot of the page with this index.
+    pub fn slot(&self, index: usize) -> Option<SlotId> {
+        self.slots.as_ref()?[index]
+    }
+
+    /// The slots of all pages, without references.
+    pub(crate) fn slots(&self) -> [Option<SlotId>; 64] {
+        self.slots.as_deref().copied().unwrap_or([None; 64])
+    }
+
+    /// The block of a forked child.
+    pub(crate) fn inherit(&self) -> Self {
+        Self { slots: self.slots.clone(), ..*self }
+    }
+
+    /// Takes over the caller's reference to `slot`.
+    pub(crate) fn set_slot(&mut self, index: usize, slot: Option<SlotId>, slots: &mut Slots) {
+        if self.slot(index) == slot {
+            return slot.into_iter().for_each(|same| slots.release(same));
+        }
+        let array = self.slots.get_or_insert_with(|| Rc::new([None; 64]));
+        if Rc::strong_count(array) > 1 {
+            array.iter().flatten().for_each(|id| _ = slots.acquire(*id));
+        }
+        std::mem::replace(&mut Rc::make_mut(array)[index], slot).into_iter().for_each(|old| slots.release(old));
+        self.stored = self.stored & !(1 << index) | u64::from(slot.is_some()) << index;
+    }
+
+    pub(crate) fn clear_slots(&mut self, pages: Pages, slots: &mut Slots) {
+        if self.stored & !pages.bits != 0 {
+            return pages.and(self.stored).indices().for_each(|index| self.set_slot(index, None, slots));
+        }
+        self.stored = 0;
+        self.slots.take().and_then(Rc::into_inner).into_iter().flatten().flatten().for_each(|id| slots.release(id));
+    }
+
+    fn counts(&self) -> Counts {
+        let [resident, shared, unevictable, evicted, cached] =
+            [self.resident, self.shared, self.unevictable, self.evicted(), self.stored & self.resident]
+                .map(|bits| bits.count_ones().into());
+        Counts { resident, shared, unevictable, evicted, cached }
+    }
+}
+
+/// How many pages are in each state of [`Block`]. `cached` ones are resident and stored.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    pub resident: u64,
+    pub shared: u64,
+    pub unevictable: u64,
+    pub evicted: u64,
+    pub cached: u64,
+}
+
+impl Counts {
+    fn replace(&mut self, old: Self, new: Self) {
+        self.resident = self.resident + new.resident - old.resident;
+        self.shared = self.shared + new.shared - old.shared;
+        self.unevictable = self.unevictable + new.unevictable - old.unevictable;
+        self.evicted = self.evicted + new.evicted - old.evicted;
+        self.cached = self.cached + new.cached - old.cached;
+    }
+}
+
+/// What the pager knows of a process's memory. A page that it does not know is never evicted.
+#[derive(Debug, Default)]
+pub struct AddressSpace {
+    /// The pages that are registered with its userfaultfd.
+    pub registered: RangeSet<u64>,
+    /// Whether nothing can evict its pages now: it is stopped, or has no agent.
+    pub is_unresponsive: bool,
+    /// How many writable pages it may map while the job is not paged.
+    pub(crate) reserved: u64,
+    pub(crate) victims: Victims,
+    /// The pages with a read in flight. They stay at their addresses, whatever happens to the mapping.
+    pub(crate) loading: BTreeMap<u32, u64>,
+    blocks: BTreeMap<u32, Block>,
+    empty: Block,
+    counts: Counts,
+}
+
+impl AddressSpace {
+    /// How many of its pages are in each state.
+    pub fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// The state of a block.
+    pub fn block(&self, number: u32) -> &Block {
+        self.blocks.get(&number).unwrap_or(&self.empty)
+    }
+
+    /// The pages of a range that `choose` selects in each block that has content.
+    pub fn select(&self, range: Range<u64>, choose: impl Fn(&Block) -> u64) -> impl Iterator<Item = Pages> {
+        let blocks = self.blocks.range(Pages::one(range.start).block..);
+        let chosen = blocks.map(move |(&block, state)| Pages { block, bits: choose(state) });
+        let inside = chosen.take_while(move |pages| pages.page(0) < range.end).map(move |pages| pages.within(&range));
+        inside.filter(|pages| pages.bits != 0)
+    }
+
+    /// The pages of a block that have a read in flight.
+    pub fn loading(&self, block: u32) -> u64 {
+        self.loading.get(&block).copied().unwrap_or(0)
+    }
+
+    /// Changes a block, and keeps all that is derived from it current.
+    pub(crate) fn update(&mut self, number: u32, sharing: &mut Sharing, change: impl FnOnce(&mut Block)) {
+        let block = self.blocks.entry(number).or_default();
+        let (counts, shared) = (block.counts(), block.shared);
+        change(block);
+        block.shared &= block.resident;
+        block.unevictable &= block.resident;
+        self.counts.replace(counts, block.counts());
+        sharing.add(Pages { block: number, bits: block.shared & !shared });
+        sharing.remove(Pages { block: number, bits: shared & !block.shared });
+        if block.unevictable == 0 {
+            self.victims.unevictable.remove(&number);
+        } else {
+            self.victims.unevictable.insert(number);
+        }
+        if block.resident | block.stored == 0 {
+            self.blocks.remove(&number);
+            self.victims.forget(number);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Admits faults, and keeps reads in flight from installing stale content.
+
+use super::{Job, SpaceId};
+use crate::pages::Pages;
+use crate::readahead::Plan;
+use crate::slots::SlotId;
+
+/// Evicted pages on their way back. It holds references, so an equal slot means equal content until [`Job::end_load`].
+#[derive(Debug)]
+#[must_use]
+pub struct Load {
+    /// Whose pages they are.
+    pub space: SpaceId,
+    /// Which.
+    pub pages: Pages,
+    slots: [Option<SlotId>; 64],
+}
+
+impl Load {
+    /// The slot of one of its pages.
+    pub fn slot(&self, index: usize) -> SlotId {
+        self.slots[index].expect("an evicted page has a slot")
+    }
+}
+
+impl Job {
+    /// How to resolve a fault. Without room, that is only the page itself if it `may_overdraw`, and otherwise it must wait.
+    pub fn plan(&self, id: SpaceId, page: u64, may_overdraw: bool) -> Option<Plan> {
+        let window = if self.room() > 0 { self.budget.window() } else { may_overdraw.then_some(0)? };
+        Some(self.space(id).plan(page, window))
+    }
+
+    /// Begins to load evicted pages that are not loading yet.
+    pub fn begin_load(&mut self, space: SpaceId, pages: Pages) -> Load {
+        let block = self.space(space).block(pages.block);
+        assert_eq!(pages, pages.and(block.evicted() & !self.space(space).loading(pages.block)));
+        let load = Load { space, pages, slots: block.slots() };
+        pages.indices().for_each(|index| _ = self.slots.acquire(load.slot(index)));
+        *self.space_mut(space).loading.entry(pages.block).or_default() |= pages.bits;
+        self.loading += pages.count();
+        load
+    }
+
+    /// The pages of a load that may be installed: those that were not dropped, moved or replaced since it began.
+    pub fn installable(&self, load: &Load) -> Pages {
+        let Some(space) = self.spaces.get(&load.space) else { return load.pages.with(0) };
+        let block = space.block(load.pages.block);
+        let current =
+            load.pages.and(block.evicted()).indices().filter(|index| block.slot(*index) == load.slots[*index]);
+        load.pages.with(current.map(|index| 1 << index).sum())
+    }
+
+    /// Ends a load, whether or not its pages were installed.
+    pub fn end_load(&mut self, load: Load) {
+        load.pages.indices().for_each(|index| self.slots.release(load.slot(index)));
+        self.loading -= load.pages.count();
+        if let Some(space) = self.spaces.get_mut(&load.space) {
+            match space.loading(load.pages.block) & !load.pages.bits {
+                0 => space.loading.remove(&load.pages.block),
+                rest => space.loading.insert(load.pages.block, rest),
+            };
+        }
+    }
+
+    /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
+    pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
+        self.adopt(id, pages, 0);
+        if !keeps_slots {
+            self.update(id, pages.block, |block, slots| block.clear_slots(pages, slots));
+        }
+    }
+
+    /// Drops the slots of all resident pages, to free remote memory.
+    pub fn drop_clean_copies(&mut self) {
+        for space in self.spaces.values_mut().filter(|space| space.counts().cached > 0) {
+            for pages in space.select(0..u64::MAX, |block| block.resident & block.stored).collect::<Vec<_>>() {
+                space.update(pages.block, &mut self.sharing, |block| block.clear_slots(pages, &mut self.slots));
+            }
+        }
+    }
+}

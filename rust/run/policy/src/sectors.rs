@@ -1,0 +1,192 @@
+//! Allocates the job's remote memory, which consists of temporary regions, in sectors of one page.
+//!
+//! Sectors come from the emptiest chunk, so that neighbouring pages return in one read. Among equals, the oldest region comes
+//! first, so that newer ones drain and can be released.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_paging::PAGE_BYTES;
+
+const CHUNK_SECTORS: u32 = 64;
+/// A region is half as large as all others, within these limits. So little is reserved in vain, and none takes long to create.
+const REGION_SECTORS_MIN: u64 = (64 << 20) / PAGE_BYTES;
+const REGION_SECTORS_MAX: u64 = (1 << 30) / PAGE_BYTES;
+/// Each region has its own lease and connections, so those of a very large job are this part of all others.
+const LARGE_REGION_PART: u64 = 16;
+
+/// A page of remote memory. The numbers of a released region are reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Sector(pub u32);
+
+#[derive(Debug)]
+struct Region {
+    number: usize,
+    references: Vec<u16>,
+    /// For each chunk, its free sectors as bits.
+    free: Vec<u64>,
+    used: u32,
+    /// A write has failed, and may still arrive. So none of its sectors is allocated again.
+    is_retired: bool,
+}
+
+/// The regions, by their first sectors.
+#[derive(Debug, Default)]
+pub struct Sectors {
+    regions: BTreeMap<u32, Region>,
+    /// The count of free sectors and the first sector of each chunk that has any.
+    chunks: BTreeSet<(Reverse<u32>, u32)>,
+}
+
+impl Sectors {
+    /// Adds a region.
+    pub fn add(&mut self, number: usize, size_bytes: u64) {
+        let chunks = (size_bytes / PAGE_BYTES) as u32 / CHUNK_SECTORS;
+        let len = chunks * CHUNK_SECTORS;
+        let ends = self.regions.iter().map(|(first, region)| first + region.references.len() as u32);
+        let is_free =
+            |first: &u32| first.checked_add(len).is_some_and(|end| self.regions.range(*first..end).count() == 0);
+        let Some(first) = [0].into_iter().chain(ends).find(is_free).filter(|_| len > 0) else { return };
+        let (references, free) = (vec![0; len as usize], vec![u64::MAX; chunks as usize]);
+        self.regions.insert(first, Region { number, references, free, used: 0, is_retired: false });
+        self.chunks.extend((0..chunks).map(|chunk| (Reverse(CHUNK_SECTORS), first + chunk * CHUNK_SECTORS)));
+    }
+
+    fn usable(&self) -> impl Iterator<Item = &Region> {
+        self.regions.values().filter(|region| !region.is_retired)
+    }
+
+    fn capacity(&self) -> u64 {
+        self.usable().map(|region| region.references.len() as u64).sum()
+    }
+
+    /// How many sectors can be allocated.
+    pub fn free_count(&self) -> u64 {
+        self.usable().map(|region| region.references.len() as u64 - u64::from(region.used)).sum()
+    }
+
+    /// Allocates `count` sectors with one reference each, or none.
+    pub fn allocate(&mut self, count: usize) -> Option<Vec<Sector>> {
+        let mut sectors = (self.free_count() >= count as u64).then(|| Vec::with_capacity(count))?;
+        while sectors.len() < count {
+            let (_, first) = self.chunks.pop_first().expect("free sectors are in chunks");
+            let (region, offset) = self.region_of(Sector(first));
+            let free = &mut region.free[offset / CHUNK_SECTORS as usize];
+            while *free != 0 && sectors.len() < count {
+                region.references[offset + free.trailing_zeros() as usize] = 1;
+                region.used += 1;
+                sectors.push(Sector(first + free.trailing_zeros()));
+                *free &= *free - 1;
+            }
+            if let left @ 1.. = free.count_ones() {
+                self.chunks.insert((Reverse(left), first));
+            }
+        }
+        Some(sectors)
+    }
+
+    /// Adds a reference.
+    pub fn acquire(&mut self, sector: Sector) {
+        let (region, offset) = self.region_of(sector);
+        assert!(region.references[offset] > 0, "only a holder of a reference can add one");
+        region.references[offset] = region.references[offset].checked_add(1).expect("reads in flight are bounded");
+    }
+
+    /// Drops a reference.
+    pub fn release(&mut self, sector: Sector) {
+        let (region, offset) = self.region_of(sector);
+        region.references[offset] = region.references[offset].checked_sub(1).expect("a reference is dropped once");
+        if region.references[offset] > 0 {
+            return;
+        }
+        region.used -= 1;
+        let free = &mut region.free[offset / CHUNK_SECTORS as usize];
+        *free |= 1 << (sector.0 % CHUNK_SECTORS);
+        let (count, first) = (free.count_ones(), sector.0 / CHUNK_SECTORS * CHUNK_SECTORS);
+        if !region.is_retired {
+            self.chunks.remove(&(Reverse(count - 1), first));
+            self.chunks.insert((Reverse(count), first));
+        }
+    }
+
+    /// The number of a sector's region, and its page there.
+    pub fn locate(&self, sector: Sector) -> (usize, u64) {
+        let (first, region) = self.regions.range(..=sector.0).next_back().expect("a sector is in a region");
+        (region.number, (sector.0 - first).into())
+    }
+
+    fn region_of(&mut self, sector: Sector) -> (&mut Region, usize) {
+        let (first, region) = self.regions.range_mut(..=sector.0).next_back().expect("a sector is in a region");
+        (region, (sector.0 - first) as usize)
+    }
+
+    /// Stops allocating from a region.
+    pub fn retire(&mut self, number: usize) {
+        if let Some((first, region)) = self.regions.iter_mut().find(|(_, region)| region.number == number) {
+            region.is_retired = true;
+            self.chunks.retain(|(_, chunk)| !(*first..first + region.references.len() as u32).contains(chunk));
+        }
+    }
+
+    /// The size of the region to add next, once less than half of that is free.
+    pub fn wanted_bytes(&self) -> Option<u64> {
+        let sectors = next_region_sectors(self.capacity());
+        (self.free_count() < sectors / 2).then_some(sectors * PAGE_BYTES)
+    }
+
+    /// Removes an empty region that would not be wanted again soon, and returns its number. Region 0 stays, because the job
+    /// reports its use with that lease.
+    pub fn remove_surplus(&mut self) -> Option<usize> {
+        let (free, capacity) = (self.free_count(), self.capacity());
+        let is_surplus = |len: u64| free - len >= next_region_sectors(capacity - len) * 3 / 4;
+        let (&first, &Region { number, .. }) = self.regions.iter().rev().find(|(_, region)| {
+            region.used == 0 && region.number != 0 && (region.is_retired || is_surplus(region.references.len() as u64))
+        })?;
+        self.retire(number);
+        self.regions.remove(&first);
+        Some(number)
+    }
+}
+
+fn next_region_sectors(capacity: u64) -> u64 {
+    (capacity / 2)
+        .clamp(REGION_SECTORS_MIN, REGION_SECTORS_MAX)
+        .max(capacity / LARGE_REGION_PART)
+        .next_multiple_of(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filled(count: usize) -> (Sectors, Vec<Sector>) {
+        let (mut sectors, mut taken) = (Sectors::default(), Vec::new());
+        while taken.len() < count {
+            if let Some(size_bytes) = sectors.wanted_bytes() {
+                sectors.add(sectors.regions.len(), size_bytes);
+                assert_eq!(sectors.remove_surplus(), None);
+            }
+            taken.extend(sectors.allocate(64).unwrap());
+        }
+        (sectors, taken)
+    }
+
+    #[test]
+    fn freed_regions_are_released_and_not_wanted_again() {
+        let (mut sectors, taken) = filled(200_000);
+        taken.into_iter().skip(10).for_each(|sector| sectors.release(sector));
+        while sectors.remove_surplus().is_some() {}
+        assert_eq!((sectors.capacity(), sectors.wanted_bytes()), (REGION_SECTORS_MIN, None));
+    }
+
+    #[test]
+    fn retired_region_is_not_allocated_from() {
+        let (mut sectors, taken) = filled(64);
+        sectors.retire(0);
+        taken.into_iter().for_each(|sector| sectors.release(sector));
+        assert_eq!(sectors.allocate(1), None);
+        sectors.add(1, 1 << 20);
+        let sector = sectors.allocate(1).unwrap()[0];
+        assert_eq!(sectors.locate(sector), (1, 0));
+    }
+}

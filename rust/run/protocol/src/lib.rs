@@ -1,0 +1,18 @@
+//! How the processes of a job talk to its pager.
+//!
+//! * A process's *agent* thread has a [`Connection`], over which it joins the job and takes [`Order`]s.
+//! * The program's own threads have no descriptor, because the program could close it. They post [`Request`]s in the
+//!   [`Mailbox`], and wake the pager with a userfaultfd event.
+//!
+//! ```text
+//!  joining     Hello ► ◄ Welcome   (fork)   Join ► ◄ Joined
+//!  eviction    ◄ Lock  Locked ►  { ◄ Prepare  Prepared ►  ◄ Remove  [ Marked ► ◄ Spare ]  Removed ► }  ◄ Unlock
+//! ```
+
+mod connection;
+mod mailbox;
+mod messages;
+
+pub use connection::Connection;
+pub use mailbox::{BATCH_BLOCKS, BLOCK_BYTES, ControlArea, Events, Mailbox};
+pub use messages::{Method, Order, Report, Request, Token};

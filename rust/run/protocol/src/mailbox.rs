@@ -1,0 +1,139 @@
+//! The memory that a process shares with the pager, and the addresses around it.
+
+use std::cell::UnsafeCell;
+use std::ops::Range;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
+
+use rustix::thread::futex::{self, Flags, Timespec};
+use weft_sys::memory::{PAGE_BYTES, Span};
+
+use crate::messages::Request;
+
+/// The most that an agent removes at a time.
+pub const BLOCK_BYTES: usize = 64 * PAGE_BYTES;
+/// The most blocks between a lock and an unlock. The program's `mmap` and `munmap` wait that long: about a millisecond.
+pub const BATCH_BLOCKS: usize = 8;
+const REQUEST_BYTES_MAX: usize = 32;
+/// How often a waiting thread checks that the pager exists.
+const CHECKED: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+
+// The states of a request.
+const FREE: u32 = 0;
+const WRITING: u32 = 1;
+const POSTED: u32 = 2;
+const TAKEN: u32 = 3;
+const ANSWERED: u32 = 4;
+
+/// The library's addresses in a process: a doorbell page, the staging memory for moved pages, and the mailbox.
+#[derive(Clone, Copy, Debug)]
+pub struct ControlArea(pub u64);
+
+impl ControlArea {
+    const PRIVATE_BYTES: usize = PAGE_BYTES + BATCH_BLOCKS * BLOCK_BYTES;
+    /// Its size.
+    pub const BYTES: usize = Self::PRIVATE_BYTES + size_of::<Mailbox>();
+
+    /// Dropping this page wakes the pager. Reading it gives the number of the address space, or 0 if no pager serves that.
+    pub fn doorbell(self) -> u64 {
+        self.0
+    }
+
+    /// Where the block with this index of a batch is moved to.
+    pub fn staging(self, index: usize) -> u64 {
+        self.0 + (PAGE_BYTES + index * BLOCK_BYTES) as u64
+    }
+
+    /// Both of these, which are registered with the userfaultfd.
+    pub fn registered(self) -> Range<u64> {
+        self.0..self.mailbox()
+    }
+
+    /// The address of the mailbox, which is never registered.
+    pub fn mailbox(self) -> u64 {
+        self.0 + Self::PRIVATE_BYTES as u64
+    }
+}
+
+/// What the kernel has reported during a removal by copying.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Events {
+    /// Nothing that concerns the pages' mapping.
+    Quiet,
+    /// The pager is reading. That wakes the calling thread before the pager knows the event.
+    Reading,
+    /// The pages were moved or unmapped.
+    Moved,
+}
+
+/// All zeros is a valid value. The pager trusts none of it.
+#[repr(C, align(4096))]
+pub struct Mailbox {
+    block: UnsafeCell<[u8; BLOCK_BYTES]>,
+    state: AtomicU32,
+    request: [AtomicU8; REQUEST_BYTES_MAX],
+    response: AtomicU64,
+    events: AtomicU8,
+    /// Whether a page of this process raises SIGBUS because it is lost.
+    pub has_lost_page: AtomicBool,
+}
+
+// SAFETY: the block is accessed only as a span, and all else is atomic.
+unsafe impl Sync for Mailbox {}
+
+impl Mailbox {
+    /// Where the agent puts removed pages, each at its position in the block.
+    pub fn block(&self) -> Span {
+        // SAFETY: a mailbox stays mapped while either side uses it.
+        unsafe { Span::from_raw(self.block.get().cast(), BLOCK_BYTES) }
+    }
+
+    /// Posts a request, calls `ring`, and returns the response. Like a page fault, it waits as long as the pager exists:
+    /// `check_pager` must not return otherwise. The caller blocks signals.
+    pub fn call(&self, request: Request, ring: impl FnOnce(), check_pager: impl Fn()) -> u64 {
+        let advance = |from, to| {
+            while let Err(state) = self.state.compare_exchange(from, to, SeqCst, SeqCst) {
+                if futex::wait(&self.state, Flags::empty(), state, Some(&CHECKED)) == Err(rustix::io::Errno::TIMEDOUT) {
+                    check_pager();
+                }
+            }
+        };
+        let mut bytes = [0; REQUEST_BYTES_MAX];
+        postcard::to_slice(&request, &mut bytes).expect("every request fits");
+        advance(FREE, WRITING);
+        self.request.iter().zip(bytes).for_each(|(place, byte)| place.store(byte, SeqCst));
+        self.state.store(POSTED, SeqCst);
+        ring();
+        advance(ANSWERED, WRITING);
+        let response = self.response.load(SeqCst);
+        self.publish(FREE);
+        response
+    }
+
+    /// Takes the posted request, which must be answered.
+    pub fn take_request(&self) -> Option<Request> {
+        self.state.compare_exchange(POSTED, TAKEN, SeqCst, SeqCst).ok()?;
+        postcard::from_bytes(&self.request.each_ref().map(|byte| byte.load(SeqCst))).ok()
+    }
+
+    /// Answers it.
+    pub fn respond(&self, response: u64) {
+        self.response.store(response, SeqCst);
+        self.publish(ANSWERED);
+    }
+
+    fn publish(&self, state: u32) {
+        self.state.store(state, SeqCst);
+        let _ = futex::wake(&self.state, Flags::empty(), i32::MAX.cast_unsigned());
+    }
+
+    /// Called by the pager.
+    pub fn set_events(&self, events: Events) {
+        self.events.store(events as u8, SeqCst);
+    }
+
+    /// Called by the agent.
+    pub fn events(&self) -> Events {
+        *[Events::Quiet, Events::Reading].get(usize::from(self.events.load(SeqCst))).unwrap_or(&Events::Moved)
+    }
+}

@@ -1,0 +1,89 @@
+//! The messages. Both sides come from one build, so they have no version.
+
+#![expect(missing_docs, reason = "the variants describe their fields")]
+
+use serde::{Deserialize, Serialize};
+
+/// Proves that a process belongs to the job. It is in the job's environment, which other users cannot read.
+pub type Token = [u8; 32];
+
+/// How agents remove pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Method {
+    /// With `UFFDIO_MOVE`.
+    Move,
+    /// By copying and reclaiming. If it `protects`, mappings are also registered for write protection.
+    Copy { protects: bool },
+}
+
+/// From a process to the pager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Report {
+    /// The first message. With a `parent`, that address space is about to fork, and the connection is for its child.
+    Hello { token: Token, parent: Option<u64> },
+    /// The process has dropped its privileges or changed its root, and waits for [`Order::Device`].
+    NeedsDevice,
+    /// Comes with one end of a socket pair, the *lifeline*: if the pager closes it, the kernel kills the process. It also comes
+    /// with a userfaultfd, unless the pager has that of the `known` address space already.
+    Join { control_area: u64, agent_thread: u32, known: Option<u64> },
+    /// The program's mappings do not change until [`Order::Unlock`].
+    Locked,
+    /// The program is changing them, or forks.
+    Busy,
+    /// The pages are ready for [`Order::Remove`].
+    Prepared,
+    /// They are marked as clean. The agent waits for [`Order::Spare`].
+    Marked,
+    /// The `removed` pages are in the mailbox. The agent has `caused` a remove event for some, and found others `absent`.
+    Removed { removed: u64, caused: u64, absent: u64 },
+}
+
+/// From the pager to an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Order {
+    /// The token is right.
+    Welcome { method: Method },
+    /// Comes with `/dev/userfaultfd`, if the pager can open that.
+    Device,
+    /// Comes with the mailbox, the userfaultfd and standard error; then with `pagemap` and `mem`, if the pager can open them.
+    Joined { space: u64, is_paging: bool },
+    /// The pager has failed with this error number.
+    Refused { error: i32 },
+    /// The child has touched an evicted page at this address before it joined, and has read zeros.
+    Corrupted { address: u64 },
+    /// Register all mappings.
+    StartPaging,
+    /// Keep the program from changing its mappings, and from forking.
+    Lock,
+    /// Make these pages of the block at `base` exclusive. This may fault.
+    Prepare { base: u64, pages: u64 },
+    /// Remove these of the prepared pages. This must not fault.
+    Remove { pages: u64 },
+    /// Leave these of the marked pages in place.
+    Spare { pages: u64 },
+    /// Undo `Lock`.
+    Unlock,
+    /// Make a lost page raise SIGBUS, on a kernel without `UFFDIO_POISON`.
+    Poison { address: u64 },
+    /// End the agent.
+    Exit,
+}
+
+/// From a thread of the program to the pager, which responds with a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Request {
+    /// May the process map so many writable bytes without being paged? 1 or 0.
+    Reserve { bytes: u64 },
+    /// Page a new mapping.
+    Register { start: u64, end: u64 },
+    /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.
+    Adopt { start: u64, end: u64, is_empty: bool, is_last: bool },
+    /// How many bytes of the process are evicted?
+    CountEvicted,
+    /// Fetch all pages, and stop paging the process.
+    Release,
+    /// Send [`Order::Exit`].
+    DismissAgent,
+    /// For the gate's stress mode: evict all that can be.
+    EvictAll,
+}

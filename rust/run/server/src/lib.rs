@@ -1,0 +1,18 @@
+//! The pager of a `weft run` job. It runs in the `weft run` process, and holds the userfaultfd of every process of the job.
+//!
+//! ```text
+//!  process ──faults, events──► pager ──► weft-run-policy: budget, page tables, slots
+//!    agent ◄──remove pages───    │  └──► storage: compressed tier ──► writeback ──► regions on lenders
+//!                                └─────► supervisor: Python, with the leases and the messages
+//! ```
+//!
+//! One thread runs the event loop, and never blocks on a process or a lender. A second one writes to lenders.
+
+mod pager;
+mod process;
+mod procfs;
+mod storage;
+mod supervisor;
+mod watched;
+
+pub use pager::{Settings, serve};

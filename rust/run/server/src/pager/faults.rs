@@ -1,0 +1,182 @@
+//! Resolves faults, oldest first.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use weft_paging::PAGE_BYTES;
+use weft_run_policy::{Pages, Plan, SpaceId};
+use weft_sys::clock;
+use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
+use weft_sys::uffd::{Halt, Why};
+
+use super::Pager;
+use crate::procfs::Procfs;
+use crate::storage::reads::Purpose;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Fault {
+    space: SpaceId,
+    page: u64,
+    thread: u32,
+    since: Instant,
+    /// Whether it has had to wait for a lender.
+    is_remote: bool,
+}
+
+/// The threads that wait for a page, and how long others have.
+#[derive(Default)]
+pub struct Faults {
+    waiting: Vec<Fault>,
+    /// Never written, so it takes no memory.
+    zeros: Vec<u8>,
+    stalled_since: Option<Instant>,
+    stalled: Duration,
+    pub local_count: u64,
+    pub remote_count: u64,
+    pub remote_time: Duration,
+}
+
+impl Faults {
+    /// A thread that a signal has interrupted no longer waits for its earlier fault.
+    pub fn add(&mut self, space: SpaceId, page: u64, thread: u32) {
+        self.waiting.retain(|fault| (fault.space, fault.thread) != (space, thread));
+        self.waiting.push(Fault { space, page, thread, since: clock::now(), is_remote: false });
+        self.stalled_since.get_or_insert_with(clock::now);
+    }
+
+    pub fn forget(&mut self, space: SpaceId) {
+        self.resolve(space, &(0..u64::MAX));
+    }
+
+    /// The threads that waited in this range were woken. Returns whether there were any.
+    pub fn resolve(&mut self, space: SpaceId, pages: &Range<u64>) -> bool {
+        let count = self.waiting.len();
+        for fault in self.waiting.extract_if(.., |fault| fault.space == space && pages.contains(&fault.page)) {
+            if fault.is_remote {
+                self.remote_count += 1;
+                self.remote_time += clock::since(fault.since);
+            }
+        }
+        self.stalled += self.stalled_since.take_if(|_| self.waiting.is_empty()).map_or(Duration::ZERO, clock::since);
+        self.waiting.len() < count
+    }
+
+    /// Those of these pages for which a thread waits.
+    pub fn awaited(&self, space: SpaceId, pages: Pages) -> Pages {
+        let faults = self.waiting.iter().filter(|fault| fault.space == space && pages.has(fault.page));
+        pages.with(faults.fold(0, |bits, fault| bits | Pages::one(fault.page).bits))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// For how long at least one thread has waited.
+    pub fn stalled(&self) -> Duration {
+        self.stalled + self.stalled_since.map_or(Duration::ZERO, clock::since)
+    }
+}
+
+impl Pager {
+    pub(super) fn serve_faults(&mut self) {
+        for fault in self.faults.waiting.clone() {
+            if self.faults.waiting.contains(&fault) {
+                self.serve(fault);
+            }
+        }
+    }
+
+    fn serve(&mut self, fault: Fault) {
+        let (Fault { space: id, page, .. }, one) = (fault, Pages::one(fault.page));
+        let (process, is_loading) = (&self.processes[&id], self.is_loading(id, one));
+        if page * PAGE_BYTES == process.control_area.doorbell() {
+            return self.identify(id, page);
+        }
+        if !process.accepts(one.block) || fault.is_remote && is_loading {
+            return;
+        }
+        let may_overdraw = process.overdraft > 0 || process.agent.as_ref().is_some_and(|it| it.thread == fault.thread);
+        let Some(plan) = self.job.plan(id, page, may_overdraw) else { return };
+        self.process(id).overdraft = self.processes[&id].overdraft.saturating_sub(1);
+        match plan {
+            Plan::Zero(pages) => self.fill(id, page, pages),
+            Plan::Fetch(wanted) => {
+                for pages in wanted {
+                    let purpose = if pages.has(page) { Purpose::Demand } else { Purpose::Readahead };
+                    if purpose == Purpose::Readahead && self.job.room() < pages.count()
+                        || !self.load(id, pages, purpose)
+                    {
+                        break;
+                    }
+                }
+                let is_remote = self.is_loading(id, one);
+                match self.faults.waiting.iter_mut().find(|each| **each == fault) {
+                    Some(fault) => fault.is_remote |= is_remote,
+                    None => self.faults.local_count += 1,
+                }
+            }
+        }
+    }
+
+    fn is_loading(&self, id: SpaceId, pages: Pages) -> bool {
+        self.job.space(id).loading(pages.block) & pages.bits != 0
+    }
+
+    /// Tells a process which address space it has. Only the kernel knows which fork event was that of its fork.
+    fn identify(&mut self, id: SpaceId, page: u64) {
+        let mut content = [0; PAGE];
+        content[..8].copy_from_slice(&id.0.to_ne_bytes());
+        let _ = self.processes[&id].uffd.copy(page * PAGE_BYTES, Span::of_const(&content), false);
+        self.wake(id, page..page + 1);
+    }
+
+    /// Installs zeros with one call, which the kernel refuses if it crosses into a mapping with other permissions.
+    fn fill(&mut self, id: SpaceId, page: u64, mut pages: Range<u64>) {
+        loop {
+            let len = (pages.end - pages.start) as usize * PAGE;
+            if self.faults.zeros.len() < len {
+                self.faults.zeros = vec![0; len];
+            }
+            match self.install(id, pages.start, Span::of_const(&self.faults.zeros[..len]), false) {
+                Ok(()) => return self.discover_mapping(id, page),
+                Err(Halt { why: Why::Changing, .. }) => return,
+                Err(Halt { why: Why::Unregistered, .. }) if len > PAGE => {
+                    pages = page - (page - pages.start) / 2..page + (pages.end - page).div_ceil(2);
+                }
+                Err(Halt { done, .. }) if pages.start + ((done / PAGE) as u64) < page => pages = page..page + 1,
+                Err(_) => return self.wake(id, page..page + 1),
+            }
+        }
+    }
+
+    /// A stack grows without an event, and so does a mapping that a raw `mremap` extends.
+    fn discover_mapping(&mut self, id: SpaceId, page: u64) {
+        if !self.job.space(id).registered.contains(&page) {
+            let mappings = self.processes[&id].procfs.as_ref().and_then(Procfs::anonymous_mappings);
+            let mapping = mappings.into_iter().flatten().find(|mapping| mapping.contains(&page));
+            self.job.space_mut(id).registered.insert(mapping.unwrap_or(page..page + 1));
+        }
+    }
+
+    /// Copies content to the pages from `first` on, and records as many as the kernel has taken.
+    pub(super) fn install(&mut self, id: SpaceId, first: u64, content: Span, keeps_slots: bool) -> Result<(), Halt> {
+        let result = self.processes[&id].uffd.copy(first * PAGE_BYTES, content, false);
+        let done = first..first + (result.as_ref().map_or_else(|halt| halt.done, |()| content.len()) / PAGE) as u64;
+        self.must_retry |= matches!(result, Err(Halt { why: Why::Changing, .. }));
+        self.faults.resolve(id, &done);
+        for pages in Pages::of(done) {
+            self.job.installed(id, pages, keeps_slots);
+            for child in self.newcomers.iter_mut().filter_map(|it| it.unborn()).filter(|child| child.parent == id) {
+                *child.installed.entry(pages.block).or_default() |= pages.bits;
+            }
+        }
+        result
+    }
+
+    /// Lets the threads that wait in a range try again.
+    pub(super) fn wake(&mut self, id: SpaceId, pages: Range<u64>) {
+        if self.faults.resolve(id, &pages) {
+            let _ = self.processes[&id].uffd.wake(pages.start * PAGE_BYTES, (pages.end - pages.start) as usize * PAGE);
+        }
+    }
+}

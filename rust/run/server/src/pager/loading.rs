@@ -1,0 +1,214 @@
+//! Brings evicted pages back, or marks them as lost.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use weft_pager::FetchError;
+use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::runs_of;
+use weft_run_policy::{Block, Event, Location, Pages, SpaceId};
+use weft_run_protocol::{BLOCK_BYTES, Order};
+use weft_sys::clock;
+use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
+use weft_sys::uffd::{Halt, Why};
+
+use super::Pager;
+use crate::process::Task;
+use crate::storage::reads::{Purpose, Read, Reads};
+use crate::supervisor::Said;
+
+/// Pages that cannot be installed for this long are read again later. A stopped process must not keep the buffers.
+const PARKED_MAX: Duration = Duration::from_millis(200);
+
+pub struct Loads {
+    reads: Reads,
+    /// Reads that have ended, and when.
+    arrived: Vec<(Read, Instant)>,
+    /// Where local content is expanded.
+    block: Vec<u8>,
+    /// Up to which page of which address space remote content was repacked, since remote memory became scarce.
+    repacked: (SpaceId, u64),
+    /// The lenders and error codes for which a loss was reported.
+    losses: BTreeSet<(String, &'static str)>,
+}
+
+impl Loads {
+    pub fn new(buffer_bytes: u64) -> io::Result<Self> {
+        let (reads, block) = (Reads::new(buffer_bytes)?, vec![0; BLOCK_BYTES]);
+        Ok(Self { reads, arrived: Vec::new(), block, repacked: (SpaceId(0), 0), losses: BTreeSet::new() })
+    }
+}
+
+impl Pager {
+    /// Installs those evicted pages whose content is local, and requests the others. Returns `false` if some must wait.
+    pub(super) fn load(&mut self, id: SpaceId, pages: Pages, purpose: Purpose) -> bool {
+        let remote = self.stored_at(id, pages, |location| matches!(location, Location::Remote { .. }));
+        let local = pages.and(!remote.bits);
+        if !self.request(id, remote, purpose) || !self.processes[&id].accepts(pages.block) {
+            return false;
+        }
+        for index in local.indices() {
+            let location = self.location(id, pages.block, index);
+            self.storage.read_local(location, &mut self.loads.block[index * PAGE..][..PAGE]);
+        }
+        let block = Span::of_const(&self.loads.block);
+        runs_of(local.bits).all(|(index, count)| {
+            let content = block.part(index as usize * PAGE, count as usize * PAGE).expect("they are in the block");
+            self.restore(id, pages.page(index as usize), content, false)
+        })
+    }
+
+    fn location(&self, id: SpaceId, block: u32, index: usize) -> Location {
+        self.job.slots.location(self.job.space(id).block(block).slot(index).expect("it is evicted"))
+    }
+
+    fn stored_at(&self, id: SpaceId, pages: Pages, is_wanted: impl Fn(Location) -> bool) -> Pages {
+        let wanted = pages.indices().filter(|index| is_wanted(self.location(id, pages.block, *index)));
+        pages.with(wanted.map(|index| 1 << index).sum())
+    }
+
+    fn request(&mut self, id: SpaceId, pages: Pages, purpose: Purpose) -> bool {
+        if pages.bits != 0 {
+            let Some(buffer) = self.loads.reads.allocate(pages.count(), purpose) else { return false };
+            let limits = self.options.limits();
+            let deadline = clock::now() + if purpose == Purpose::Demand { limits.fault_max() } else { limits.deadline };
+            let load = self.job.begin_load(id, pages);
+            self.loads.reads.start(load, buffer, purpose, deadline, &mut self.storage, &self.job.slots);
+        }
+        true
+    }
+
+    /// Installs content that may span several mappings. Returns `false` if some must wait.
+    fn restore(&mut self, id: SpaceId, first: u64, content: Span, keeps_slots: bool) -> bool {
+        let Err(Halt { done, why }) = self.install(id, first, content, keeps_slots) else { return true };
+        let (next, left) = (first + (done / PAGE) as u64, (content.len() - done) / PAGE);
+        match why {
+            Why::Changing => false,
+            Why::Present | Why::Unregistered if left > 1 => [0..left / 2, left / 2..left].into_iter().all(|half| {
+                let part = content.part(done + half.start * PAGE, half.len() * PAGE).expect("it is the rest");
+                self.restore(id, next + half.start as u64, part, keeps_slots)
+            }),
+            _ => {
+                if matches!(why, Why::Present | Why::Unregistered) && self.is_releasing(id) {
+                    self.job.apply(id, Event::Remove(next..next + 1));
+                }
+                self.wake(id, next..next + left as u64);
+                true
+            }
+        }
+    }
+
+    fn is_releasing(&self, id: SpaceId) -> bool {
+        matches!(self.processes[&id].task, Some(Task::Release(_)))
+    }
+
+    pub(super) fn advance_loads(&mut self) {
+        self.repack();
+        let ended = self.loads.reads.advance(&mut self.reactor, &mut self.storage, &self.job.slots);
+        let (parked, now) = (std::mem::take(&mut self.loads.arrived), self.reactor.now());
+        for (read, since) in parked.into_iter().chain(ended.into_iter().map(|read| (read, now))) {
+            if !self.deliver(&read) && clock::since(since) < PARKED_MAX {
+                self.loads.arrived.push((read, since));
+                continue;
+            }
+            let is_waited_for = read.purpose == Purpose::Repack || !self.faults.is_empty();
+            self.job.end_load(self.loads.reads.finish(read));
+            if is_waited_for || self.processes.values().any(|process| process.task.is_some()) {
+                self.reactor.wake_at(now);
+            }
+        }
+    }
+
+    /// Returns `false` if it must be tried again.
+    fn deliver(&mut self, read: &Read) -> bool {
+        let (id, pages) = (read.load.space, self.job.installable(&read.load));
+        if read.purpose == Purpose::Repack || pages.bits == 0 {
+            for index in pages.and(!read.failed).indices() {
+                // SAFETY: the read has ended, so nothing writes to its buffer.
+                let content = unsafe { read.content(index as u32, 1).bytes() };
+                self.storage.repack(read.load.slot(index), content, &mut self.job.slots);
+            }
+            return true;
+        }
+        let keeps_slots = !self.storage.is_scarce();
+        self.processes[&id].accepts(pages.block)
+            && runs_of(pages.bits & !read.failed).all(|(index, count)| {
+                self.restore(id, pages.page(index as usize), read.content(index, count), keeps_slots)
+            })
+            && (read.purpose != Purpose::Demand
+                || read.error.as_ref().is_none_or(|error| self.lose(id, pages.and(read.failed), error)))
+    }
+
+    /// Makes those of these pages that are needed raise SIGBUS. Returns `false` if it must be tried again.
+    fn lose(&mut self, id: SpaceId, pages: Pages, error: &FetchError) -> bool {
+        let is_releasing = self.is_releasing(id);
+        let needed = if is_releasing { pages } else { self.faults.awaited(id, pages) };
+        for page in needed.indices().map(|index| pages.page(index)) {
+            self.report_loss(error);
+            let (process, address) = (&self.processes[&id], page * PAGE_BYTES);
+            process.mailbox.iter().for_each(|mailbox| mailbox.has_lost_page.store(true, Ordering::SeqCst));
+            match process.uffd.poison(address, PAGE).map_err(|halt| halt.why) {
+                Err(Why::Changing) => {
+                    self.must_retry = true;
+                    return false;
+                }
+                // It may be waiting for another order.
+                Err(Why::Failed(_)) if process.removal().is_some() => return false,
+                // The agent wakes the threads.
+                Err(Why::Failed(_)) if !is_releasing && process.order(Order::Poison { address }) => {
+                    self.faults.resolve(id, &(page..page + 1));
+                }
+                Err(Why::Failed(_)) => {
+                    let pid = process.procfs.as_ref().and_then(|procfs| Pid::from_raw(procfs.pid));
+                    pid.into_iter().for_each(|pid| _ = kill_process(pid, Signal::KILL));
+                }
+                _ => self.wake(id, page..page + 1),
+            }
+            if is_releasing {
+                self.job.apply(id, Event::Remove(page..page + 1));
+            }
+        }
+        true
+    }
+
+    /// This is printed here, so that it precedes whatever the program prints about the signal.
+    fn report_loss(&mut self, FetchError { node, code, detail, .. }: &FetchError) {
+        if self.loads.losses.insert((node.clone(), code)) {
+            let cause = match *code {
+                "extent_lost" => format!("lender {node} has restarted or released the memory that held it"),
+                _ => format!("lender {node}: {}", detail.trim_end_matches(['.', '?'])),
+            };
+            let message = format!(
+                "weft: page lost: part of the program's memory is unavailable: {cause}. Touching it raises SIGBUS. Check \
+                 `weft status`, then run the program again.\n"
+            );
+            let _ = io::stderr().write_all(message.as_bytes());
+            self.supervisor.say(&Said::PageLost {});
+        }
+    }
+
+    /// When lenders are full, reads the next block that was stored uncompressed.
+    fn repack(&mut self) {
+        if !self.storage.is_scarce() {
+            self.loads.repacked = (SpaceId(0), 0);
+        }
+        while self.storage.is_full()
+            && let Some((&id, _)) = self.processes.range(self.loads.repacked.0..).next()
+        {
+            let from = if id == self.loads.repacked.0 { self.loads.repacked.1 } else { 0 };
+            let Some(pages) = self.job.space(id).select(from..u64::MAX, Block::evicted).next() else {
+                self.loads.repacked = (SpaceId(id.0 + 1), 0);
+                continue;
+            };
+            let is_plain = |location| matches!(location, Location::Remote { len, .. } if usize::from(len) == PAGE);
+            let plain = self.stored_at(id, pages.and(!self.job.space(id).loading(pages.block)), is_plain);
+            if !self.request(id, plain, Purpose::Repack) {
+                return;
+            }
+            self.loads.repacked = (id, pages.page(64));
+        }
+    }
+}

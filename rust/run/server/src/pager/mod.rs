@@ -1,0 +1,161 @@
+//! The event loop. Each file of this folder has one of its duties.
+
+mod events;
+mod eviction;
+mod faults;
+mod forks;
+mod joining;
+mod loading;
+mod monitor;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use weft_pager::{Dialing, EvictionMethod, Options, Reactor};
+use weft_paging::PAGE_BYTES;
+use weft_run_policy::{Job, SpaceId};
+use weft_run_protocol::{Method, Token};
+use weft_sys::readiness::Waker;
+use weft_sys::{clock, cpu, reclaim};
+
+use crate::process::Process;
+use crate::storage::Storage;
+use crate::supervisor::{Heard, Supervisor};
+use crate::watched::Watched;
+
+/// After an event is read, the kernel refuses installs until the thread that caused it has run. That is polled for this long,
+/// and then once in a pause.
+const RETRY_SPIN: Duration = Duration::from_micros(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// The options of `weft run`.
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    /// What processes must present.
+    pub token: Token,
+    /// `--local`, which is the first budget.
+    pub local_bytes: u64,
+    /// `--remote`.
+    pub remote_bytes: u64,
+    /// `--outage-timeout`.
+    pub outage_timeout: Duration,
+}
+
+struct Pager {
+    settings: Settings,
+    options: Options,
+    method: Method,
+    /// How many agents may evict at once.
+    evictors_max: usize,
+    job: Job,
+    processes: BTreeMap<SpaceId, Process>,
+    newcomers: Vec<joining::Newcomer>,
+    faults: faults::Faults,
+    storage: Storage,
+    loads: loading::Loads,
+    monitor: monitor::Monitor,
+    /// Whether the kernel has refused an install in this turn, and since when it has done so in every turn.
+    must_retry: bool,
+    retrying_since: Option<Instant>,
+    supervisor: Supervisor,
+    listener: Watched<OwnedFd>,
+    reactor: Reactor,
+}
+
+/// Pages the processes that connect to `listener`, until the other end of `control` is shut down.
+///
+/// # Errors
+/// A variable is invalid, or this process has run out of descriptors. The kernel then kills the connected processes.
+pub fn serve(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Result<()> {
+    let mut pager = Pager::new(listener, control, settings)?;
+    loop {
+        pager.reactor.wait_or_receive(None, None)?;
+        if pager.supervisor.connection.is_ready(&pager.reactor) {
+            match pager.supervisor.hear()? {
+                Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
+                Some(heard) => pager.storage.regions.heed(heard)?,
+                None => break,
+            }
+        }
+        pager.turn()?;
+    }
+    pager.conclude();
+    Ok(())
+}
+
+impl Pager {
+    fn new(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Result<Self> {
+        let options = Options { outage_timeout: settings.outage_timeout, ..Options::default() };
+        options.check().map_err(io::Error::other)?;
+        let mut reactor = Reactor::new(Arc::new(Waker::new()?), Dialing::Threads)?;
+        rustix::io::ioctl_fionbio(&listener, true)?;
+        let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
+        Ok(Self {
+            settings,
+            method: if moves { Method::Move } else { Method::Copy { protects: reclaim::protection_keeps_pins() } },
+            evictors_max: cpu::allowed_count().clamp(2, 4),
+            job: Job::new(settings.local_bytes / PAGE_BYTES),
+            processes: BTreeMap::new(),
+            newcomers: Vec::new(),
+            faults: faults::Faults::default(),
+            storage: Storage::new(settings.remote_bytes > 0, &options, reactor.waker())?,
+            loads: loading::Loads::new(options.buffer_bytes)?,
+            monitor: monitor::Monitor::new(),
+            must_retry: false,
+            retrying_since: None,
+            supervisor: Supervisor::new(control, &mut reactor)?,
+            listener: Watched::new(listener, &mut reactor)?,
+            options,
+            reactor,
+        })
+    }
+
+    fn turn(&mut self) -> io::Result<()> {
+        for id in self.ids(|_| true) {
+            self.poll_agent(id);
+            self.poll_kernel(id)?;
+        }
+        self.poll_newcomers();
+        self.monitor();
+        self.storage.advance(&mut self.job);
+        self.advance_tasks();
+        self.serve_faults();
+        self.advance_loads();
+        self.start_evictions();
+        self.schedule_retry();
+        Ok(())
+    }
+
+    fn schedule_retry(&mut self) {
+        self.retrying_since =
+            std::mem::take(&mut self.must_retry).then(|| self.retrying_since.unwrap_or_else(clock::now));
+        match self.retrying_since {
+            Some(since) if clock::since(since) < RETRY_SPIN => {
+                std::thread::yield_now();
+                self.reactor.wake_at(since);
+            }
+            Some(_) => self.reactor.wake_at(clock::now() + RETRY_PAUSE),
+            None => {}
+        }
+    }
+
+    fn ids(&self, is_wanted: impl Fn(&Process) -> bool) -> Vec<SpaceId> {
+        self.processes.iter().filter(|(_, process)| is_wanted(process)).map(|(id, _)| *id).collect()
+    }
+
+    fn process(&mut self, id: SpaceId) -> &mut Process {
+        self.processes.get_mut(&id).expect("it has not exited")
+    }
+
+    /// Registers pages of a process with its userfaultfd.
+    fn register(&mut self, id: SpaceId, pages: std::ops::Range<u64>) -> io::Result<()> {
+        let (address, bytes) = (pages.start * PAGE_BYTES, pages.end.saturating_sub(pages.start) * PAGE_BYTES);
+        self.processes[&id].uffd.register_at(address, bytes, self.method == Method::Copy { protects: true })?;
+        self.job.space_mut(id).registered.insert(pages);
+        Ok(())
+    }
+}

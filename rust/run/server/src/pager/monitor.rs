@@ -1,0 +1,164 @@
+//! Periodic work: finds what the kernel does not report, and reports to Python.
+
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
+
+use weft_paging::PAGE_BYTES;
+use weft_run_policy::{Phase, SpaceId};
+use weft_sys::readiness::{Interest, wait_for};
+use weft_sys::{clock, outage};
+
+use super::Pager;
+use crate::supervisor::{Excess, ProcessUse, Said, Use};
+
+/// How often exits and copies on write are looked for while there can be any, and at most which part of the time that takes.
+const CHECKED: Duration = Duration::from_millis(4);
+const CHECK_PART: u32 = 20;
+const REPORTED: Duration = Duration::from_millis(100);
+/// Regions are reported on with every so many reports, and released even more rarely: a job often needs freed memory again.
+const REPORTS_PER_STATE: u64 = 5;
+const REPORTS_PER_RELEASE: u64 = 50;
+/// After this long, the job no longer waits for an agent, and counts its pages as unevictable.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// An excess is reported above this part of the limit. That of copies on write is brief, so it must also exceed this size.
+const EXCESS_PART: u64 = 10;
+const COPIED_BYTES_MIN: u64 = 48 << 20;
+const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
+
+pub struct Monitor {
+    pub evicted_pages: u64,
+    peak_pages: u64,
+    next_check: Instant,
+    next_report: Instant,
+    reports: u64,
+    reported_causes: Vec<Excess>,
+}
+
+impl Monitor {
+    pub fn new() -> Self {
+        let now = clock::now();
+        Self {
+            evicted_pages: 0,
+            peak_pages: 0,
+            next_check: now,
+            next_report: now,
+            reports: 0,
+            reported_causes: Vec::new(),
+        }
+    }
+
+    /// Checks in this turn.
+    pub fn hurry(&mut self) {
+        self.next_check = clock::now();
+    }
+}
+
+impl Pager {
+    pub(super) fn monitor(&mut self) {
+        let began = clock::now();
+        if began >= self.monitor.next_check {
+            self.check();
+            self.monitor.next_check = began + CHECKED.max(clock::since(began) * CHECK_PART);
+        }
+        if began >= self.monitor.next_report {
+            self.maintain();
+            self.monitor.next_report = began + REPORTED;
+        }
+        let is_exiting = |id: &SpaceId| self.processes[id].agent.is_none() && !self.job.space(*id).is_unresponsive;
+        let may_copy = |id: &SpaceId| self.processes.len() > 1 && self.job.space(*id).counts().shared > 0;
+        if self.processes.keys().any(|id| is_exiting(id) || may_copy(id)) {
+            self.reactor.wake_at(self.monitor.next_check);
+        }
+        self.reactor.wake_at(self.monitor.next_report);
+    }
+
+    fn check(&mut self) {
+        self.ids(|process| process.agent.is_none() && process.has_exited()).into_iter().for_each(|id| self.remove(id));
+        let mut has_copied = false;
+        for id in self.ids(|_| true) {
+            let silence = self.processes[&id].silent_since.map(clock::since);
+            self.job.space_mut(id).is_unresponsive = silence.is_some_and(|silence| silence > SILENCE_MAX);
+            has_copied |= self.find_copies_on_write(id);
+        }
+        let (limit, charged) = (self.settings.local_bytes, self.job.charged() * PAGE_BYTES);
+        let excess = match self.storage.shortage() {
+            _ if charged <= limit + limit / EXCESS_PART => None,
+            shortage @ Some(_) if self.job.room() > 0 => shortage,
+            _ if self.job.room() > 0 && !self.storage.is_full() => Some((Excess::Unevictable, String::new())),
+            _ => (has_copied && charged > limit + COPIED_BYTES_MIN).then(|| (Excess::CopyOnWrite, String::new())),
+        };
+        if let Some((cause, detail)) = excess.filter(|(cause, _)| !self.monitor.reported_causes.contains(cause)) {
+            self.monitor.reported_causes.push(cause);
+            self.supervisor.say(&Said::Exceeded { cause, detail });
+        }
+    }
+
+    fn maintain(&mut self) {
+        for id in self.ids(|process| process.task.is_none()) {
+            if self.job.retry_unevictable(id) {
+                self.start_batch(id);
+            }
+        }
+        if self.storage.is_scarce() {
+            self.job.drop_clean_copies();
+        }
+        // Python may be busy, or stopped.
+        if !self.supervisor.flush() {
+            return;
+        }
+        self.monitor.reports += 1;
+        if self.monitor.reports.is_multiple_of(REPORTS_PER_RELEASE) {
+            self.storage.regions.shrink(&mut self.supervisor);
+        }
+        if self.monitor.reports.is_multiple_of(REPORTS_PER_STATE) {
+            self.storage.regions.report(&mut self.supervisor);
+        }
+        if let Some(age) = outage::age() {
+            self.supervisor.say(&Said::Outage { age_ms: age.as_millis() as u64 });
+        }
+        self.report();
+    }
+
+    pub(super) fn note_peak(&mut self) {
+        self.monitor.peak_pages = self.monitor.peak_pages.max(self.job.resident() + self.job.evicted());
+    }
+
+    fn report(&mut self) {
+        let (mut unpaged, mut processes) = (0, Vec::new());
+        for (id, process) in &self.processes {
+            let (Some(procfs), resident) = (&process.procfs, self.job.space(*id).counts().resident) else { continue };
+            unpaged += procfs.anonymous_pages().unwrap_or(0).saturating_sub(resident);
+            processes.push(ProcessUse { pid: procfs.pid, resident_bytes: resident * PAGE_BYTES });
+        }
+        let is_paging = self.job.phase() == Phase::Paging;
+        self.start_paging_if_due(unpaged);
+        self.note_peak();
+        self.supervisor.say(&Said::Use(Use {
+            is_paging,
+            budget_bytes: self.job.budget.limit * PAGE_BYTES,
+            here_bytes: self.job.charged() * PAGE_BYTES,
+            unpaged_bytes: if is_paging { unpaged * PAGE_BYTES } else { 0 },
+            compressed_bytes: self.storage.tier.count() * PAGE_BYTES,
+            compressed_memory_bytes: self.storage.tier.memory_pages() * PAGE_BYTES,
+            away_bytes: self.job.evicted().saturating_sub(self.storage.tier.count()) * PAGE_BYTES,
+            whole_bytes: (self.job.resident() + self.job.evicted()) * PAGE_BYTES,
+            peak_bytes: self.monitor.peak_pages * PAGE_BYTES,
+            stalled_us: self.faults.stalled().as_micros() as u64,
+            remote_faults: self.faults.remote_count,
+            remote_fault_us: self.faults.remote_time.as_micros() as u64,
+            compressed_faults: self.faults.local_count,
+            evicted_pages: self.monitor.evicted_pages,
+            processes,
+        }));
+    }
+
+    /// Sends the last reports. This kills the processes that are left.
+    pub(super) fn conclude(&mut self) {
+        self.ids(|_| true).into_iter().for_each(|id| self.remove(id));
+        self.report();
+        let began = clock::now();
+        while !self.supervisor.flush() && clock::since(began) < FLUSH_PATIENCE {
+            let _ = wait_for(self.supervisor.connection.as_fd(), Interest::WRITE, REPORTED);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Answers the requests of a program's threads.
+
+use std::ops::Range;
+
+use weft_paging::PAGE_BYTES;
+use weft_run_policy::{Block, Event, Phase, SpaceId};
+use weft_run_protocol::{Order, Request};
+use weft_sys::memory::PAGE_BYTES as PAGE;
+
+use super::Pager;
+use crate::process::Task;
+use crate::procfs::Procfs;
+use crate::storage::reads::Purpose;
+
+impl Pager {
+    pub(super) fn take_request(&mut self, id: SpaceId) {
+        let Some(request) = self.processes[&id].mailbox.as_ref().and_then(|mailbox| mailbox.take_request()) else {
+            return;
+        };
+        let response = match request {
+            Request::Reserve { bytes } => {
+                self.job.reserve(id, bytes / PAGE_BYTES);
+                self.start_paging_if_due(0);
+                u64::from(self.job.phase() == Phase::Native)
+            }
+            // A mapping that cannot be registered stays resident.
+            Request::Register { start, end } => self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into(),
+            Request::Adopt { start, end, is_empty, is_last } => {
+                self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, is_empty, is_last);
+                0
+            }
+            Request::CountEvicted => self.job.space(id).counts().evicted * PAGE_BYTES,
+            Request::Release => return self.process(id).task = Some(Task::Release(0)),
+            Request::DismissAgent => return self.process(id).task = Some(Task::DismissAgent),
+            Request::EvictAll => {
+                let resident = self.job.space(id).select(0..u64::MAX, |block| block.resident).collect();
+                return self.process(id).task = Some(Task::EvictAll(resident));
+            }
+        };
+        self.process(id).respond(response);
+    }
+
+    pub(super) fn start_paging_if_due(&mut self, measured_pages: u64) {
+        if self.job.start_if_due(measured_pages) {
+            self.processes.values().for_each(|process| _ = process.order(Order::StartPaging));
+        }
+    }
+
+    /// Registers a range and records its resident pages. After a raw `munmap`, other kinds of memory may be mapped there.
+    fn adopt(&mut self, id: SpaceId, range: Range<u64>, is_empty: bool, is_last: bool) {
+        let process = self.process(id);
+        let read = || process.procfs.as_ref().and_then(Procfs::anonymous_mappings);
+        let mappings = process.mappings.take().or_else(read).unwrap_or_default();
+        let overlapping = &mappings[mappings.partition_point(|mapping| mapping.end <= range.start)..];
+        for mapping in overlapping.iter().take_while(|mapping| mapping.start < range.end) {
+            let part = mapping.start.max(range.start)..mapping.end.min(range.end);
+            if self.register(id, part.clone()).is_ok()
+                && !is_empty
+                && let Some(procfs) = &self.processes[&id].procfs
+            {
+                for pages in procfs.present(part).unwrap_or_default() {
+                    self.job.adopt(id, pages, procfs.pagemap.shared(pages.base()).unwrap_or(0));
+                }
+            }
+        }
+        self.process(id).mappings = Some(mappings).filter(|_| !is_last);
+    }
+
+    pub(super) fn advance_tasks(&mut self) {
+        for id in self.ids(|process| process.task.is_some() && process.is_idle()) {
+            let process = self.processes.get_mut(&id).expect("it has not exited");
+            match &process.task {
+                Some(Task::EvictAll(left)) if !left.is_empty() && process.can_evict() => {
+                    self.storage.regions.grow(&mut self.supervisor);
+                    if !self.storage.is_congested() {
+                        self.start_batch(id);
+                    }
+                }
+                &Some(Task::Release(from)) => self.release(id, from),
+                Some(Task::DismissAgent) => {
+                    process.order(Order::Exit);
+                    process.agent.iter_mut().for_each(|agent| agent.connection = None);
+                    process.respond(0);
+                }
+                _ => process.respond(0),
+            }
+        }
+    }
+
+    /// Loads the next evicted pages of a process. Once there are none, the kernel takes its mappings back.
+    fn release(&mut self, id: SpaceId, mut from: u64) {
+        while let Some(pages) = { self.job.space(id).select(from..u64::MAX, Block::evicted).next() } {
+            if !self.load(id, pages.and(!self.job.space(id).loading(pages.block)), Purpose::Demand) {
+                return self.process(id).task = Some(Task::Release(from));
+            }
+            from = pages.page(64);
+        }
+        self.process(id).task = Some(Task::Release(0));
+        if self.job.space(id).counts().evicted == 0 {
+            let registered = self.job.space(id).registered.clone();
+            let mappings = self.processes[&id].procfs.as_ref().and_then(Procfs::anonymous_mappings);
+            let grown = mappings.into_iter().flatten().filter(|mapping| registered.overlaps(mapping));
+            for pages in grown.chain(registered.iter().cloned()) {
+                let _ = self.processes[&id]
+                    .uffd
+                    .unregister(pages.start * PAGE_BYTES, (pages.end - pages.start) as usize * PAGE);
+                self.apply(id, Event::Unmap(pages));
+            }
+            self.process(id).respond(0);
+        }
+    }
+}

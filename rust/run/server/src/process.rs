@@ -1,0 +1,143 @@
+//! The pager's handles on one process, and the state of its agent.
+
+use std::io;
+use std::ops::{Deref, Range};
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::time::Instant;
+
+use weft_run_policy::{Pages, Removal};
+use weft_run_protocol::{Connection, ControlArea, Mailbox, Order};
+use weft_sys::clock;
+use weft_sys::memory::Mapping;
+use weft_sys::uffd::{Uffd, Why};
+
+use crate::procfs::Procfs;
+use crate::watched::Watched;
+
+pub struct Process {
+    pub uffd: Watched<Uffd>,
+    pub control_area: ControlArea,
+    pub name: String,
+    /// These three are absent in the child of a raw `clone`. Its faults are served, but nothing is evicted from it.
+    pub mailbox: Option<SharedMailbox>,
+    pub procfs: Option<Procfs>,
+    pub agent: Option<Agent>,
+    pub step: Step,
+    /// Since when its agent has owed a response, or has been absent.
+    pub silent_since: Option<Instant>,
+    /// The request for which one of its threads waits.
+    pub task: Option<Task>,
+    /// How many of its faults may exceed the budget, because the faulting thread may be what its agent waits for.
+    pub overdraft: u32,
+    /// Its mappings, during a series of requests to adopt them.
+    pub mappings: Option<Vec<Range<u64>>>,
+    /// Its count of minor faults when its shared pages were last checked.
+    pub checked_faults: u64,
+    pub evicted_pages: u64,
+}
+
+pub struct Agent {
+    /// `None` once it has closed that, and is about to close the lifeline.
+    pub connection: Option<Watched<Connection>>,
+    /// Dropping this before the agent has closed its end kills the process.
+    pub lifeline: Watched<OwnedFd>,
+    pub thread: u32,
+}
+
+/// Where an agent is in a batch of evictions.
+#[derive(Debug)]
+pub enum Step {
+    Idle,
+    Locking,
+    /// With the number of blocks that this batch has removed.
+    Preparing(Pages, usize),
+    Removing(Removal, usize),
+}
+
+/// A request that takes more than one turn of the event loop.
+#[derive(Debug)]
+pub enum Task {
+    /// Evict these pages.
+    EvictAll(Vec<Pages>),
+    /// Fetch all evicted pages, from this one on.
+    Release(u64),
+    DismissAgent,
+}
+
+impl Process {
+    pub fn new(uffd: Watched<Uffd>, control_area: ControlArea, name: String) -> Self {
+        Self {
+            uffd,
+            control_area,
+            name,
+            mailbox: None,
+            procfs: None,
+            agent: None,
+            step: Step::Idle,
+            silent_since: Some(clock::now()),
+            task: None,
+            overdraft: 0,
+            mappings: None,
+            checked_faults: 0,
+            evicted_pages: 0,
+        }
+    }
+
+    pub fn connection(&self) -> Option<&Watched<Connection>> {
+        self.agent.as_ref()?.connection.as_ref()
+    }
+
+    /// Returns whether it was sent. An agent that is gone is noticed by its lifeline.
+    pub fn order(&self, order: Order) -> bool {
+        self.connection().is_some_and(|connection| connection.send(order, &[]).is_ok())
+    }
+
+    /// Answers its request.
+    pub fn respond(&mut self, response: u64) {
+        self.task = None;
+        self.mailbox.iter().for_each(|mailbox| mailbox.respond(response));
+    }
+
+    pub fn can_evict(&self) -> bool {
+        self.connection().is_some() && self.procfs.is_some()
+    }
+
+    pub fn is_idle(&self) -> bool {
+        matches!(self.step, Step::Idle)
+    }
+
+    pub fn removal(&self) -> Option<&Removal> {
+        if let Step::Removing(removal, _) = &self.step { Some(removal) } else { None }
+    }
+
+    /// Whether pages may be installed in a block now.
+    pub fn accepts(&self, block: u32) -> bool {
+        !self.removal().is_some_and(|removal| removal.blocks(block))
+    }
+
+    /// Whether its address space is gone, after an exit or an `exec`.
+    pub fn has_exited(&self) -> bool {
+        matches!(self.uffd.probe(self.control_area.mailbox()), Why::Exited)
+    }
+}
+
+pub struct SharedMailbox(Mapping);
+
+impl SharedMailbox {
+    pub fn new() -> io::Result<Self> {
+        Mapping::for_sharing("weft-mailbox", size_of::<Mailbox>()).map(Self)
+    }
+
+    pub fn file(&self) -> BorrowedFd<'_> {
+        self.0.lent().expect("it is made for sharing")
+    }
+}
+
+impl Deref for SharedMailbox {
+    type Target = Mailbox;
+
+    fn deref(&self) -> &Mailbox {
+        // SAFETY: the mapping has this size and alignment, and cannot shrink.
+        unsafe { &*self.0.base().cast() }
+    }
+}

@@ -1,0 +1,204 @@
+//! The connection to the Python side of `weft run`, which has the leases and talks to the user: one JSON object in each record.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+
+use serde::{Deserialize, Serialize};
+use weft_pager::Reactor;
+use weft_sys::neighbour::Connection;
+use weft_transport::{BandRecord, LenderRecord};
+
+use crate::watched::Watched;
+
+/// The longest record: the layout of a region with thousands of extents.
+const RECORD_BYTES_MAX: usize = 1 << 20;
+
+/// It never blocks, so that no fault waits for Python.
+pub struct Supervisor {
+    pub connection: Watched<Connection>,
+    /// Periodic reports are skipped while this has any.
+    unsent: VecDeque<Vec<u8>>,
+    record: Vec<u8>,
+}
+
+impl Supervisor {
+    pub fn new(socket: OwnedFd, reactor: &mut Reactor) -> io::Result<Self> {
+        let connection = Watched::new(socket.into(), reactor)?;
+        Ok(Self { connection, unsent: VecDeque::new(), record: vec![0; RECORD_BYTES_MAX] })
+    }
+
+    pub fn say(&mut self, said: &Said) {
+        self.unsent.push_back(serde_json::to_vec(said).expect("it consists of numbers and strings"));
+        self.flush();
+    }
+
+    /// Returns whether everything was sent.
+    pub fn flush(&mut self) -> bool {
+        while self.unsent.front().is_some_and(|record| self.connection.send(record, None).is_ok()) {
+            self.unsent.pop_front();
+        }
+        self.unsent.is_empty()
+    }
+
+    /// The next message, once the connection is ready; `None` at the end of the job.
+    pub fn hear(&mut self) -> io::Result<Option<Heard>> {
+        let (len, _) = self.connection.receive(&mut self.record)?;
+        Ok((len > 0).then(|| serde_json::from_slice(&self.record[..len])).transpose()?)
+    }
+}
+
+/// From the pager.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Said {
+    /// A process has needed a page that is lost. It has not noticed yet.
+    PageLost {},
+    /// The job has last waited in vain for its memory so long ago. Repeated with every report during an outage.
+    Outage {
+        age_ms: u64,
+    },
+    Use(Use),
+    /// It needs another place: a temporary region of this size.
+    Place {
+        size_bytes: u64,
+    },
+    /// That place is empty, and no longer needed.
+    ReleasePlace {
+        number: usize,
+    },
+    /// How a place fares. `layouts` counts the [`Heard::Layout`] it has taken, and `is_settled` is about the last of them.
+    PlaceState {
+        number: usize,
+        layouts: u64,
+        is_settled: bool,
+        is_failing: bool,
+        refusing: Vec<String>,
+    },
+    ProcessEnded {
+        name: String,
+        evicted_pages: u64,
+    },
+    /// The job exceeds its limit. Sent once for each cause.
+    Exceeded {
+        cause: Excess,
+        detail: String,
+    },
+}
+
+/// Why a job exceeds its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Excess {
+    NoRemote,
+    WriteFailed,
+    Unevictable,
+    CopyOnWrite,
+}
+
+/// The job's memory.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Use {
+    pub is_paging: bool,
+    pub budget_bytes: u64,
+    /// What counts against that.
+    pub here_bytes: u64,
+    /// Anonymous resident memory that the pager does not manage.
+    pub unpaged_bytes: u64,
+    /// The content of the compressed tier, and the part of `here_bytes` that it takes.
+    pub compressed_bytes: u64,
+    pub compressed_memory_bytes: u64,
+    /// Content that is only remote.
+    pub away_bytes: u64,
+    /// The budget that would keep everything resident: now, and at most so far.
+    pub whole_bytes: u64,
+    pub peak_bytes: u64,
+    /// For how long at least one thread has waited for memory.
+    pub stalled_us: u64,
+    pub remote_faults: u64,
+    pub remote_fault_us: u64,
+    pub compressed_faults: u64,
+    pub evicted_pages: u64,
+    pub processes: Vec<ProcessUse>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct ProcessUse {
+    pub pid: i32,
+    pub resident_bytes: u64,
+}
+
+/// To the pager.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Heard {
+    /// The budget.
+    Local {
+        size_bytes: u64,
+    },
+    /// The place that was asked for is late, because the cluster is unreachable. Repeated while that lasts.
+    Outage {},
+    Place(Box<PlaceInfo>),
+    /// There is no place to be had now.
+    NoPlace {
+        reason: String,
+    },
+    /// The lease of a place was renewed.
+    Grant {
+        number: usize,
+        grant: Vec<u8>,
+        is_encrypted: bool,
+    },
+    /// The extents of a place are elsewhere from now on.
+    Layout {
+        number: usize,
+        region: RegionInfo,
+    },
+    /// A lender has another address.
+    Address {
+        number: usize,
+        lender: LenderInfo,
+    },
+}
+
+/// A temporary region, with the right to write to it.
+#[derive(Debug, Deserialize)]
+pub struct PlaceInfo {
+    pub size_bytes: u64,
+    pub cluster_id: [u8; 16],
+    /// Proves to lenders that the process belongs to the cluster. Access to the place takes the grant too.
+    pub hello_key: [u8; 32],
+    pub holder: String,
+    pub incarnation: u64,
+    pub tls: Option<TlsInfo>,
+    /// Whether the cluster requires encryption.
+    pub is_encrypted: bool,
+    pub grant: Vec<u8>,
+    pub region: RegionInfo,
+}
+
+/// Certificates and a key, in PEM.
+#[derive(Debug, Deserialize)]
+pub struct TlsInfo {
+    pub authority: String,
+    pub certificate: String,
+    pub key: String,
+}
+
+/// Where a region is, as [`weft_transport::read_layout`] reads it.
+#[derive(Debug, Deserialize)]
+pub struct RegionInfo {
+    pub bands: Vec<BandRecord>,
+    pub replicas: Vec<LenderRecord>,
+    pub copies: Vec<LenderRecord>,
+    pub lenders: Vec<LenderInfo>,
+}
+
+/// A lender's name and address.
+#[derive(Debug, Deserialize)]
+pub struct LenderInfo {
+    pub node: String,
+    pub host: IpAddr,
+    pub port: u16,
+}
