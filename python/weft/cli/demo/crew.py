@@ -30,6 +30,8 @@ from weft.runtime.child_process import end_with_parent
 STOP_S = 3.0
 # How many of a child's last lines are stored for error messages.
 _LINES_KEPT = 400
+# How many of them are shown when a child does not exit.
+_LINES_SHOWN = 10
 
 
 class Child:
@@ -88,7 +90,8 @@ class Child:
         try:
             status = self.process.wait(timeout=deadline_s)
         except subprocess.TimeoutExpired as error:
-            raise CommandFailed(f"{self.name} did not exit within {deadline_s:.0f} s") from error
+            last = "".join(f"\n  {line}" for line in self.lines[-_LINES_SHOWN:]) or " (none)"
+            raise CommandFailed(f"{self.name} did not exit within {deadline_s:.0f} s; its last lines:{last}") from error
         while self._arriving.get(timeout=deadline_s) is not None:
             pass
         self._arriving.put(None)
