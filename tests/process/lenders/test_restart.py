@@ -1,10 +1,13 @@
 """A lender keeps its memory when a new process replaces it."""
 
 import os
+import re
 import signal
 import tempfile
 import threading
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import numpy
@@ -166,14 +169,26 @@ def test_cancelled_restart_leaves_the_old_process(own_pool, numbers):
     assert_intact(own_pool, array, numbers)
 
 
+def open_files(node):
+    """Count a node's descriptors by kind. TCP connections are omitted, because it opens them on demand."""
+    process, targets = Path(f"/proc/{node.pid}"), []
+    for descriptor in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):
+            targets.append(str(descriptor.readlink()))
+    rows, listening = map(str.split, (process / "net/tcp").read_text().splitlines()[1:]), "0A"
+    connections = {f"socket:[{row[9]}]" for row in rows if row[3] != listening}
+    return Counter(re.sub(r"\d+", "", target) for target in targets if target not in connections)
+
+
 def test_many_extents_survive_restarts_that_leak_no_files(own_pool):
-    node, counts = ready(start(own_pool, "--lend", "2GiB")), []
+    node = ready(start(own_pool, "--lend", "2GiB"))
     for number in range(260):  # More files than one message can pass.
         own_pool.cluster.array(f"x{number}", data=[number])
+    before = open_files(node)
     for _ in range(3):
         node = replace(own_pool, node, "--lend", "2GiB")
-        counts.append(len(list(Path(f"/proc/{node.pid}/fd").iterdir())))
-    assert counts[-1] < counts[0] + 10
+    # A background thread holds one more descriptor for each inherited extent until it has mapped its pages.
+    wait_until(lambda: open_files(node) <= before, describe_failure=lambda: f"leaked: {open_files(node) - before}")
     assert [own_pool.cluster.array(f"x{number}")[0] for number in (0, 130, 259)] == [0, 130, 259]
 
 
