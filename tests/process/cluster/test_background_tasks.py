@@ -1,8 +1,10 @@
 """An unexpected exception in any background task of a coordinator or a node is logged, and the task runs again."""
 
 import json
+import secrets
 import signal
 import socket
+import time
 from pathlib import Path
 
 import pytest
@@ -10,7 +12,9 @@ import pytest
 import weft
 from tests.process.conftest import DEADLINE_S, MIB, PROGRAMS, content_of
 from tests.waiting import wait_until
+from weft.agent.abandoned_regions import _LOOK_S
 from weft.cli.demo.crew import Child, Crew
+from weft.client.regions.holder_lock import HolderLock, forget
 
 pytestmark = pytest.mark.process
 
@@ -26,10 +30,11 @@ def fail_all_tasks(server: Child) -> set[str]:
     server.process.send_signal(signal.SIGUSR1)
     tasks = dict(json.loads(server.line_with("injected into", DEADLINE_S).partition("injected into")[2]))
     assert {name: work for name, work in tasks.items() if work != "keep_running"} == {}, "use `start_background`"
-    wait_until(
-        lambda: all(f"{name} failed, and restarts" in "\n".join(server.lines) for name in tasks),
-        describe_failure=lambda: "\n".join(server.lines),
-    )
+
+    def missing() -> list[str]:
+        return [name for name in tasks if f"{name} failed, and restarts" not in "\n".join(server.lines)]
+
+    wait_until(lambda: not missing(), describe_failure=lambda: "\n".join([f"not reported: {missing()}", *server.lines]))
     return set(tasks)
 
 
@@ -64,3 +69,19 @@ def test_servers_survive_an_exception_in_each_task(crew: Crew, tmp_path: Path) -
                 memory.write(0, content)
             assert before[:].tobytes() == content
     assert (coordinator.process.poll(), node.process.poll()) == (None, None)
+
+
+def test_task_survives_an_exception_during_a_request(crew: Crew) -> None:
+    coordinator = start(crew, "weft.coordinator", "--port", "0", "--data-dir", str(crew.folder), USE_MOCK_DA="true")
+    url = coordinator.line_with("listening on", DEADLINE_S).split()[-1]
+    flags = ("--name", "a", "--lend", "64MiB", "--coordinator", url, "--objects", str(crew.folder / "objects"))
+    node = start(crew, "weft.agent", *flags, "--drain-ms", "0", *crew.ports.flags(None))
+    node.line_with("weft node a lending", DEADLINE_S)
+    coordinator.process.send_signal(signal.SIGSTOP)
+    HolderLock(attachment_id := secrets.token_hex(16)).abandon()
+    try:
+        time.sleep(_LOOK_S + 0.5)  # The node now asks the stopped coordinator about that attachment.
+        assert "watching for killed programs" in fail_all_tasks(node)
+    finally:
+        forget(attachment_id)
+        coordinator.process.send_signal(signal.SIGCONT)

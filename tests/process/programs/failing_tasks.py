@@ -21,6 +21,10 @@ NOT_BACKGROUND = {
 running = set()
 
 
+class InjectedError(Exception):
+    """No handler expects this class. The HTTP client treats some built-in ones as a broken connection, and retries."""
+
+
 async def fail_all() -> None:
     tasks = [task for task in asyncio.all_tasks() - running if task.get_coro().__qualname__ not in NOT_BACKGROUND]
     # The steps of a request or a ping end by themselves.
@@ -32,7 +36,7 @@ async def fail_all() -> None:
         while not task.done() and (task._fut_waiter is None or not is_plain(task._fut_waiter)):  # noqa: ASYNC110
             await asyncio.sleep(0.001)
         if not task.done():
-            task._fut_waiter.set_exception(AttributeError("injected"))
+            task._fut_waiter.set_exception(InjectedError())
             failed.append([task.get_name(), task.get_coro().__qualname__])
     print("injected into", json.dumps(failed), flush=True)
 
