@@ -1,11 +1,13 @@
 """Which coordinator a client turns to next."""
 
+import httpx
 import pytest
 
-from weft import config
+from weft import Client, config
 from weft.coordinator_client.encryption import PROBE
 from weft.coordinator_client.failover import Failover
-from weft.model.errors import Unreachable
+from weft.coordinator_client.http import SyncHttpxHttp
+from weft.model.errors import RegionNotFound, Unreachable, WeftError
 
 A, B, C = "http://a:1", "http://b:1", "http://c:1"
 
@@ -79,3 +81,65 @@ def test_learned_address_outside_the_cluster_is_skipped(role):
     with pytest.raises(Unreachable, match="no longer a coordinator of this cluster"):
         respond(failover, role, B, cluster="theirs")
     assert respond(failover, "writer", C) == C
+
+
+REGION = {
+    "name": "x",
+    "region_id": "1",
+    "size_bytes": 1,
+    "reserved_bytes": 1,
+    "state": "ready",
+    "generation": 1,
+    "sealed": False,
+    "attachments": [],
+    "lost_extents": [],
+    "error": None,
+    "created_at": "",
+    "layout": {"generation": 1, "stripe_bytes": 1, "bands": []},
+}
+CREATED_AT = 7
+
+
+def after_creating(writer_role, *later):
+    """A client that has created a region at A, which then fails. `later` are the headers of B; the last ones repeat."""
+    left = list(later)
+
+    def handle(request):
+        if request.url.host == "b":
+            own = left.pop(0) if len(left) > 1 else left[0]
+        elif request.method == "POST":
+            own = headers(writer_role, CREATED_AT)
+        else:
+            raise httpx.ReadTimeout("overloaded")
+        if int(own["weft-position"]) < CREATED_AT:
+            return httpx.Response(404, headers=own, json={"code": "REGION_NOT_FOUND", "message": "no region x"})
+        return httpx.Response(201 if request.method == "POST" else 200, headers=own, json=REGION)
+
+    client = Client(token="t", http=SyncHttpxHttp(A, B, transport=httpx.MockTransport(handle)))
+    client.plan_region(name="x", size_bytes=1)
+    return client
+
+
+def headers(role, position, cluster="ours"):
+    """Without a role, those of version 0.3."""
+    added = {"weft-role": role, "weft-coordinators": f"{A} {B}", "weft-cluster": cluster} if role else {}
+    return {"weft-position": str(position), **added}
+
+
+@pytest.mark.parametrize("writer_role", ["writer", None], ids=["writer", "0.3 writer"])
+@pytest.mark.parametrize("role", ["follower", "isolated"])
+def test_client_reads_its_own_write_from_a_lagging_coordinator(writer_role, role):
+    with after_creating(writer_role, headers(role, CREATED_AT - 1), headers(role, CREATED_AT)) as client:
+        assert client.show_region("x").state == "ready"
+
+
+def test_follower_that_stays_behind_causes_a_temporary_error():
+    with after_creating("writer", headers("follower", 1)) as client, pytest.raises(WeftError) as failure:
+        client.show_region("x", timeout=0.3)
+    assert failure.value.temporary
+
+
+@pytest.mark.parametrize("later", [headers("writer", 1), headers(None, 1), headers("follower", 1, "new")])
+def test_shorter_log_of_a_writer_or_a_new_cluster_is_accepted(later):
+    with after_creating("writer", later) as client, pytest.raises(RegionNotFound):
+        client.show_region("x")

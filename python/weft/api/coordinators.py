@@ -15,6 +15,8 @@ CLUSTER_HEADER: Final = "weft-cluster"
 """In every response: the cluster id; empty while the log is."""
 ROLE_HEADER: Final = "weft-role"
 """In every response: the `CoordinatorRole` of the one that responds."""
+POSITION_HEADER: Final = "weft-position"
+"""In every response, also of earlier versions: the last log position that the sender has applied."""
 
 
 class CoordinatorRole(StrEnum):

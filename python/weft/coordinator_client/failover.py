@@ -2,6 +2,9 @@
 
 A client stays with the writer for as long as that responds. After any other outcome it turns to the next coordinator
 that it knows: the configured ones, and those that responses have named. The caller repeats the request.
+
+A client reads its own writes: it rejects a follower's read from before the highest log position that it has seen. A
+writer's response is always accepted, because the log is shorter after a restore.
 """
 
 import os
@@ -12,10 +15,11 @@ from urllib.parse import urlsplit
 from msgspec import structs
 
 from weft import config
-from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, POSITION_HEADER, ROLE_HEADER, CoordinatorRole
 from weft.coordinator_client.interfaces import Request, Response
 from weft.model.constants import COORDINATORS_MAX
-from weft.model.errors import Unreachable, WeftError
+from weft.model.errors import NotReached, Unreachable, WeftError
+from weft.model.url_redaction import redact
 
 __all__ = ["COORDINATORS_HEADER", "ROLE_HEADER", "CoordinatorRole", "Failover"]
 
@@ -29,6 +33,8 @@ class Failover:
         self._learned = config.known_coordinators(self._env, self._first) if is_on else ()
         self._cluster_id = ""
         self._redirected_to: str | None = None
+        self._positions = {0}
+        """The largest is the highest position seen. A set loses no update, and needs no lock that a fork could copy."""
 
     @property
     def has_others(self) -> bool:
@@ -69,13 +75,35 @@ class Failover:
                 self._remember([])
 
     def accept(self, request: Request, response: Response) -> Response:
-        """`learn`, and return the response. It then names only the other coordinators that this client may ask."""
+        """`learn`, and return the response. It then names only the other coordinators that this client may ask.
+
+        Raises NotReached for a stale read.
+        """
         self.learn(request, response.status, response.headers)
+        text = response.headers.get(POSITION_HEADER, "")
+        position = int(text) if text.isdecimal() else 0
+        highest = self._note_position(position)
         if response.headers.get(ROLE_HEADER) in (None, CoordinatorRole.WRITER):
             return response
         url = request.at or self._first
+        may_retry = self._is_on and request.method == "GET" and not request.is_pinned and response.status < 500
+        if may_retry and position < highest:
+            raise NotReached(
+                f"the coordinator at {redact(url)} is at log position {position}, but this client has seen {highest}; "
+                "try again, or check its connection to the journal",
+                position=position,
+                at_least=highest,
+            )
         others = " ".join(one for one in self._named(response.headers, url) if one != url)
         return structs.replace(response, headers={**response.headers, COORDINATORS_HEADER: others})
+
+    def _note_position(self, position: int) -> int:
+        """Return the highest position seen, including this one."""
+        positions = self._positions
+        positions.add(position)
+        *lower, highest = sorted(positions)
+        positions.difference_update(lower)
+        return highest
 
     def _named(self, headers: Mapping[str, str], source: str) -> list[str]:
         return [one for one in headers.get(COORDINATORS_HEADER, "").split() if self._is_usable(one, source)]
@@ -86,6 +114,8 @@ class Failover:
             # A coordinator of an earlier version sends no id, but its followers redirect to it.
             return url in self._configured or url == self._redirected_to or status >= 500
         if url in self._configured or not self._cluster_id:
+            if self._cluster_id not in ("", cluster_id):
+                self._positions = {0}
             self._cluster_id = cluster_id
         if url == self._redirected_to:
             self._redirected_to = None
