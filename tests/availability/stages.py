@@ -28,7 +28,7 @@ from weft.journal.envelope import Publisher
 from weft.model.celestia_namespace import Namespace, parse_namespace
 from weft.model.errors import Disconnected, WeftError
 from weft.receipts import Domain, SigningKey
-from weft.runtime.interfaces import Answer
+from weft.runtime.interfaces import Answer, Clock
 from weft.serve import Gate
 from weft.serve.server import HttpServer, bind
 from weft.telemetry import Log
@@ -81,6 +81,16 @@ class Stage(Protocol):
 class SystemClock:
     def monotonic_ms(self) -> int:
         return time.monotonic_ns() // 1_000_000
+
+
+class SteppedClock:
+    """A clock that only the test advances, so that a busy machine does not decide where a deadline expires."""
+
+    def __init__(self) -> None:
+        self.elapsed_ms = 0
+
+    def monotonic_ms(self) -> int:
+        return self.elapsed_ms
 
 
 class SystemRandom:
@@ -328,7 +338,10 @@ class CelestiaStage:
 
     scan_proves_storage = True
 
-    def __init__(self, directory: Path, *, timeout_ms: int = 5_000, block_ms: int = 20) -> None:
+    def __init__(
+        self, directory: Path, *, timeout_ms: int = 5_000, block_ms: int = 20, clock: Clock | None = None
+    ) -> None:
+        self.clock = clock or SystemClock()
         self.directory = directory
         self.running = LocalServer()
         self.http = LossyHttp()
@@ -361,7 +374,7 @@ class CelestiaStage:
         """Open the node's layer as another coordinator, with an archive of its own."""
         return CelestiaLayer(
             self.http,
-            SystemClock(),
+            self.clock,
             Archive(self.directory / archive, layer="celestia"),
             Publisher(PUBLISHER),
             rpc_url=self.running.url,

@@ -11,6 +11,7 @@ from tests.availability.stages import (
     NAMESPACE_TEXT,
     START,
     CelestiaStage,
+    SteppedClock,
     SystemClock,
     check_health,
     run_on_stage,
@@ -23,6 +24,7 @@ from weft.availability.layers.celestia.chain import CELESTIA_HEIGHTS_AT_ONCE
 from weft.availability.layers.celestia.layer import network_of
 from weft.journal.envelope import Kind, Publisher, unwrap, wrap
 from weft.model.availability import Role
+from weft.model.constants import REQUEST_MS_MAX
 from weft.model.errors import (
     BlobDamaged,
     BlobMissing,
@@ -165,14 +167,17 @@ def test_blobs_of_one_height_are_scanned_once(tmp_path: Path) -> None:
 
 
 def test_long_lookup_continues_on_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("weft.availability.layers.celestia.layer.REQUEST_MS_MAX", 400)
+    clock = SteppedClock()
 
     async def scenario(stage: CelestiaStage) -> None:
         stage.stop_blocks()
-        for _ in range(24 * CELESTIA_HEIGHTS_AT_ONCE):
+        for _ in range(3 * CELESTIA_HEIGHTS_AT_ONCE):
             stage.chain.produce()
-        stage.node.latency_ms = 40
-        look_up, read_on = stage.layer.get, []
+        look_up, cover, read_on = stage.layer.get, stage.layer._archive.cover, []
+
+        async def cover_slowly(first: int, last: int) -> None:
+            await cover(first, last)
+            clock.elapsed_ms += REQUEST_MS_MAX // 2
 
         async def get_recorded(commitment: Commitment) -> bytes:
             try:
@@ -183,7 +188,8 @@ def test_long_lookup_continues_on_retry(tmp_path: Path, monkeypatch: pytest.Monk
                 raise
 
         monkeypatch.setattr(stage.layer, "get", get_recorded)
-        layer = RetryingLayer(stage.layer, SystemClock(), retry_count=3, retry_delay_ms=10, timeout_ms=5_000)
+        monkeypatch.setattr(stage.layer._archive, "cover", cover_slowly)
+        layer = RetryingLayer(stage.layer, SystemClock(), retry_count=3, retry_delay_ms=10, timeout_ms=30_000)
         answers = 0
         while True:
             with pytest.raises(LayerFailed) as failure:
@@ -195,7 +201,7 @@ def test_long_lookup_continues_on_retry(tmp_path: Path, monkeypatch: pytest.Monk
         assert sorted(set(read_on)) == read_on, "a retry read no further"
         assert 0 < read_on[0] < stage.chain.head
 
-    run(tmp_path, scenario)
+    run(tmp_path, scenario, clock=clock, timeout_ms=10 * REQUEST_MS_MAX)
 
 
 def test_blob_below_archived_range_is_found(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ import pytest
 from tests.availability.stages import (
     NODE_SECRET,
     CelestiaStage,
+    SteppedClock,
     SystemClock,
     check_health,
     run_on_stage,
@@ -118,21 +119,28 @@ def test_restarted_process_searches_before_submitting(tmp_path: Path) -> None:
 
 
 def test_node_that_includes_nothing_becomes_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(unavailability, "CELESTIA_STUCK_MS", 500)
+    clock = SteppedClock()
 
     async def scenario(stage: CelestiaStage) -> None:
+        wait_for = stage.layer._submitter._wait_for
+
+        async def time_out(*arguments: Any) -> None:
+            clock.elapsed_ms += stage.timeout_ms
+            await wait_for(*arguments)
+
+        monkeypatch.setattr(stage.layer._submitter, "_wait_for", time_out)
         stage.chain.fates.extend([Fate.TIMES_OUT_AND_IS_LOST] * 2)
         with pytest.raises(LayerUnknown):
             await stage.layer.put(BLOB)
         assert await stage.layer.probe() is LayerHealth.DEGRADED
-        seen = []
-        while not seen or seen[-1] is not LayerHealth.HEALTHY:
-            seen.append(await check_health(stage.layer))
+        clock.elapsed_ms += unavailability.CELESTIA_STUCK_MS
+        with pytest.raises(LayerFailed, match="accepts no blobs"):
+            await stage.layer.probe()
+        while await check_health(stage.layer) is not LayerHealth.HEALTHY:  # noqa: ASYNC110 - each probe retries the put
             await asyncio.sleep(0.05)
-        assert LayerHealth.UNAVAILABLE in seen
         assert (await scan_all(stage.layer))[0] == [BLOB]
 
-    run(tmp_path, scenario, timeout_ms=300)
+    run(tmp_path, scenario, clock=clock)
 
 
 def test_layer_is_healthy_after_failed_put_arrived(tmp_path: Path) -> None:
