@@ -230,6 +230,8 @@ async def test_node_with_smaller_limit_stays_healthy(tmp_path: Path, monkeypatch
     monkeypatch.setattr(methods, "TRANSACTION_BYTES_MAX", limit_bytes)
     async with open_stage("celestia", tmp_path) as stage:
         assert isinstance(stage, CelestiaStage)
+        # The last puts wait for up to seven transactions, whose commitments this process computes on both sides.
+        stage.layer._timeout_ms = 30_000
         with pytest.raises(BlobTooLarge):
             await stage.layer.put(bytes(2 * limit_bytes))
         assert limit_bytes < stage.layer.blob_bytes_max < 2 * limit_bytes
