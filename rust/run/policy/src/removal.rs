@@ -34,14 +34,15 @@ pub struct Removal {
     pages: Pages,
     reported: u64,
     repeated: u64,
-    /// An event that has moved or unmapped some of the pages, and all events after it.
-    deferred: Vec<Event>,
+    has_moved: bool,
+    /// In order: the events for these pages, and all after a move. Each has the bit of its page if it may be the agent's own.
+    deferred: Vec<(Event, u64)>,
 }
 
 impl Removal {
     /// The agent is told to remove these pages.
     pub fn new(pages: Pages) -> Self {
-        Self { pages, reported: 0, repeated: 0, deferred: Vec::new() }
+        Self { pages, reported: 0, repeated: 0, has_moved: false, deferred: Vec::new() }
     }
 
     /// Those pages.
@@ -56,7 +57,7 @@ impl Removal {
 
     /// Whether the program has moved or unmapped some of them.
     pub fn has_moved(&self) -> bool {
-        !self.deferred.is_empty()
+        self.has_moved
     }
 
     /// Whether the page table may be out of date for a block, so that nothing may be installed there.
@@ -66,34 +67,31 @@ impl Removal {
 
     /// Takes an event, and returns the parts of it that can be applied now.
     pub fn filter(&mut self, event: Event) -> Vec<Event> {
-        let (moves, mut parts) = match event {
-            Event::Remove(range) => (false, self.subtract_from(range)),
-            Event::Unmap(_) | Event::Remap(..) => (event.affected(self.pages) != 0, vec![event]),
-        };
-        if moves || self.has_moved() {
-            self.deferred.append(&mut parts);
+        let hit = self.pages.with(event.affected(self.pages));
+        self.has_moved |= hit.bits != 0 && !matches!(event, Event::Remove(_));
+        let mut parts = if let Event::Remove(range) = event { self.defer_removal(hit, range) } else { vec![event] };
+        if self.has_moved {
+            self.deferred.extend(parts.drain(..).map(|event| (event, 0)));
         }
         parts
     }
 
-    fn subtract_from(&mut self, range: Range<u64>) -> Vec<Event> {
-        let hit = self.pages.within(&range);
+    /// Returns the rest of the range.
+    fn defer_removal(&mut self, hit: Pages, mut range: Range<u64>) -> Vec<Event> {
+        let mut rest = Vec::new();
+        for page in hit.indices().map(|index| hit.page(index)) {
+            self.deferred.push((Event::Remove(page..page + 1), Pages::one(page).bits & !self.reported));
+            rest.extend((range.start < page).then_some(Event::Remove(range.start..page)));
+            range.start = page + 1;
+        }
         self.repeated |= self.reported & hit.bits;
         self.reported |= hit.bits;
-        let (mut rest, mut start) = (Vec::new(), range.start);
-        for end in hit.indices().map(|index| hit.page(index)).chain([range.end]) {
-            rest.extend((start < end).then_some(Event::Remove(start..end)));
-            start = end + 1;
-        }
+        rest.extend((!range.is_empty()).then_some(Event::Remove(range)));
         rest
     }
 
     /// Ends it, given the pages for which the agent has caused an event. Returns the events to apply after its result.
     pub fn finish(self, caused: u64) -> impl Iterator<Item = Event> {
-        let dropped = self.pages.and(self.repeated | self.reported & !caused);
-        dropped
-            .indices()
-            .map(move |index| Event::Remove(dropped.page(index)..dropped.page(index) + 1))
-            .chain(self.deferred)
+        self.deferred.into_iter().filter(move |(_, bit)| bit & caused == 0).map(|(event, _)| event)
     }
 }
