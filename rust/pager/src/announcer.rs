@@ -3,61 +3,39 @@
 //! Each is one `write`, so that the lines of several threads do not mix, and has no buffer, because the process may be killed
 //! right after it.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
 
 use weft_sys::lock::MutexExt;
 
 /// The lost pages of a region that are reported for each lender and cause.
 const REPORTED_PAGES_MAX: u32 = 8;
 
-/// What a pager serves.
-#[derive(Debug)]
-pub enum Subject {
-    /// The region with this name.
-    Region(String),
-    /// The memory of an unmodified program and its forked children. Its user knows of no region or offset.
-    Program,
-}
-
 /// Prints the messages about one window.
 #[derive(Debug)]
 pub struct Announcer {
-    subject: Subject,
+    region: String,
     /// How many losses each lender has had for each cause.
     losses: Mutex<Vec<(String, &'static str, u32)>>,
-    on_loss: OnceLock<fn()>,
 }
 
 impl Announcer {
-    pub fn new(subject: Subject) -> Self {
-        Self { subject, losses: Mutex::default(), on_loss: OnceLock::new() }
-    }
-
-    /// Has `report` called with each message about a lost page.
-    pub fn on_loss(&self, report: fn()) {
-        let _ = self.on_loss.set(report);
+    pub fn new(region: &str) -> Self {
+        Self { region: region.to_owned(), losses: Mutex::default() }
     }
 
     /// The region's name.
     pub fn region(&self) -> &str {
-        match &self.subject {
-            Subject::Region(name) => name,
-            Subject::Program => "of the program",
-        }
+        &self.region
     }
 
     /// Prints a warning.
     pub fn warn(&self, what: &str) {
-        match &self.subject {
-            Subject::Region(name) => print(&format!("region {name}: {what}")),
-            Subject::Program => print(what),
-        }
+        print(&format!("region {}: {what}", self.region));
     }
 
     /// Reports a lost page, unless enough were reported for this lender and cause.
     pub fn page_lost(&self, offset: u64, node: &str, code: &'static str, reason: &str) {
         if let Some(line) = self.describe_loss(offset, node, code, reason) {
-            self.on_loss.get().inspect(|report| report());
             print(&line);
         }
     }
@@ -66,18 +44,7 @@ impl Announcer {
         let count = self.count(node, code);
         let reason = reason.trim_end_matches('.');
         let end = if reason.ends_with('?') { "" } else { "." };
-        let Subject::Region(region) = &self.subject else {
-            let what = match code {
-                "extent_lost" => format!("lender {node} has restarted or released the memory that held it."),
-                _ => format!("lender {node}: {reason}{end}"),
-            };
-            return (count == 1).then(|| {
-                format!(
-                    "page lost: part of the program's memory is unavailable: {what} Touching it raises SIGBUS. Check `weft \
-                     status`, then run the program again."
-                )
-            });
-        };
+        let region = &self.region;
         let remedy = match code {
             "extent_lost" => "Its content is gone: delete the region, create it again and refill it.",
             "stale_generation" => {
@@ -107,7 +74,8 @@ impl Announcer {
     }
 }
 
-fn print(line: &str) {
+/// Prints one message.
+pub(crate) fn print(line: &str) {
     // If standard error is closed, there is nowhere to report it.
     let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {line}\n").as_bytes());
 }
@@ -116,22 +84,13 @@ fn print(line: &str) {
 mod tests {
     use super::*;
 
-    fn lines(subject: Subject) -> Vec<String> {
-        let announcer = Announcer::new(subject);
-        let node = |page: u64| ["a", "b"][page as usize % 2];
-        (0..1000).filter_map(|page| announcer.describe_loss(page << 12, node(page), "extent_lost", "gone")).collect()
-    }
-
-    #[test]
-    fn program_gets_one_line_for_each_lender_and_no_advice_about_regions() {
-        let lines = lines(Subject::Program);
-        assert_eq!(lines.len(), 2);
-        assert!(lines[1].contains("lender b") && !lines[1].contains("region"), "{lines:?}");
-    }
-
     #[test]
     fn region_says_when_it_stops_reporting() {
-        let lines = lines(Subject::Region("r".to_owned()));
+        let announcer = Announcer::new("r");
+        let node = |page: u64| ["a", "b"][page as usize % 2];
+        let lines: Vec<_> = (0..1000)
+            .filter_map(|page| announcer.describe_loss(page << 12, node(page), "extent_lost", "gone"))
+            .collect();
         assert_eq!(lines.len(), 2 * REPORTED_PAGES_MAX as usize);
         assert_eq!(lines.iter().filter(|line| line.ends_with("are not reported.")).count(), 2);
     }

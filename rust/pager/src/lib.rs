@@ -11,8 +11,7 @@
 //!
 //! The pager lives in the process it serves, so it cannot die without that process, and no spare descriptor is needed.
 //! (A pager for another process would leave a duplicate of the userfaultfd in that process, so that faults wait instead
-//! of reading zeros if the pager dies.) A forked child does not get the window,
-//! except the memory of [`Pager::over`]. If a fault thread panics, the process
+//! of reading zeros if the pager dies.) A forked child does not get the window. If a fault thread panics, the process
 //! aborts.
 
 #![deny(unsafe_code)]
@@ -20,7 +19,6 @@
 mod announcer;
 mod blocking_reader;
 mod calls;
-mod children;
 mod compressed;
 mod counters;
 mod dialers;
@@ -30,9 +28,9 @@ mod eviction;
 mod eviction_method;
 mod faults;
 mod flushing;
-mod fork_gate;
 mod lost_pages;
 mod mapped_lender_memory;
+mod not_inherited;
 mod options;
 mod own_events;
 mod page_hash;
@@ -50,11 +48,6 @@ mod window;
 
 pub use blocking_reader::BlockingReader;
 pub use calls::pager::{Compressed, Pager};
-pub use children::forked_child::{ChildWatch, NotInherited};
-pub use children::inherited_memory::OwnParts;
-pub use children::lost_children::{HeldChild, end_child};
-pub use children::orders::{Announcement, MeetingPages};
-pub use children::parent_link::{ParentLink, Unlinked};
 pub use compressed::codec::{Compressor, decompress};
 pub use compressed::size_classes::SizeClasses;
 pub use counters::{Counter, Counters};
@@ -62,8 +55,8 @@ pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};
 pub use eviction_method::EvictionMethod;
 pub use flushing::writes_past_memory::PlaceSink;
-pub use fork_gate::{Change, FORKS, ForkGate};
 pub use mapped_lender_memory::{SHARED_PARTS_MAX, SharedPart};
+pub use not_inherited::NotInherited;
 pub use options::{LOCAL_BYTES_MIN, LocalBudget, Options, Readahead, RegionMode};
 pub use page_hash::checksum;
 pub use page_operations::{Installer, SameProcess};
@@ -72,7 +65,6 @@ pub use private_pages::space_on_lenders::PrivatePages;
 pub use private_pages::storing::PrivateSink;
 pub use reactor::{Dialing, Reactor, Watch};
 pub use refusing_lenders::RefusingLenders;
-pub use residency::clean_pages::{CLEAN_PAGES, CleanPages};
 pub use residency::copying_out::Copier;
 pub use residency::removal;
 pub use residency::share_of_free_memory::fitting_limit;

@@ -114,11 +114,6 @@ pub struct Options {
     /// Whether faults are served in the thread that touches a page, in a read-only window. They need no other thread, but
     /// system calls that meet a missing page fail, and the program must not move the window.
     pub inline_faults: bool,
-    /// Whether forked children see the window as it was when they were made. Only for [`Pager::over`](crate::Pager::over).
-    pub serves_children: bool,
-    /// Whether the window grows on when no page has left for a fault's deadline, and the machine has nothing to spare. The
-    /// kernel may then end the process, as it would without a pager. Otherwise each fault waits for room first.
-    pub outgrows_machine: bool,
 }
 
 impl Options {
@@ -167,8 +162,6 @@ impl Default for Options {
             always_compresses: tier == "always",
             reuses_pages: false,
             inline_faults: false,
-            serves_children: false,
-            outgrows_machine: false,
         }
     }
 }

@@ -8,12 +8,11 @@
 //! report must stay where it is: then the program's call drops it, or nothing does.
 
 use std::ops::Range;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use weft_sys::lock::MutexExt;
 use weft_sys::readiness::{Interest, wait_for};
 use weft_sys::uffd::{Halt, Message, Uffd, Why};
@@ -38,22 +37,17 @@ struct State {
     /// `Some` while messages are collected. Each thread of the program adds one fault, or events that are as many as its calls.
     messages: Option<Vec<Message>>,
     is_stopped: bool,
-    thread: i32,
 }
 
 impl EventCollector {
-    /// Starts the thread. If another process reads `uffd`, the thread does so only once that has closed its `connection`.
+    /// Starts the thread.
     ///
     /// # Errors
     /// The kernel's.
-    pub fn start(self: &Arc<Self>, uffd: Arc<Uffd>, connection: Option<OwnedFd>) -> Result<JoinHandle<()>, PagerError> {
+    pub fn start(self: &Arc<Self>, uffd: Arc<Uffd>) -> Result<JoinHandle<()>, PagerError> {
         let collector = Arc::clone(self);
         spawn("weft-events", move || {
-            collector.state.lock_unpoisoned().thread = rustix::thread::gettid().as_raw_pid();
             while collector.await_need() {
-                if connection.as_ref().is_some_and(|connection| !is_closed_soon(connection)) {
-                    continue;
-                }
                 let _ = wait_for(uffd.as_fd(), Interest::READ, TICK);
                 if let Some(messages) = &mut collector.state.lock_unpoisoned().messages {
                     let _ = uffd.read::<MESSAGES_MAX>(|message| messages.push(message));
@@ -72,7 +66,7 @@ impl EventCollector {
     }
 
     /// During a change: returns when no thread waits for an event to be read.
-    pub fn await_reported(&self, uffd: &Uffd) {
+    fn await_reported(&self, uffd: &Uffd) {
         // The thread is about to read the event.
         while matches!(uffd.protect(0, 0, false), Err(Halt { why: Why::Changing, .. })) {
             std::thread::yield_now();
@@ -95,11 +89,6 @@ impl EventCollector {
         self.state.lock_unpoisoned().messages.clone().unwrap_or_default()
     }
 
-    /// The kernel's id of the thread; 0 before it has begun.
-    pub fn thread(&self) -> i32 {
-        self.state.lock_unpoisoned().thread
-    }
-
     /// Ends the thread.
     pub fn stop(&self) {
         self.state.lock_unpoisoned().is_stopped = true;
@@ -112,12 +101,6 @@ impl EventCollector {
         let state = self.changed.wait_while(self.state.lock_unpoisoned(), is_idle);
         state.unwrap_or_else(PoisonError::into_inner).messages.is_some()
     }
-}
-
-/// Whether the other end has closed a connection, or does so within a tick.
-fn is_closed_soon(connection: &OwnedFd) -> bool {
-    let tick = Timespec::try_from(TICK).expect("less than a second");
-    poll(&mut [PollFd::new(connection, PollFlags::RDHUP)], Some(&tick)) == Ok(1)
 }
 
 /// The ranges of addresses that the pager's own calls have reported.

@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use weft_sys::memory::Span;
 
@@ -102,45 +102,9 @@ pub trait PageSource: Send + Sync {
         let _ = (first, end);
     }
 
-    /// What the pages are now, for a forked child; `None` if the source does not keep that.
-    fn snapshot(&self) -> Option<Box<dyn ForkedPages>> {
-        None
-    }
-
     /// How many pages from `page` on one request may cover. They must be contiguous in one extent: at least 1 page, at
     /// most [`RUN_PAGES_MAX`].
     fn run_at(&self, page: u64) -> u32;
-}
-
-/// What the pages of a window were when the process forked. One child uses it.
-pub trait ForkedPages: Send {
-    /// The same, for a child of the child.
-    fn again(&self) -> Box<dyn ForkedPages>;
-
-    /// The content of a page that was on its way to its home node.
-    fn keep(&mut self, page: u64, content: Arc<[u8]>);
-
-    /// The child has dropped pages `first..end`: they are zeros now.
-    fn dropped(&mut self, first: u64, end: u64);
-
-    /// Stores pages that the child has modified and evicted, each span with its offset. All of them arrive, or none.
-    /// `patience` bounds each attempt.
-    ///
-    /// # Errors
-    /// Why not, for people.
-    fn store(&mut self, writes: &[(u64, Span)], patience: Duration) -> Result<(), String>;
-
-    /// The first page from `page` on that is not zeros.
-    fn next_page(&self, page: u64) -> Option<u64>;
-
-    /// Whether only a lender has the content of a page.
-    fn is_remote(&self, page: u64) -> bool;
-
-    /// Writes a page that is not remote to `into`. Returns `false` if it is zeros.
-    fn restore(&self, page: u64, into: Span) -> bool;
-
-    /// Opens a channel that reads any run of remote pages.
-    fn channel(&self) -> Box<dyn PageChannel>;
 }
 
 /// One thread's connections to the home nodes. Every read ends exactly once, in any order. The channel reconnects, retries

@@ -15,7 +15,7 @@ use crate::announcer::Announcer;
 
 /// How long a home node may refuse pages before the program is told. When an extent has moved, the new home node is known
 /// within a few seconds.
-pub(crate) const REFUSAL_GRACE: Duration = Duration::from_secs(10);
+const REFUSAL_GRACE: Duration = Duration::from_secs(10);
 
 /// The lenders that took no pages since they were last asked for.
 #[derive(Default)]

@@ -67,13 +67,6 @@ pub(crate) fn open_uffd(
     let optional =
         [Features::MOVE, Features::THREAD_ID, Features::POISON].into_iter().filter(|&feature| supported.has(feature));
     let wanted = optional.fold(wanted, Features::with);
-    // Eviction by copying must exclude forks, and the kernel reports them only afterwards.
-    if options.serves_children
-        && method == Some(EvictionMethod::Move)
-        && let Ok(uffd) = Uffd::open(wanted.with(Features::EVENT_FORK))
-    {
-        return Ok(uffd);
-    }
     Uffd::open(wanted).map_err(PagerError::system("open a userfaultfd"))
 }
 

@@ -20,7 +20,6 @@ pub mod inflight;
 pub mod mapped_addresses;
 pub mod page_bits;
 pub mod readahead;
-pub mod replaced_ranges;
 pub mod residency;
 pub mod statistics;
 pub mod stripes_and_bands;

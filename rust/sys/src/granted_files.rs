@@ -31,11 +31,6 @@ impl Granted {
         result
     }
 
-    /// Whether this process has the file, or an ancestor had it when it forked.
-    pub fn was_granted(&self) -> bool {
-        self.0.load(Ordering::Acquire) != 0
-    }
-
     /// A copy of the file if there is one, and otherwise what `open` returns.
     ///
     /// # Errors

@@ -235,11 +235,6 @@ impl Span {
         self.advise(libc::MADV_WIPEONFORK)
     }
 
-    /// Calls `body`, which moves paged memory into this writable range; see [`access_check`](crate::access_check).
-    pub fn like_paged_memory(self, body: impl FnOnce()) {
-        crate::access_check::like_paged_memory(self.base, self.len, body);
-    }
-
     /// Reads the pages of the range in, and maps them. Linux before 5.14 does not support this.
     pub(crate) fn populate(self) -> io::Result<()> {
         self.advise(libc::MADV_POPULATE_READ)

@@ -5,7 +5,6 @@
 use std::io;
 use std::sync::atomic::AtomicU32;
 
-use crate::access_check::with_access;
 use crate::hidden_features::Feature;
 use crate::memory::{PAGE_BYTES, Span};
 
@@ -49,16 +48,16 @@ impl Span {
     /// # Errors
     /// The page is missing, or not writable.
     pub fn mark_dirty(self) -> io::Result<()> {
-        with_access(|| write_word(self.base()))
+        write_word(self.base())
     }
 
     fn populate_or(self, advice: libc::c_int, touch: impl Fn(*mut u8) -> io::Result<()>) -> io::Result<()> {
         // A kernel that knows an advice accepts it for an empty range.
         let is_known = || self.part(0, 0).is_some_and(|nothing| nothing.advise(advice).is_ok());
-        with_access(|| match (!Feature::Populate.is_hidden()).then(|| self.advise(advice)) {
+        match (!Feature::Populate.is_hidden()).then(|| self.advise(advice)) {
             Some(result) if result.is_ok() || is_known() => result,
             _ => (0..self.len()).step_by(PAGE_BYTES).try_for_each(|offset| touch(self.base().wrapping_add(offset))),
-        })
+        }
     }
 }
 

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 
-use crate::access_check::with_access;
 use crate::hidden_features::Feature;
 use crate::memory::{Mapping, PAGE_BYTES, Span};
 use crate::uffd::{Features, Uffd};
@@ -39,8 +38,8 @@ impl HeldPages {
     pub fn hold(&self, span: Span) -> usize {
         let vector = (&raw const span).cast::<libc::iovec>();
         // SAFETY: a span has the layout of an I/O vector, and the kernel checks its addresses and only reads them.
-        let call = || unsafe { libc::vmsplice(self.writer.as_raw_fd(), vector, 1, libc::SPLICE_F_NONBLOCK) };
-        usize::try_from(with_access(call)).unwrap_or(0)
+        let held = unsafe { libc::vmsplice(self.writer.as_raw_fd(), vector, 1, libc::SPLICE_F_NONBLOCK) };
+        usize::try_from(held).unwrap_or(0)
     }
 
     /// Releases the pages that were held first, and copies their current content.

@@ -5,5 +5,4 @@ pub(crate) mod pager;
 pub(crate) mod prefetch;
 pub(crate) mod read_write;
 pub(crate) mod running_calls;
-pub(crate) mod taken_over;
 mod window_channel;

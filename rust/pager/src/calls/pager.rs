@@ -18,7 +18,6 @@ use weft_sys::memory::{Mapping, Span};
 use weft_sys::protection::redirect_libraries;
 use weft_sys::reserved_addresses::Reservation;
 
-use crate::announcer::Subject;
 use crate::calls::idle_channels::Lanes;
 use crate::calls::running_calls::Gate;
 use crate::compressed::tier::Tier;
@@ -49,8 +48,6 @@ pub(crate) struct Memory {
     pub span: Span,
     /// Whether the pager mapped it, and so must unmap it.
     pub ours: bool,
-    /// Whether it is served only where [`Pager::take_over`] says so.
-    pub grows: bool,
 }
 
 /// The pages of a window that are in local memory, compressed.
@@ -73,8 +70,8 @@ pub struct Pager {
     pub(crate) memory: Memory,
     /// Parts of the window that need no pager.
     pub(crate) shared: SharedParts,
-    /// Keeps the window's addresses free in forked children, if they do not get it.
-    _reservation: Option<Reservation>,
+    /// Keeps the window's addresses free in forked children.
+    _reservation: Reservation,
     /// Serves faults in the threads that touch pages, if wanted.
     inline_faults: Mutex<Option<InlineFaults>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -111,16 +108,9 @@ impl Pager {
         let mapping = Mapping::missing(len, mode != RegionMode::Read).map_err(PagerError::system("map the window"))?;
         let shared = SharedParts::map(mapping.span(), if mode == RegionMode::Read { shared } else { &[] });
         // If this fails, the mapping is dropped.
-        let target = WindowState::new(
-            Subject::Region(name.to_owned()),
-            mapping.span(),
-            mode,
-            Origin::Homes(source),
-            &shared,
-            options,
-        )?;
+        let target = WindowState::new(name, mapping.span(), mode, Origin::Homes(source), &shared, options)?;
         redirect_libraries();
-        Self::serve(target, Memory { span: mapping.into_span(), ours: true, grows: false }, sink, shared, options)
+        Self::serve(target, Memory { span: mapping.into_span(), ours: true }, sink, shared, options)
     }
 
     /// In a child process, serves the window of its parent for reading. `span` is the reserved address range, still
@@ -131,15 +121,8 @@ impl Pager {
     pub fn inherit(name: &str, span: Span, source: Arc<dyn PageSource>, options: &Options) -> Result<Self, PagerError> {
         span.allow_reading().map_err(PagerError::system("open the reserved window"))?;
         let shared = SharedParts::default();
-        let target = WindowState::new(
-            Subject::Region(name.to_owned()),
-            span,
-            RegionMode::Read,
-            Origin::Homes(source),
-            &shared,
-            options,
-        )?;
-        Self::serve(target, Memory { span, ours: true, grows: false }, None, shared, options)
+        let target = WindowState::new(name, span, RegionMode::Read, Origin::Homes(source), &shared, options)?;
+        Self::serve(target, Memory { span, ours: true }, None, shared, options)
     }
 
     /// Serves memory that the caller mapped: private, anonymous, whole pages, and still empty. The first touch of a
@@ -163,13 +146,12 @@ impl Pager {
         }
         let origin = Origin::Directory(directory, source);
         let shared = SharedParts::default();
-        let target =
-            WindowState::new(Subject::Region(name.to_owned()), span, RegionMode::Private, origin, &shared, options)?;
+        let target = WindowState::new(name, span, RegionMode::Private, origin, &shared, options)?;
         redirect_libraries();
-        Self::serve(target, Memory { span, ours: false, grows: false }, None, shared, options)
+        Self::serve(target, Memory { span, ours: false }, None, shared, options)
     }
 
-    pub(crate) fn serve(
+    fn serve(
         target: WindowState,
         memory: Memory,
         sink: Option<Box<dyn PageSink>>,
@@ -185,7 +167,7 @@ impl Pager {
             flushing: Mutex::new(()),
             memory,
             shared,
-            _reservation: (!memory.grows).then(|| Reservation::of(span)),
+            _reservation: Reservation::of(span),
             inline_faults: Mutex::default(),
             threads: Mutex::new(Vec::with_capacity(options.threads + 4)),
             collecting: Mutex::default(),
@@ -193,9 +175,7 @@ impl Pager {
             process: rustix::process::getpid(),
             target: Arc::new(target),
         };
-        if !memory.grows {
-            pager.watch_whole()?;
-        }
+        pager.watch_whole()?;
         pager.start(options)?;
         if options.inline_faults && matches!(pager.target.backend(), Backend::Userfaultfd { .. }) {
             pager.inline_faults = Mutex::new(Some(pager.serve_inline(options)?));
@@ -242,11 +222,8 @@ impl Pager {
         }
         self.target.dialers().start(threads)?;
         if self.target.causes_events() {
-            let thread = self.target.collector().start(Arc::clone(self.target.uffd()), None)?;
+            let thread = self.target.collector().start(Arc::clone(self.target.uffd()))?;
             *self.collecting.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(thread);
-        }
-        if options.serves_children {
-            threads.push(self.target.children().start()?);
         }
         for index in 0..options.threads {
             let engine = WindowFaults::new_loop(&self.target, Some(index), options);
@@ -429,7 +406,6 @@ impl Pager {
         }
         self.target.keeper().end();
         self.target.dialers().stop();
-        self.target.children().stop();
         let ended = self.join(deadline);
         // Waits for faults that are being served.
         drop(self.inline_faults.lock_unpoisoned().take());
@@ -560,7 +536,7 @@ fn cannot_leave() -> PagerError {
     PagerError::NotSupported { detail: "pages of this window cannot be evicted".to_owned() }
 }
 
-pub(crate) fn check_len(len: usize) -> Result<(), PagerError> {
+fn check_len(len: usize) -> Result<(), PagerError> {
     if len > 0 && len.is_multiple_of(PAGE) {
         return Ok(());
     }

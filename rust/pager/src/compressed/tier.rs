@@ -9,8 +9,7 @@ use weft_paging::residency::{BLOCK_PAGES, blocks_of};
 use weft_paging::tier_admission::{Admission, Candidate};
 use weft_paging::tier_size::TierSize;
 
-use crate::compressed::codec::{COMPRESSED_BYTES_MAX, CopyRoom};
-use crate::compressed::heirs::Heirs;
+use crate::compressed::codec::CopyRoom;
 use crate::compressed::incompressible::Incompressible;
 use crate::compressed::records::{Entry, Record, Records};
 use crate::compressed::refaults::Refaults;
@@ -69,7 +68,6 @@ pub(crate) struct Tier {
     has_sent_packed: bool,
     /// The pages of the budget that it has taken.
     charged: u64,
-    heirs: Heirs,
     incompressible: Incompressible,
     refaults: Refaults,
 }
@@ -93,7 +91,6 @@ impl Tier {
             admits_all,
             has_sent_packed: false,
             charged: 0,
-            heirs: Heirs::default(),
             incompressible: Incompressible::default(),
             refaults: Refaults::default(),
         }
@@ -145,7 +142,7 @@ impl Tier {
 
     /// Whether more pages fit after the `pending` ones, with a budget of `limit` pages.
     pub fn has_room(&self, pending: u64, limit: u64) -> bool {
-        self.used_pages() + self.heirs.used_pages() + self.incompressible.count() + pending < ceiling(limit)
+        self.used_pages() + self.incompressible.count() + pending < ceiling(limit)
     }
 
     /// Whether `pages` of a block are worth compressing, if they could go to their lenders as well. With `packs`, those store
@@ -271,7 +268,7 @@ impl Tier {
     /// Gives unused memory back to the kernel, and tells the budget of the rest, and of the pages that are in use.
     pub fn charge(&mut self, budget: &Budget) {
         self.memory.trim();
-        let pages = self.memory.resident_frames() + self.heirs.used_pages() + self.pages * RECORD_BYTES / PAGE_BYTES;
+        let pages = self.memory.resident_frames() + self.pages * RECORD_BYTES / PAGE_BYTES;
         let before = std::mem::replace(&mut self.charged, pages);
         if pages > before {
             budget.take_always(pages - before)
@@ -408,11 +405,6 @@ impl Tier {
         unchanged.count_ones().into()
     }
 
-    /// The forked children that may need pages of the tier.
-    pub fn heirs(&mut self) -> &mut Heirs {
-        &mut self.heirs
-    }
-
     /// The pages that were turned away, and that no lender takes.
     pub fn incompressible(&mut self) -> &mut Incompressible {
         &mut self.incompressible
@@ -461,11 +453,6 @@ impl Tier {
 
     fn remove(&mut self, page: u64) {
         let Some(Entry { slot, len, is_changed }) = self.entry(page) else { return };
-        if self.heirs.need(page) {
-            let bytes = &mut [0; COMPRESSED_BYTES_MAX][..len.into()];
-            self.memory.copy(slot, bytes);
-            self.heirs.keep(page, bytes);
-        }
         if let Some(moved) = self.memory.remove(len.into(), slot) {
             self.records.change(moved, |entry| Entry { slot, ..entry });
         }

@@ -1,4 +1,4 @@
-//! The event loop that drives a [`FaultTable`]. Windows, forked children and guests each run it over their own memory.
+//! The event loop that drives a [`FaultTable`]. Windows and guests each run it over their own memory.
 //!
 //! One turn waits for an event, reads all pending faults, sends their reads with one write for each lender, and installs
 //! whatever has arrived. It never blocks on a lender or on room in the budget, and it never takes a lock of the program,

@@ -124,7 +124,7 @@ impl Compression {
             return 0;
         }
         let first = first_of(block);
-        // A fault or a fork finds each page either in staging or in the tier.
+        // A fault finds each page either in staging or in the tier.
         let window = target.addresses();
         let mut in_flight = target.in_flight();
         let leaving = bits_of(compressed).filter(|index| in_flight.leaving(first + u64::from(*index)).is_some());

@@ -19,7 +19,6 @@
 //!   [outage timeout](crate::Options::outage_timeout), it first waits for a home node that is only unreachable.
 //! * What if the program drops a page that is leaving? Its next touch fetches whatever its home node has.
 //! * Which pages are compressed instead of sent? See [`crate::compressed`].
-//! * What if a forked child shares the page? It leaves once this process has a copy of its own.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -35,16 +34,14 @@ use weft_sys::{clock, cpu};
 
 use crate::error_messages::PagerError;
 use crate::eviction::entering::{Compression, Entering};
-use crate::eviction::overflow::Overflow;
+use crate::eviction::overflow::{Overflow, allowed_pages};
 use crate::eviction::pace::{AIM, Pace};
 use crate::eviction::workers::Workers;
 use crate::eviction::write_job::Write;
-use crate::fork_gate::{Change, FORKS};
 use crate::options::RegionMode;
 use crate::page_operations::span_at;
 use crate::page_source::PageSink;
-use crate::page_source::RUN_PAGES_MAX;
-use crate::refusing_lenders::{REFUSAL_GRACE, Refusals};
+use crate::refusing_lenders::Refusals;
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
 use crate::threads::spawn;
 use crate::window::local_memory::{Exempt, LocalMemory};
@@ -63,9 +60,6 @@ const RETRY: Duration = Duration::from_millis(50);
 /// How long rounds may evict nothing before the budget is lifted. A round looks at few blocks, and the next ones may be able to
 /// leave.
 const STUCK_AFTER: Duration = Duration::from_millis(20);
-/// How long eviction waits for a fork in progress, and how often it checks.
-const FORK_PATIENCE: Duration = Duration::from_secs(1);
-const FORK_PAUSE: Duration = Duration::from_millis(1);
 /// Most batches in a round, after which a flush gets its turn.
 pub(super) const BATCHES_MAX: u64 = 8;
 /// Most threads that compress beside the evictor. With more, taking pages out of the window is the limit.
@@ -137,7 +131,6 @@ impl Evictor {
             local.charge_tier();
             let excess = local.budget.excess();
             if excess == 0 {
-                overflow.end();
                 fruitless_since = None;
                 local.budget.await_shortage(until_look, || target.stopped());
                 continue;
@@ -150,7 +143,6 @@ impl Evictor {
                 has_released = true;
             }
             let wanted = local.budget.excess();
-            let refused = target.counters().evictions_refused.get();
             let (tried, had_room) = (self.pages_tried(local), self.has_room());
             let evicted = self.evict(&mut || Some((local.policy.lock_unpoisoned().next()?, u64::MAX)), wanted);
             if let (Err(error), false) = (&evicted, has_failed) {
@@ -171,18 +163,16 @@ impl Evictor {
                 fruitless_since = None;
                 continue;
             }
-            // Under `weft run` another process handles a lender's failure, so the program can wait for that.
-            let awaits_lender = local.outgrows_machine && target.counters().evictions_refused.get() > refused;
             let fruitless = clock::since(*fruitless_since.get_or_insert(began));
             if fruitless <= STUCK_AFTER {
                 std::thread::yield_now();
                 continue;
             }
-            if !target.waits_out_outage() && (!awaits_lender || fruitless > REFUSAL_GRACE) {
+            if !target.waits_out_outage() {
                 let refusal = || self.sink.lock_unpoisoned().as_ref().and_then(|sink| sink.refusal());
                 // Better than faults that fail.
                 let unreported = overflow.report(&target, local, refusal);
-                local.budget.exceed(overflow.allowed_pages(&target).min(unreported));
+                local.budget.exceed(allowed_pages().min(unreported));
             }
             local.budget.pause(RETRY, || target.stopped());
         }
@@ -201,47 +191,10 @@ impl Evictor {
     /// The kernel's; nothing can leave any more.
     pub fn evict(&self, next: Victims<'_>, pages_wanted: u64) -> io::Result<u64> {
         let local = self.target.local().expect("only windows with local memory evict");
-        if !self.await_fork(local) {
-            return Ok(0);
-        }
         match &local.staging {
             Some(staging) => self.send_some(local, staging, next, pages_wanted),
             None => Ok(self.drop_some(local, next, pages_wanted)),
         }
-    }
-
-    /// Waits for a fork that [excludes eviction](crate::fork_gate). Returns `false` if it is still in progress at the deadline.
-    fn await_fork(&self, local: &LocalMemory) -> bool {
-        let began = clock::now();
-        while self.target.children().are_announced() && FORKS.is_closed() {
-            if clock::since(began) > FORK_PATIENCE {
-                return false;
-            }
-            // The fork may wait for a page, or for a lock that a throttled thread holds.
-            local.budget.exceed(RUN_PAGES_MAX.into());
-            std::thread::sleep(FORK_PAUSE);
-        }
-        true
-    }
-
-    /// Excludes forks while pages leave, if that is needed. Returns `None` if one is in progress.
-    pub(super) fn exclude_forks(&self) -> io::Result<Option<Option<Change<'static>>>> {
-        let children = self.target.children();
-        if !children.are_announced() {
-            return Ok(Some(None));
-        }
-        let Some(change) = FORKS.try_enter() else { return Ok(None) };
-        if !FORKS.is_keeping() {
-            // The lock orders this with the take-over of more memory.
-            let window = self.target.settled(|| self.target.addresses());
-            FORKS.begin_keeping();
-            // A raw `clone` is not announced. Its child gets SIGSEGV instead of zeros.
-            for piece in window.pieces() {
-                let len = piece.len.min(children.watched_bytes().saturating_sub(piece.offset));
-                span_at(piece.address, len).keep_from_children()?;
-            }
-        }
-        Ok(Some(Some(change)))
     }
 
     /// A number that grows when pages enter the tier, or turn out not to compress. The next round gets further then.

@@ -1,27 +1,21 @@
 //! Decides how far a window may exceed its budget while none of its pages can be evicted, and reports that it does.
 
 use std::path::Path;
-use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
-use weft_sys::{clock, memory_left_for_others};
+use weft_sys::memory_left_for_others;
 
 use crate::page_source::RUN_PAGES_MAX;
 use crate::window::local_memory::LocalMemory;
 use crate::window::window_state::WindowState;
 
-/// With fewer spare pages than this, a program waits at nearly every fault.
-const SPARE_PAGES_MIN: u64 = 256;
-
 /// An excess of this part of the budget is not reported, nor one of this many pages.
 const UNREPORTED_PART: u64 = 32;
 const UNREPORTED_PAGES: u64 = 1024;
 
-/// Remembers since when the machine has had nothing to spare.
+/// Remembers whether the excess was reported.
 #[derive(Default)]
 pub(super) struct Overflow {
-    full_since: Option<Instant>,
-    has_warned: bool,
     has_reported: bool,
 }
 
@@ -57,28 +51,10 @@ impl Overflow {
         target.lost().announcer().warn(&format!("the local memory limit is exceeded: {cause}"));
         u64::MAX
     }
+}
 
-    /// How many more pages the window may have: half of what the machine can spare, so that the kernel need not kill the
-    /// program. A program that would only crawl from then on is let go, if its options say so.
-    pub fn allowed_pages(&mut self, target: &WindowState) -> u64 {
-        let spare = memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare() / 2 / PAGE_BYTES);
-        if spare >= SPARE_PAGES_MIN || target.local().is_none_or(|local| !local.outgrows_machine) {
-            self.end();
-            return spare;
-        }
-        if clock::since(*self.full_since.get_or_insert_with(clock::now)) < target.fault_deadline() {
-            return spare;
-        }
-        if !std::mem::replace(&mut self.has_warned, true) {
-            let what =
-                "no page can be evicted, and this machine is nearly out of memory; the program may be OOM-killed";
-            target.lost().announcer().warn(what);
-        }
-        u64::MAX
-    }
-
-    /// The window is within its budget again.
-    pub fn end(&mut self) {
-        self.full_since = None;
-    }
+/// How many more pages the window may have: half of what the machine can spare, so that the kernel need not kill the
+/// program.
+pub(super) fn allowed_pages() -> u64 {
+    memory_left_for_others::memory(Path::new("/")).map_or(0, |memory| memory.spare() / 2 / PAGE_BYTES)
 }

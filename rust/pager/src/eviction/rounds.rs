@@ -114,7 +114,6 @@ impl Evictor {
         let (staged_max, taken_max) = (staged.len() + STAGED_BLOCKS, round.taken + pages_wanted);
         let (mut blocks, mut compressing) = (0, 0);
         while blocks < BLOCKS_MAX && staged.len() < staged_max && round.taken < taken_max {
-            let Some(_change) = self.exclude_forks()? else { break };
             let Some((block, allowed)) = next() else { break };
             if staged.contains(&block) {
                 // A page that was touched again would leave with newer content than it left with before.
@@ -138,18 +137,8 @@ impl Evictor {
             let fits = self.tier_has_room(local, compressing);
             let takes_changes = round.sends || round.compresses_changes && fits;
             // The policy has forgotten the block, and the cause of a failure may pass.
-            let mut left =
+            let left =
                 self.take_out(local, round.staging, &victim, takes_changes).inspect_err(|_| round.later.push(block))?;
-            let stayed = self.target.share().bits(block) & here;
-            if stayed != 0 && self.target.children().has_shared() {
-                self.unshare(block, stayed);
-                self.target.children().note_unshared(stayed.count_ones().into());
-                // After a fork no page moves at first, and the evictor would seem stuck until it has tried them all.
-                if left.pages == 0 {
-                    self.release_staged(round, &[(left, 0)], 0, false);
-                    left = self.take_out(local, round.staging, &victim, takes_changes)?;
-                }
-            }
             if round.retries && self.target.share().bits(block) != 0 {
                 // Some pages are pinned for now, have just arrived, or wait for room.
                 round.later.push(block);

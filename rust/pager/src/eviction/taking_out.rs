@@ -10,7 +10,6 @@ use weft_sys::uffd::{Halt, Why};
 
 use crate::eviction::entering::Staged;
 use crate::eviction_method::EvictionMethod;
-use crate::page_operations::span_at;
 use crate::residency::pages_in_transit::Staging;
 use crate::residency::protected_pages::ProtectedPages;
 use crate::residency::removal::{Pages, Source, Taken};
@@ -32,18 +31,6 @@ pub(super) struct Victim {
 }
 
 impl Evictor {
-    /// Gives this process its own copies of pages, so that they can leave next time: the kernel does not move those that it
-    /// shares, or has shared, with a child. No lock is held, because a page that was dropped just now faults.
-    pub(super) fn unshare(&self, block: u32, pages: u64) {
-        let first = u64::from(block) * BLOCK_PAGES;
-        let window = self.target.addresses();
-        let runs = runs_of(pages).flat_map(|(index, count)| mapped(&window, first + u64::from(index), count));
-        let spans: Vec<_> = runs.map(|(address, _, count)| span_at(address, u64::from(count) * PAGE_BYTES)).collect();
-        drop(window);
-        // If it fails, the pages stay.
-        spans.into_iter().for_each(|span| drop(span.unshare()));
-    }
-
     /// Moves the pages of a block out of the window. Unless it `sends` changed pages, only unchanged ones leave.
     pub(super) fn take_out(
         &self,

@@ -9,7 +9,7 @@ use weft_sys::memory::Span;
 use crate::FetchError;
 use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
 use crate::private_pages::packed_slots::unpack;
-use crate::private_pages::slots::{ForkedSlots, Packing, Part, slot_in};
+use crate::private_pages::slots::{Packing, Part};
 use crate::private_pages::space_on_lenders::PrivatePages;
 use crate::reactor::Reactor;
 use crate::split_reads::SplitReads;
@@ -17,8 +17,6 @@ use crate::split_reads::SplitReads;
 /// Splits each read into parts, one for each stretch of the region or of a place.
 pub(crate) struct PrivateChannel {
     pages: Arc<PrivatePages>,
-    /// The slots that a forked child sees; `None` for the current ones.
-    forked: Option<ForkedSlots>,
     /// To the region, then to each place; opened when first used.
     channels: Vec<Option<Box<dyn PageChannel>>>,
     /// With each part, the memory of the pages that it unpacks to.
@@ -30,16 +28,10 @@ pub(crate) struct PrivateChannel {
 }
 
 impl PrivateChannel {
-    pub fn new(pages: Arc<PrivatePages>, forked: Option<ForkedSlots>) -> Self {
+    pub fn new(pages: Arc<PrivatePages>) -> Self {
         // The first channel of a region takes over the connections that attaching has made.
         let channels = vec![Some(pages.channel_to(None))];
-        Self { pages, forked, channels, reads: SplitReads::new(), here: "here".into(), done: Vec::new(), last: 0 }
-    }
-
-    fn locate(&self, page: u64, most: u32) -> Part {
-        let Some(forked) = &self.forked else { return self.pages.locate(page, most) };
-        let forked = forked.lock_unpoisoned();
-        self.pages.slots.lock_unpoisoned().locate(page, most, |page| slot_in(&forked, page))
+        Self { pages, channels, reads: SplitReads::new(), here: "here".into(), done: Vec::new(), last: 0 }
     }
 }
 
@@ -48,7 +40,7 @@ impl PageChannel for PrivateChannel {
         self.reads.open(&read, &self.here);
         let mut index = 0;
         while index < read.count {
-            let part = self.locate(read.page + u64::from(index), read.count - index);
+            let part = self.pages.locate(read.page + u64::from(index), read.count - index);
             let pages = read.into.part(index as usize * PAGE, part.pages as usize * PAGE).expect("a part of the read");
             self.last = part.place.map_or(0, |place| place + 1);
             if self.channels.len() <= self.last {

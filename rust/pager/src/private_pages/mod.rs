@@ -1,12 +1,10 @@
 //! Windows whose changes stay their own: changed pages that do not fit here are stored on lenders, apart from the
 //! region.
 
-mod child_slots;
 pub(crate) mod fetching;
 pub(crate) mod packed_slots;
 mod repacking;
 pub(crate) mod slots;
-mod snapshot;
 pub(crate) mod source;
 pub(crate) mod space_on_lenders;
 pub(crate) mod storing;

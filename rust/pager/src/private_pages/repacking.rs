@@ -6,7 +6,6 @@
 //! * What if a page is modified meanwhile? It is stored only under the sink's lock, which the caller holds.
 //! * What if it is dropped? It has lost its slot then, and gets no new one.
 //! * What if a read of the old slot is in flight? It is marked as stale before that slot is used again.
-//! * What if a forked child may read the old slot? Repacking would free nothing, so the page is left alone.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -48,7 +47,7 @@ impl PrivateSink {
             reads.push(PageRead { id, page: run[0], count, into, deadline, is_optional: true });
             index += run.len();
         }
-        if !window.read(Box::new(PrivateChannel::new(Arc::clone(&self.0), None)), reads) {
+        if !window.read(Box::new(PrivateChannel::new(Arc::clone(&self.0))), reads) {
             return None;
         }
         let (mut compressor, mut content, mut packed) = (Compressor::default(), [0; PAGE], Packed::default());

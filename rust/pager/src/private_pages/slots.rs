@@ -21,11 +21,9 @@ pub(crate) struct Place {
 /// What a slot holds.
 #[derive(Clone, Copy, Default)]
 struct Content {
-    /// How many pages of this process.
+    /// How many pages.
     pages: u16,
     is_packed: bool,
-    /// Whether a forked child may read it.
-    is_shared: bool,
 }
 
 /// Which page is in which slot.
@@ -46,21 +44,17 @@ pub(crate) struct Slots {
     stored: u64,
     /// One past the last page that ever had a slot.
     end: usize,
-    /// How many forked children may read the slots that are shared.
-    snapshots: usize,
-    /// Slots that only children need.
-    retired: Vec<u32>,
     /// The pages before this one were offered for repacking.
     repacked_until: usize,
     writing: Option<Writing>,
 }
 
-/// What has happened during the parent's current write.
+/// What has happened during the current write.
 #[derive(Default)]
 struct Writing {
     /// Pages that the program has dropped, which must not get the slots that are being written.
     dropped: Vec<Range<u64>>,
-    /// Slots that have lost their pages. A child must not take one while it may still be written or read.
+    /// Slots that have lost their pages. None is reused while it may still be written or read.
     emptied: Vec<u32>,
 }
 
@@ -105,7 +99,7 @@ impl Slots {
             self.contents.push(Content::default());
             self.contents.len() - 1
         } else {
-            // Only a window with exactly one slot for each page needs those that were emptied just now, and it has no children.
+            // Only a window with exactly one slot for each page needs those that were emptied just now.
             let emptied = || self.writing.as_mut()?.emptied.pop();
             self.free.pop_first().or_else(emptied).expect("the room was checked") as usize
         };
@@ -121,7 +115,7 @@ impl Slots {
         self.end = self.end.max(page as usize + 1);
     }
 
-    /// Up to `most` pages that are stored uncompressed for this process alone, each with its slot, and no more than there are
+    /// Up to `most` pages that are stored uncompressed, each with its slot, and no more than there are
     /// free slots. Each is returned once, until [`repack_from`](Self::repack_from).
     pub fn next_plain(&mut self, most: u64) -> Vec<(u64, u64)> {
         let (most, mut found) = (most.min(self.count_free()) as usize, Vec::new());
@@ -138,9 +132,9 @@ impl Slots {
         self.repacked_until = self.repacked_until.min(page as usize);
     }
 
-    /// Whether a slot holds one uncompressed page, which no child reads.
+    /// Whether a slot holds one uncompressed page.
     fn is_own(&self, slot: u64) -> bool {
-        !self.contents[slot as usize].is_packed && !self.contents[slot as usize].is_shared
+        !self.contents[slot as usize].is_packed
     }
 
     /// Frees a slot that was taken, unless it got a page.
@@ -183,48 +177,17 @@ impl Slots {
 
     fn free_if_empty(&mut self, slot: u32) {
         let content = self.contents[slot as usize];
-        match (content.pages, content.is_shared) {
-            (0, true) => self.retired.push(slot),
-            (0, false) => {
-                if content.is_packed {
-                    self.frees += 1;
-                    self.freed_at.resize(self.freed_at.len().max(slot as usize + 1), 0);
-                    self.freed_at[slot as usize] = self.frees;
-                }
-                match &mut self.writing {
-                    Some(writing) => writing.emptied.push(slot),
-                    None => drop(self.free.insert(slot)),
-                }
-            }
-            _ => {}
+        if content.pages > 0 {
+            return;
         }
-    }
-
-    /// Keeps the content of all slots that are in use, until [`unshare`](Self::unshare). Returns for each page its slot
-    /// plus 1, or 0.
-    pub fn share(&mut self) -> Vec<u32> {
-        self.contents.iter_mut().for_each(|content| content.is_shared |= content.pages > 0);
-        self.snapshots += 1;
-        self.of_pages[..self.end].to_vec()
-    }
-
-    /// One more child reads the slots that a snapshot names.
-    pub fn share_again(&mut self) {
-        self.snapshots += 1;
-    }
-
-    /// Whether more than one child reads slots.
-    pub fn has_several_children(&self) -> bool {
-        self.snapshots > 1
-    }
-
-    /// A child does not read its slots any more.
-    pub fn unshare(&mut self) {
-        self.snapshots -= 1;
-        if self.snapshots == 0 {
-            self.repack_from(0);
-            self.contents.iter_mut().for_each(|content| content.is_shared = false);
-            std::mem::take(&mut self.retired).into_iter().for_each(|slot| self.free_if_empty(slot));
+        if content.is_packed {
+            self.frees += 1;
+            self.freed_at.resize(self.freed_at.len().max(slot as usize + 1), 0);
+            self.freed_at[slot as usize] = self.frees;
+        }
+        match &mut self.writing {
+            Some(writing) => writing.emptied.push(slot),
+            None => drop(self.free.insert(slot)),
         }
     }
 
@@ -247,11 +210,11 @@ impl Slots {
         (index, slot - self.places[index].first)
     }
 
-    /// Where `page` is, and how many of the `most` pages from it on follow it there. `slot_of` has the slot of each page.
-    pub fn locate(&self, page: u64, most: u32, slot_of: impl Fn(u64) -> Option<u64>) -> Part {
+    /// Where `page` is, and how many of the `most` pages from it on follow it there.
+    pub fn locate(&self, page: u64, most: u32) -> Part {
         let later = page + 1..page + u64::from(most);
-        let Some(slot) = slot_of(page) else {
-            let count = later.take_while(|page| slot_of(*page).is_none()).count() as u32 + 1;
+        let Some(slot) = self.of(page) else {
+            let count = later.take_while(|page| self.of(*page).is_none()).count() as u32 + 1;
             return Part { place: None, first: page, count, page, pages: count, packing: None };
         };
         let (index, first) = self.find(slot);
@@ -259,7 +222,7 @@ impl Slots {
         let count_max = u64::from(self.places[index].source.run_at(first)).min(self.places[index].pages - first);
         let is_packed = self.contents[slot as usize].is_packed;
         let (mut last, mut pages, mut starts) = (slot, 1, 1);
-        for next in later.map_while(slot_of) {
+        for next in later.map_while(|page| self.of(page)) {
             let is_next =
                 next == last + 1 && next - slot < count_max && self.contents[next as usize].is_packed == is_packed;
             if next != last && !is_next {
@@ -277,14 +240,6 @@ impl Slots {
     pub fn was_freed(&self, slot: u64, frees: u64) -> bool {
         self.freed_at.get(slot as usize).is_some_and(|freed_at| *freed_at > frees)
     }
-}
-
-/// What a forked child sees: for each page its slot plus 1, or 0.
-pub(crate) type ForkedSlots = Arc<Mutex<Vec<u32>>>;
-
-/// The slot of a page among [`ForkedSlots`].
-pub(crate) fn slot_in(slots: &[u32], page: u64) -> Option<u64> {
-    slots.get(page as usize)?.checked_sub(1).map(u64::from)
 }
 
 /// Consecutive pages that one request fetches.

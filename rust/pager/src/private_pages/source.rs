@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::page_source::{ForkedPages, PageChannel, PageSource};
+use crate::page_source::{PageChannel, PageSource};
 use crate::private_pages::fetching::PrivateChannel;
-use crate::private_pages::snapshot::Snapshot;
 use crate::private_pages::space_on_lenders::PrivatePages;
 
 /// Fetches each page from where it is.
@@ -12,7 +11,7 @@ pub struct PrivateSource(pub Arc<PrivatePages>);
 
 impl PageSource for PrivateSource {
     fn channel(&self) -> Box<dyn PageChannel> {
-        Box::new(PrivateChannel::new(Arc::clone(&self.0), None))
+        Box::new(PrivateChannel::new(Arc::clone(&self.0)))
     }
 
     fn zeros(&self, first: u64, count: u32) -> u64 {
@@ -34,9 +33,5 @@ impl PageSource for PrivateSource {
 
     fn dropped(&self, first: u64, end: u64) {
         self.0.forget(first, end);
-    }
-
-    fn snapshot(&self) -> Option<Box<dyn ForkedPages>> {
-        Some(Box::new(Snapshot::of(&self.0)))
     }
 }

@@ -13,8 +13,6 @@
 //! * What if the places are full? The evictor asks for the next one long before, and the program waits if it is late. If
 //!   there is none to be had, pages are compressed from then on, also those that are stored already ([`super::repacking`]).
 //!   After that, changed pages stay in local memory, which may exceed its budget.
-//! * What if the process forks? A child has the pages of that moment, so the slots that are in use then are shared with
-//!   it: none is written again while a child may read it. A page that leaves later gets another slot.
 
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
@@ -26,7 +24,6 @@ use weft_sys::lock::MutexExt;
 
 use crate::FetchError;
 use crate::page_source::{PageChannel, PageSink, PageSource, RUN_PAGES_MAX};
-use crate::private_pages::child_slots::ChildSlots;
 use crate::private_pages::packed_slots::Packed;
 use crate::private_pages::slots::{Part, Place, Slots};
 use crate::residency::pages_in_transit::STAGED_BLOCKS;
@@ -63,12 +60,9 @@ struct Request {
 /// The pages of a private window: those of its region, and those that were changed and left.
 pub struct PrivatePages {
     region: Arc<dyn PageSource>,
-    pub(crate) slots: Arc<Mutex<Slots>>,
-    pub(super) child_slots: Arc<ChildSlots>,
+    pub(crate) slots: Mutex<Slots>,
     /// The buffer for packed slots. It is kept, so that writing them causes no page faults.
     pub(super) packing: Mutex<Packed>,
-    /// How long the evictor waits for a place.
-    patience: Duration,
     request: Mutex<Request>,
     answered: Condvar,
     asked: Condvar,
@@ -79,19 +73,11 @@ pub struct PrivatePages {
 impl PrivatePages {
     /// The pages of a window of `pages` over `region`, none of them changed.
     pub fn new(region: Arc<dyn PageSource>, pages: u64) -> Arc<Self> {
-        Self::with_patience(region, pages, PLACE_PATIENCE)
-    }
-
-    /// The same, with an evictor that waits this long for each place.
-    pub(crate) fn with_patience(region: Arc<dyn PageSource>, pages: u64, patience: Duration) -> Arc<Self> {
         let pages = usize::try_from(pages).expect("a window fits into the address space");
-        let slots = Arc::new(Mutex::new(Slots::new(pages)));
         Arc::new(Self {
             region,
-            child_slots: ChildSlots::new(&slots),
-            slots,
+            slots: Mutex::new(Slots::new(pages)),
             packing: Mutex::default(),
-            patience,
             request: Mutex::default(),
             answered: Condvar::new(),
             asked: Condvar::new(),
@@ -109,14 +95,6 @@ impl PrivatePages {
         let slots = self.slots.lock_unpoisoned();
         let missing = slots.window_pages() - slots.count();
         (!request.is_closed).then(|| next_place_pages(slots.count()).min(missing))
-    }
-
-    /// Waits until the evictor's request is answered; for one that asks somebody else for a place.
-    pub fn await_answer(&self) {
-        let mut request = self.request.lock_unpoisoned();
-        while request.is_open && !request.is_closed {
-            request = self.answered.wait(request).unwrap_or_else(std::sync::PoisonError::into_inner);
-        }
     }
 
     /// How many bytes are in places.
@@ -175,8 +153,7 @@ impl PrivatePages {
     /// How many more pages can be stored.
     pub(crate) fn room_pages(&self) -> u64 {
         let slots = self.slots.lock_unpoisoned();
-        // With a slot for each page of the window, there is always one for a page that has none. (A window whose process
-        // may fork is larger than all places together: its pages may need a second slot.)
+        // With a slot for each page of the window, there is always one for a page that has none.
         let is_complete = slots.count() >= slots.window_pages();
         if is_complete { u64::MAX } else { slots.count_free().saturating_sub(RESERVED_PAGES) }
     }
@@ -207,7 +184,7 @@ impl PrivatePages {
         }
         let request = self.request.lock_unpoisoned();
         let waits = |request: &mut Request| request.is_open && !request.is_closed;
-        let waited = self.answered.wait_timeout_while(request, self.patience, waits);
+        let waited = self.answered.wait_timeout_while(request, PLACE_PATIENCE, waits);
         let (mut request, _) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
         request.is_late = request.is_open;
         drop(request);
@@ -219,7 +196,7 @@ impl PrivatePages {
         let slots = self.slots.lock_unpoisoned();
         // The request may have been planned when its pages had places, which have other stretches than the region.
         let most = if slots.of(page).is_some() { most } else { self.region.run_at(page).min(most) };
-        slots.locate(page, most, |page| slots.of(page))
+        slots.locate(page, most)
     }
 
     /// Which of the `count` pages from `first` on have no slot and are known to be zero in the region, as bits.
@@ -338,12 +315,12 @@ impl PrivatePages {
     }
 }
 
-/// Fails if `count` slots cannot be taken: forked children may have used the room since it was checked.
+/// Fails if `count` slots cannot be taken.
 fn check_room(slots: &Slots, count: usize) -> Result<(), Vec<FetchError>> {
     if slots.count() >= slots.window_pages() || slots.count_free() >= count as u64 {
         return Ok(());
     }
-    let detail = "forked children have used up the remaining remote memory".to_owned();
+    let detail = "the remote memory of this window is full".to_owned();
     Err(vec![FetchError { node: "here".to_owned(), code: "internal", detail, temporary: true }])
 }
 

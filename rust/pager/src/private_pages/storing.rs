@@ -18,7 +18,7 @@ pub struct PrivateSink(pub Arc<PrivatePages>);
 
 impl PrivateSink {
     /// Writes uncompressed pages to where they are `stored`.
-    pub(super) fn write_plain(
+    fn write_plain(
         &self,
         writes: &[(u64, Span)],
         stored: &[(usize, u64)],
@@ -112,7 +112,7 @@ impl PageSink for PrivateSink {
 }
 
 /// The pages that these writes cover, in their order.
-pub(super) fn pages_in(writes: &[(u64, Span)]) -> Vec<u64> {
+fn pages_in(writes: &[(u64, Span)]) -> Vec<u64> {
     writes.iter().flat_map(|(offset, span)| (offset / PAGE_BYTES..).take(span.len() / PAGE)).collect()
 }
 

@@ -15,9 +15,10 @@
 //! * What if step 5 fails, because the program has protected or moved the page meanwhile? It counts as evicted. Either it is
 //!   clean and equals its copy, or it is dirty and stays for ever.
 //! * What if the program drops a page meanwhile? It [stays](crate::own_events), and so it must become dirty even if it is protected.
-//!   `weft run` [avoids](super::clean_pages) that.
+//!   Under `weft run`, the preload library's barrier blocks `mprotect` during an eviction.
 //! * What if the program maps other memory in their place? That is marked as dirty again, and none of it is reclaimed.
-//! * What if the process forks meanwhile? The child would get clean pages, so callers exclude that ([`crate::fork_gate`]).
+//! * What if the process forks meanwhile? The child would get clean pages. The same barrier blocks forks, and a
+//!   child does not inherit the mapping of a window.
 
 use std::io::{self, IoSliceMut};
 use std::sync::Mutex;
@@ -28,8 +29,7 @@ use weft_sys::memory::{OwnMemory, PAGE_BYTES as PAGE, Span};
 use weft_sys::pagemap::Pagemap;
 use weft_sys::reclaim::{self, HeldPages};
 
-use crate::announcer::{Announcer, Subject};
-use crate::residency::clean_pages::CLEAN_PAGES;
+use crate::announcer;
 use crate::residency::removal::{Pages, Remover, Source, Taken};
 use crate::residency::ring_buffers::RingBuffers;
 use weft_paging::page_bits::{bits_between, bits_of, runs_of, where_possible};
@@ -70,7 +70,7 @@ impl Copier {
             && !(source.has_moved)()
             && page.mark_dirty().is_err()
         {
-            Announcer::new(Subject::Program).warn(&format!(
+            announcer::print(&format!(
                 "the program is aborted: it has protected a page during its eviction, and /proc/self/mem is not writable ({error}). \
                  Raise the local memory limit, or use Linux 6.14 or newer"
             ));
@@ -121,8 +121,7 @@ impl Remover for Copier {
         let state = self.state.as_ref().map_err(|cause| io::Error::other(cause.clone()))?;
         let State { pipe, held, rings, mapped } = &mut *state.lock_unpoisoned();
         let pipe = pipe.as_ref().ok_or_else(|| io::Error::other("no pipe can be opened; raise `ulimit -n`"))?;
-        let marking = CLEAN_PAGES.begin_marking();
-        let is_ready = marking.is_some() && held.base == pages.base;
+        let is_ready = held.base == pages.base;
         let mut guarded = rings.guard(pages.with(if is_ready { held.bits & pages.bits } else { 0 }), source.uffd)?;
         let (held, clean) = (std::mem::take(held), guarded.unpinned());
         // Even a call that fails may have marked some.

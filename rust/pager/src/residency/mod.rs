@@ -1,8 +1,6 @@
 //! Bookkeeping for the pages in local memory: the budget, checksums, and staging memory for evicted pages.
 
-pub(crate) mod clean_pages;
 pub(crate) mod copying_out;
-pub(crate) mod footprint;
 pub(crate) mod free_room;
 pub(crate) mod lender_checksums;
 mod moving_out;

@@ -49,7 +49,7 @@ impl Remover for Mover {
     fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken> {
         for (index, count) in runs_of(pages.bits) {
             let into = place.part(index as usize * PAGE, count as usize * PAGE).expect("a place has a block");
-            into.like_paged_memory(|| self.move_run(pages.span(index, count).base() as u64, into));
+            self.move_run(pages.span(index, count).base() as u64, into);
         }
         // Without this record their content would be lost, and the program would read stale data.
         let moved = source.pagemap.resident_bits(place.base() as u64).expect("the page map is open, so it can be read");

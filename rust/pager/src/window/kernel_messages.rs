@@ -3,7 +3,6 @@
 //! Only these functions read the userfaultfd, and they hold the window lock exclusively while they do.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Instant;
 
 use weft_paging::PAGE_BYTES;
@@ -12,12 +11,9 @@ use weft_paging::mapped_addresses::Window;
 use weft_paging::residency::blocks_of;
 use weft_sys::clock;
 use weft_sys::memory::Span;
-use weft_sys::uffd::{Halt, Message, Uffd, Why};
+use weft_sys::uffd::{Halt, Message, Why};
 
-use crate::children::newborn::{Inheritance, Newborn};
-use crate::compressed::inherited::InheritedPages;
 use crate::error_messages::outside_region;
-use crate::page_operations::span_at;
 use crate::page_source::PAGE;
 use crate::window::backend::Backend;
 use crate::window::window_state::WindowState;
@@ -47,7 +43,7 @@ impl WindowState {
     /// The userfaultfd can no longer be read.
     pub fn read_faults(&self, faults: &mut Vec<Fault>) -> io::Result<bool> {
         let mut window = self.addresses_mut();
-        let (mut handled, _reading) = (Handled::new(faults), self.children().begin_reading());
+        let mut handled = Handled::new(faults);
         let mut each = |message| self.handle(&mut window, message, &mut handled);
         match self.backend() {
             Backend::Userfaultfd { uffd, .. } => while uffd.read::<MESSAGES_MAX>(&mut each)? == MESSAGES_MAX {},
@@ -85,7 +81,6 @@ impl WindowState {
         };
         match window.offset_at(address) {
             Some(offset) => handled.faults.push(Fault { page: offset / PAGE_BYTES, write, thread, since: handled.now }),
-            None if self.children().is_greeting_page(address) => self.expect_child(window, address),
             None => handled.outside.push(address),
         }
     }
@@ -126,12 +121,7 @@ impl WindowState {
                     self.uncover(window, piece.offset / PAGE_BYTES, (piece.offset + piece.len) / PAGE_BYTES);
                 }
             }
-            Message::Fork { descriptor } => {
-                let uffd = Uffd::of_child(descriptor, self.uffd());
-                if let Some(inheritance) = self.inheritance(window) {
-                    self.children().serve(Newborn::reported(inheritance, uffd));
-                }
-            }
+            Message::Fork { .. } => unreachable!("a window does not request fork events"),
             Message::Unmap { start, end } => {
                 self.content_dropped(window, start, end);
                 window.unmap(start, end);
@@ -144,33 +134,6 @@ impl WindowState {
             }
         }
         self.counters().events.add(1);
-    }
-
-    /// A thread is about to fork, and waits for the greeting that its child will need.
-    fn expect_child(&self, window: &Window, address: u64) {
-        if let Some(child) = Newborn::announced(self.inheritance(window), self.uffd(), address) {
-            self.children().serve(child);
-        }
-    }
-
-    /// What a child has that is forked now. While the window is locked, no page leaves or is dropped.
-    fn inheritance(&self, window: &Window) -> Option<Inheritance> {
-        let stored = || self.origin().source().and_then(|source| source.snapshot());
-        let tier = self.local().and_then(|local| local.compressed.as_ref());
-        let mut memory = tier.map_or_else(stored, |tier| InheritedPages::now(tier, stored))?;
-        if let Some(staging) = self.local().and_then(|local| local.staging.as_ref()) {
-            self.in_flight().each_leaving(|page, place, index| {
-                let mut content = vec![0; PAGE];
-                staging.page(place, index).copy_to(&mut content);
-                memory.keep(page, content.into());
-            });
-        }
-        let first = window.pieces().first()?;
-        let span = span_at(first.address - first.offset, self.children().watched_bytes());
-        let blocks = blocks_of(0, span.len() as u64 / PAGE_BYTES).map(|(block, _)| (block, self.share().bits(block)));
-        let shared = blocks.filter(|(_, pages)| *pages != 0).collect();
-        let parents_pages = Some(Arc::clone(self.pagemap()));
-        Some(Inheritance { window: window.clone(), span, memory, shared, parents_pages })
     }
 
     /// The program dropped the content of a range. Fetches under way for it are stale, unsent writes must not be sent,

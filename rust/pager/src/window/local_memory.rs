@@ -17,7 +17,6 @@ use crate::compressed::tier::Tier;
 use crate::error_messages::PagerError;
 use crate::eviction_method::EvictionMethod;
 use crate::options::{LocalBudget, Options};
-use crate::residency::footprint::Footprint;
 use crate::residency::free_room::Budget;
 use crate::residency::lender_checksums::HomeChecksums;
 use crate::residency::pages_in_transit::Staging;
@@ -36,8 +35,7 @@ const FILLED_BYTES_PER_NS: u64 = 4;
 
 /// The room for pages in local memory, and which of them leave.
 pub(crate) struct LocalMemory {
-    /// Forked children take room in it too.
-    pub budget: Arc<Budget>,
+    pub budget: Budget,
     /// What the program asked for.
     wanted: Mutex<LocalBudget>,
     /// Whether pages ever had to leave. From then on, arriving pages get checksums, and lose them when they are sent.
@@ -47,13 +45,10 @@ pub(crate) struct LocalMemory {
     pub unflushed: Residency,
     /// What the home nodes have of pages that the kernel counts as written, but which the program may not have changed.
     pub home_checksums: HomeChecksums,
-    pub footprint: Footprint,
     /// Pages on their way home. `None` for a read-only window: its pages can be dropped at any time.
     pub staging: Option<Arc<Staging>>,
     /// The compressed pages; `None` if pages are not compressed.
-    pub compressed: Option<Arc<Mutex<Tier>>>,
-    /// See [`Options::outgrows_machine`].
-    pub outgrows_machine: bool,
+    pub compressed: Option<Mutex<Tier>>,
     /// Whether pages need to be watched for writes.
     pub forecast: WriteForecast,
     reader: PageReader,
@@ -85,16 +80,14 @@ impl LocalMemory {
         backend: &Backend,
     ) -> io::Result<Self> {
         Ok(Self {
-            budget: Arc::new(Budget::new(limit.unwrap_or(u64::MAX))),
+            budget: Budget::new(limit.unwrap_or(u64::MAX)),
             wanted: Mutex::new(options.local),
-            compressed: options.compresses.then(|| Arc::new(Mutex::new(Tier::new(options.always_compresses)))),
+            compressed: options.compresses.then(|| Mutex::new(Tier::new(options.always_compresses))),
             is_limited: AtomicBool::new(limit.is_some()),
-            footprint: Footprint::new(pages),
             unflushed: Residency::new(pages),
             policy: Mutex::new(Box::new(FarthestFirst::new(pages.div_ceil(BLOCK_PAGES)))),
             home_checksums: HomeChecksums::new(if method.is_some() { pages } else { 0 }),
             staging: method.map(Staging::new).transpose()?.map(Arc::new),
-            outgrows_machine: options.outgrows_machine,
             forecast: WriteForecast::default(),
             reader: backend.reader()?,
             exempt: [AtomicU32::new(0), AtomicU32::new(0)],
@@ -164,14 +157,12 @@ impl LocalMemory {
         if let Some(mut tier) = self.tier() {
             tier.arrived(first, end, self.budget.limit());
         }
-        self.footprint.add(first, end);
         self.budget.take_always(new);
     }
 
     /// Records that the program dropped pages `first..end`, of which `gone` were here.
     pub fn dropped(&self, first: u64, end: u64, gone: u64) {
         self.budget.give_back(gone);
-        self.footprint.remove(first, end);
         self.home_checksums.forget(first, end);
         if let Some(mut tier) = self.tier() {
             tier.dropped(first, end);

@@ -98,7 +98,7 @@ impl WindowState {
         let (covered, messages) = self.collector().during(|| covers.file.cover_parts(whole, parts));
         for part in parts {
             let _ = self.uffd().register(*part, false);
-            let _ = self.keep_like_the_window(*part);
+            let _ = part.keep_from_children();
             let _ = self.installer().wake(part.base() as u64, part.len());
         }
         let own = OwnEvents { unmapped: parts.iter().map(range_of).collect(), ..OwnEvents::default() };
@@ -111,17 +111,12 @@ impl WindowState {
         self.uffd().unregister(span.base() as u64, span.len())?;
         span.uncover()?;
         span.keep_small()?;
-        self.keep_like_the_window(span)?;
+        span.keep_from_children()?;
         self.backend().register(span)?;
         if self.mode() == RegionMode::Read || self.is_read_only() {
             span.make_read_only()
         } else {
             span.allow_writing()
         }
-    }
-
-    /// Forked children get the memory of a program, and never that of a region.
-    fn keep_like_the_window(&self, span: Span) -> io::Result<()> {
-        if self.children().is_taken_over() { Ok(()) } else { span.keep_from_children() }
     }
 }

@@ -28,8 +28,7 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Uffd, Why};
 
 use crate::FetchError;
-use crate::announcer::{Announcer, Subject};
-use crate::children::forked_child::Children;
+use crate::announcer::Announcer;
 use crate::compressed::tier::Tier;
 use crate::counters::{Counters, Tally};
 use crate::dialers::Dialers;
@@ -90,7 +89,6 @@ pub(crate) struct WindowState {
     share: Share,
     writes: Writes,
     failures: Failures,
-    children: Arc<Children>,
     tally: Tally,
     stopping: AtomicBool,
 }
@@ -133,7 +131,7 @@ struct Failures {
 impl WindowState {
     /// The state of a window over `span`, not yet registered with the userfaultfd.
     pub fn new(
-        subject: Subject,
+        name: &str,
         span: Span,
         mode: RegionMode,
         origin: Origin,
@@ -149,10 +147,8 @@ impl WindowState {
         let limit = limit_of(span.len() as u64, options.local)?;
         let leaves = matches!(origin, Origin::Homes(_));
         let method = (leaves && mode != RegionMode::Read).then(EvictionMethod::of_this_machine);
-        // A program's heap must work in system calls, so signals cannot serve it.
-        let uses_signals = !matches!(subject, Subject::Program) && Uffd::is_unavailable();
-        let announcer = Arc::new(Announcer::new(subject));
-        let backend = if !uses_signals {
+        let announcer = Arc::new(Announcer::new(name));
+        let backend = if !Uffd::is_unavailable() {
             Backend::userfaultfd(open_uffd(mode, method, options)?)?
         } else if leaves {
             let parts: Vec<_> = window.pieces().iter().map(|piece| span_at(piece.address, piece.len)).collect();
@@ -173,10 +169,6 @@ impl WindowState {
             made => made.and_then(Result::ok),
         };
         let covers = (!backend.can_poison()).then(Covers::new).transpose();
-        let dialers = Arc::<Dialers>::default();
-        let children =
-            Children::new(options, &dialers, &announcer, local.as_ref().map(|local| Arc::clone(&local.budget)));
-        children.watch_until(span.len() as u64);
         Ok(Self {
             pages,
             mode,
@@ -194,7 +186,7 @@ impl WindowState {
                 .take(options.threads)
                 .collect::<Result<_, _>>()
                 .map_err(PagerError::system("create an eventfd"))?,
-            dialers,
+            dialers: Arc::default(),
             fault_deadline: options.fault_deadline,
             outage_timeout: options.outage_timeout,
             fetches: Fetches {
@@ -207,7 +199,6 @@ impl WindowState {
             share: Share::new(pages, limit.unwrap_or(pages) * PAGE_BYTES),
             writes: Writes { method, ..Writes::default() },
             failures: Failures { lost: LostPages::new(announcer), refusing: RefusingLenders::default() },
-            children: Arc::new(children),
             tally: Tally::default(),
             stopping: AtomicBool::new(false),
         })
@@ -243,7 +234,7 @@ impl WindowState {
         &self.kernel.backend
     }
 
-    /// The userfaultfd, for what only that backend does: events, forks, write tracking and covers.
+    /// The userfaultfd, for what only that backend does: events, write tracking and covers.
     pub fn uffd(&self) -> &Arc<Uffd> {
         let Backend::Userfaultfd { uffd, .. } = self.backend() else { unreachable!("signals need no userfaultfd") };
         uffd
@@ -383,11 +374,6 @@ impl WindowState {
     /// Home nodes that refused pages lately.
     pub fn refusing(&self) -> &RefusingLenders {
         &self.failures.refusing
-    }
-
-    /// The forked children whose missing pages come from here.
-    pub fn children(&self) -> &Arc<Children> {
-        &self.children
     }
 
     /// All that is counted.

@@ -94,7 +94,6 @@ impl WindowState {
             return Ok(());
         }
         let arrived = send(outgoing);
-        // This waits for a fork that is being recorded, which must find these pages changed, or their new slots.
         self.forget_homes(outgoing.pages());
         if let Some(mut tier) = self.tier() {
             arrived.iter().flatten().for_each(|pages| tier.sent(pages.start, pages.end));
@@ -106,7 +105,7 @@ impl WindowState {
     /// In a private window, a page that the program dropped shows the region's content again, also if it was dropped while it
     /// was sent.
     fn end_sending(&self) {
-        // No page is dropped meanwhile, and no child is made.
+        // No page is dropped meanwhile.
         let _window = self.addresses();
         let dropped = self.tier().map(|tier| tier.dropped_while_sent()).unwrap_or_default();
         if let Some(source) = self.origin().source().filter(|_| self.mode() == RegionMode::Private) {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! An event loop feeds it faults, replies and the time, and sends the [`Read`]s that it returns. The table acts on the
-//! served memory through [`Memory`], which windows, forked children and guests implement.
+//! served memory through [`Memory`], which windows and guests implement.
 //!
 //! It keeps these invariants, which `tests/fault_simulation.rs` checks after every step:
 //! * Every fault ends by its deadline, even if a reply is lost.
