@@ -54,37 +54,6 @@ impl Holes {
         true
     }
 
-    /// Takes whatever is free of the bytes from `from` to `to` that were taken before; returns how much that was.
-    pub fn take_again(&mut self, from: u64, to: u64) -> u64 {
-        let to = to.min(self.unused_from);
-        if from >= to {
-            return 0;
-        }
-        let mut taken = 0;
-        while let Some((&offset, &length)) = self.by_offset.range(..to).next_back()
-            && offset + length > from
-        {
-            self.remove(offset, length);
-            self.add(offset, from.saturating_sub(offset));
-            self.add(to, (offset + length).saturating_sub(to));
-            taken += to.min(offset + length) - from.max(offset);
-        }
-        if to > self.free_from {
-            self.add(self.free_from, from.saturating_sub(self.free_from));
-            taken += to - from.max(self.free_from);
-            self.free_from = to;
-        }
-        taken
-    }
-
-    /// Takes the free bytes that end at `offset`, and returns where they begin.
-    pub fn take_below(&mut self, offset: u64) -> u64 {
-        let hole = self.by_offset.range(..offset).next_back().filter(|(start, length)| *start + *length >= offset);
-        let from = hole.map_or(offset, |(start, _)| *start).min(self.free_from);
-        self.take_again(from, offset);
-        from
-    }
-
     /// Gives bytes back that were taken, in any parts.
     pub fn give_back(&mut self, offset: u64, length: u64) {
         let (mut start, mut end) = (offset, offset + length);
@@ -140,34 +109,5 @@ mod tests {
             holes.give_back(page * PAGE_BYTES, PAGE_BYTES);
         }
         assert_eq!((holes.take(9 * PAGE_BYTES), holes.take(1)), (Some(PAGE_BYTES), None));
-    }
-
-    #[test]
-    fn only_adjacent_free_bytes_are_taken_below_an_offset() {
-        for (page, expected) in [(1, 1), (3, 1), (4, 1), (5, 5), (7, 7), (9, 7)] {
-            let mut holes = Holes::new(10 * PAGE_BYTES, 0);
-            assert_eq!(holes.take(10 * PAGE_BYTES), Some(0));
-            holes.give_back(PAGE_BYTES, 3 * PAGE_BYTES);
-            holes.give_back(7 * PAGE_BYTES, 3 * PAGE_BYTES);
-            assert_eq!(holes.take_below(page * PAGE_BYTES), expected * PAGE_BYTES);
-            assert_eq!(std::iter::from_fn(|| holes.take(PAGE_BYTES)).count() as u64, 6 - (page - expected));
-        }
-    }
-
-    #[test]
-    fn any_range_can_be_taken_again() {
-        const FREE: [u64; 7] = [1, 2, 3, 5, 7, 8, 9];
-        for (from, to) in (0..10).flat_map(|from| (from..=10).map(move |to| (from, to))) {
-            let mut holes = Holes::new(10 * PAGE_BYTES, 0);
-            assert_eq!(holes.take(10 * PAGE_BYTES), Some(0));
-            for page in FREE {
-                holes.give_back(page * PAGE_BYTES, PAGE_BYTES);
-            }
-            let (inside, outside): (Vec<u64>, Vec<u64>) = FREE.iter().partition(|page| (from..to).contains(*page));
-            assert_eq!(holes.take_again(from * PAGE_BYTES, to * PAGE_BYTES), inside.len() as u64 * PAGE_BYTES);
-            let mut left: Vec<u64> = std::iter::from_fn(|| Some(holes.take(PAGE_BYTES)? / PAGE_BYTES)).collect();
-            left.sort_unstable();
-            assert_eq!(left, outside, "after {from}..{to}");
-        }
     }
 }

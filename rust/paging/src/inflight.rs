@@ -123,15 +123,6 @@ impl InFlight {
         self.leaving.iter().filter(|leaving| leaving.first == first).fold(0, |bits, leaving| bits | leaving.pages)
     }
 
-    /// Calls `each` for every leaving page, with its place and its index there.
-    pub fn each_leaving(&self, mut each: impl FnMut(u64, usize, u32)) {
-        for leaving in &self.leaving {
-            for index in (0..64).filter(|index| leaving.pages >> index & 1 == 1) {
-                each(leaving.first + u64::from(index), leaving.place, index);
-            }
-        }
-    }
-
     /// The pages that began to leave with page `first` as bit 0 have arrived, and may be fetched again.
     pub fn have_left(&mut self, first: u64) {
         self.leaving.retain(|leaving| leaving.first != first);

@@ -95,21 +95,6 @@ impl Span {
         }
         Ok(())
     }
-
-    /// The runs of these pages that are neither in memory nor swapped out.
-    ///
-    /// # Errors
-    /// As [`each_present_page`](Self::each_present_page).
-    pub fn missing_parts(self) -> io::Result<Vec<Self>> {
-        let (mut parts, mut next) = (Vec::new(), 0);
-        let mut end_at = |page: usize| {
-            parts.extend(self.part(next * PAGE_BYTES, (page - next) * PAGE_BYTES).filter(|part| !part.is_empty()));
-            next = page + 1;
-        };
-        self.each_present_page(&mut end_at)?;
-        end_at(self.len() / PAGE_BYTES);
-        Ok(parts)
-    }
 }
 
 #[cfg(test)]
@@ -122,8 +107,10 @@ mod tests {
         let memory = Mapping::anonymous(5 * PAGE_BYTES, true).expect("mapping");
         let page = |index: usize| memory.span().part(index * PAGE_BYTES, PAGE_BYTES).expect("five pages");
         page(2).copy_from(&[7]);
-        let missing = memory.span().missing_parts().expect("mapped");
-        assert_eq!(missing.iter().map(|part| part.len() / PAGE_BYTES).collect::<Vec<_>>(), [2, 2]);
+        let mut present = Vec::new();
+        memory.span().each_present_page(|index| present.push(index)).expect("mapped");
+        assert_eq!(present, [2]);
+        let missing = [0, 3].map(|first| memory.span().part(first * PAGE_BYTES, 2 * PAGE_BYTES).expect("five pages"));
         EmptyFile::new().expect("memfd").cover_parts(memory.span(), &missing).expect("room");
         assert_eq!([0, 1, 2, 3, 4].map(|index| page(index).fault_in().is_ok()), [false, false, true, false, false]);
         page(0).uncover().and_then(|()| page(0).allow_writing()).expect("room");

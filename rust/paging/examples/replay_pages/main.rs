@@ -217,7 +217,7 @@ fn main() {
         show("blocks, farthest first (today)", order(BLOCK_PAGES, &|blocks| Box::new(FarthestFirst::new(blocks))));
         show("groups of 8, farthest first", order(8, &|blocks| Box::new(FarthestFirst::new(blocks))));
         show("pages, farthest first", order(1, &|pages| Box::new(FarthestFirst::new(pages))));
-        show("pages, first in, first out", order(1, &|pages| Box::new(Fifo::new(pages))));
+        show("pages, first in, first out", order(1, &|_| Box::<Fifo>::default()));
         show("least recently used", rooms.map(|room| trace.per_thousand(least_recently_used(&trace, room))));
         show("best possible", rooms.map(|room| trace.per_thousand(best_possible(&trace, room))));
         let ahead = |group: u64, new: &dyn Fn(u64) -> Box<dyn Prefetcher>| {

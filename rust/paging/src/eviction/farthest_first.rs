@@ -181,7 +181,7 @@ mod tests {
     /// The blocks that come back with room for this part of them, divided by how many do in order of arrival.
     fn compare(trace: &[u32], part: f64) -> f64 {
         let (blocks, room) = (u64::from(BLOCKS), (f64::from(BLOCKS) * part) as usize);
-        returns(&mut FarthestFirst::new(blocks), trace, room) / returns(&mut SecondChance::new(blocks), trace, room)
+        returns(&mut FarthestFirst::new(blocks), trace, room) / returns(&mut SecondChance::default(), trace, room)
     }
 
     /// A trace after all blocks were filled in order.

@@ -6,17 +6,10 @@ use super::EvictionPolicy;
 use super::block_set::BlockSet;
 
 /// First in, first out.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Fifo {
     queue: VecDeque<u32>,
     queued: BlockSet,
-}
-
-impl Fifo {
-    /// For a window of `blocks` blocks.
-    pub fn new(_blocks: u64) -> Self {
-        Self { queue: VecDeque::new(), queued: BlockSet::default() }
-    }
 }
 
 impl EvictionPolicy for Fifo {

@@ -77,8 +77,8 @@ mod tests {
         let each = |trace: &dyn Fn() -> Box<dyn Iterator<Item = u64>>| {
             let blocks = PAGES / BLOCK_PAGES;
             [
-                faults(&mut Fifo::new(blocks), trace(), PAGES / 2),
-                faults(&mut SecondChance::new(blocks), trace(), PAGES / 2),
+                faults(&mut Fifo::default(), trace(), PAGES / 2),
+                faults(&mut SecondChance::default(), trace(), PAGES / 2),
                 faults(&mut FarthestFirst::new(blocks), trace(), PAGES / 2),
             ]
         };

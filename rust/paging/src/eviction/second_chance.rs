@@ -9,19 +9,12 @@ use super::EvictionPolicy;
 use super::block_set::BlockSet;
 
 /// First in, first out, with a second chance for blocks in use.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SecondChance {
     queue: VecDeque<u32>,
     queued: BlockSet,
     /// Queued blocks of which pages arrived after the first.
     in_use: BlockSet,
-}
-
-impl SecondChance {
-    /// For a window of `blocks` blocks.
-    pub fn new(_blocks: u64) -> Self {
-        Self { queue: VecDeque::new(), queued: BlockSet::default(), in_use: BlockSet::default() }
-    }
 }
 
 impl EvictionPolicy for SecondChance {
