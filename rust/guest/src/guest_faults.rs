@@ -112,7 +112,7 @@ impl Memory for GuestFaults {
         self.served.counters.faults.record_local(elapsed_us(fault));
     }
 
-    fn restore_ahead(&mut self, run: Run, _write: bool) -> Run {
+    fn restore_ahead(&mut self, run: Run) -> Run {
         let table = self.served.table.lock_unpoisoned();
         let first = run.pages().find(|page| table.place(*page) == Place::Away).unwrap_or(run.pages().end);
         Run { first, count: (run.pages().end - first) as u32 }

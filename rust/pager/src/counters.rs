@@ -8,8 +8,6 @@ use weft_paging::statistics::Statistics;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
 
-use crate::stall_clock::StallClock;
-
 /// How long a query of the counters waits for updates that are under way.
 const COUNTED_MAX: Duration = Duration::from_millis(20);
 
@@ -98,7 +96,6 @@ counters! {
 pub(crate) struct Tally {
     counters: Counters,
     statistics: Statistics,
-    stalls: StallClock,
     /// Bytes fetched from each home node.
     fetched: Mutex<Vec<(String, u64)>>,
     /// Faults whose page is installed, or about to be, but which are not yet counted.
@@ -113,10 +110,6 @@ impl Tally {
     /// The faults, with their service times.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
-    }
-
-    pub fn stalls(&self) -> &StallClock {
-        &self.stalls
     }
 
     /// Counts bytes that arrived from a home node.

@@ -4,7 +4,7 @@ use weft_sys::pagemap::Pagemap;
 use weft_sys::swap;
 use weft_sys::uffd::{Features, Uffd};
 
-/// What moving needs: writes are found by the kernel's marks, and a child's lost pages are marked from outside.
+/// What moving needs: writes are found by the kernel's marks, and a job's pager marks lost pages from outside.
 const FOR_MOVING: Features =
     Features::MOVE.with(Features::WRITE_PROTECT).with(Features::WRITE_PROTECT_ASYNC).with(Features::POISON);
 /// Before this version, `UFFDIO_MOVE` can mix up pages that are being swapped. That is a race, so no probe can find it.

@@ -42,7 +42,6 @@ mod refusing_lenders;
 mod residency;
 mod setup;
 mod split_reads;
-mod stall_clock;
 mod threads;
 mod window;
 
@@ -68,5 +67,4 @@ pub use refusing_lenders::RefusingLenders;
 pub use residency::copying_out::Copier;
 pub use residency::removal;
 pub use residency::share_of_free_memory::fitting_limit;
-pub use stall_clock::StallClock;
 pub use threads::spawn;

@@ -83,12 +83,6 @@ pub trait PageSource: Send + Sync {
     /// Makes reads that wait out an outage fail soon, and later ones too.
     fn stop_waiting(&self) {}
 
-    /// Which of the `count` pages from `first` on are known to be zero without asking a lender, as bits.
-    fn zeros(&self, first: u64, count: u32) -> u64 {
-        let _ = (first, count);
-        0
-    }
-
     /// The home node of `page`, for messages to people: the one that is asked first.
     fn home(&self, page: u64) -> Arc<str>;
 

@@ -26,7 +26,6 @@ use crate::engine::cpu_follower::CpuFollower;
 use crate::page_source::{Completion, PAGE, PageChannel, PageRead, PageReply};
 use crate::reactor::Dialing;
 use crate::reactor::{Reactor, Watch};
-use crate::stall_clock::StallClock;
 
 /// How long without a fault the loop stays on the CPU of the thread that it served.
 const FOLLOWED_MAX: Duration = Duration::from_millis(20);
@@ -46,11 +45,6 @@ pub trait Served: Memory<Reply = PageReply, Error = FetchError> {
 
     /// Memory to receive a read into instead of its buffer, valid until [`Memory::end`].
     fn landing(&mut self, _read: &Read) -> Option<Span> {
-        None
-    }
-
-    /// Where the time is counted for which threads wait for this loop.
-    fn stalls(&self) -> Option<&StallClock> {
         None
     }
 }
@@ -190,10 +184,6 @@ impl<M: Served> FaultLoop<M> {
         if now.saturating_duration_since(self.last_fault) > FOLLOWED_MAX && !self.has_faults() {
             self.follower.end();
         }
-        let is_stalled = self.has_faults() || !self.faults.is_empty();
-        if let Some(stalls) = self.memory.stalls().filter(|_| is_stalled && !self.has_faults()) {
-            stalls.begin(now);
-        }
         for fault in self.faults.drain(..) {
             self.last_fault = now;
             self.follower.served(fault.thread);
@@ -224,9 +214,6 @@ impl<M: Served> FaultLoop<M> {
         }
         if self.table.install(&mut self.memory, now) {
             self.reactor.wake_at(now);
-        }
-        if let Some(stalls) = self.memory.stalls().filter(|_| is_stalled && !self.has_faults()) {
-            stalls.end(clock::now());
         }
     }
 }

@@ -17,14 +17,12 @@ use weft_sys::readiness::Waker;
 
 use crate::FetchError;
 use crate::engine::fault_loop::{FaultLoop, LoopOptions, Served};
-use crate::options::{Options, RegionMode};
+use crate::options::Options;
 use crate::page_source::{PageReply, RUN_PAGES_MAX, Refusing};
 use crate::residency::pages_in_transit::Landing;
-use crate::stall_clock::StallClock;
 use crate::window::arrived_pages::{Content, RunPart};
 use crate::window::restoring::Restorer;
 use crate::window::window_state::{Origin, WindowState};
-use weft_paging::page_bits::runs_of;
 
 /// The part of the budget that the readahead of one scan may take, beyond the usual two batches.
 const AHEAD_PART: u64 = 16;
@@ -83,32 +81,15 @@ impl WindowFaults {
         )
     }
 
-    /// The pages of a run that are known to be zero, as bits.
-    fn zeros(&self, run: Run) -> u64 {
-        self.target.origin().source().map_or(0, |source| source.zeros(run.first, run.count))
-    }
-
-    /// Installs zeros in those pages of a run that `choose` names once the run is recorded.
-    fn install_zeros(&self, run: Run, written: bool, choose: impl FnOnce() -> u64) -> Result<(), FetchError> {
-        let slot = self.target.begin_fetch(run.first, run.count);
-        let installed = runs_of(choose()).try_for_each(|(index, count)| {
-            self.target.install(RunPart { slot, first: run.first, index, count }, Content::Zeros, written)
-        });
-        self.target.in_flight().end(slot);
-        installed
-    }
-
-    /// Resolves a fault with zeros, if the page still `is_zero`.
-    fn fill_with_zeros(&self, fault: &Fault, is_zero: impl FnOnce() -> bool) {
+    /// Resolves a fault with zeros.
+    fn fill_with_zeros(&self, fault: &Fault) {
         let _counting = self.target.tally().begin_fault();
-        let mut was_zero = false;
-        let choose = || {
-            was_zero = is_zero();
-            u64::from(was_zero)
-        };
-        match self.install_zeros(Run { first: fault.page, count: 1 }, fault.write, choose) {
-            Ok(()) if was_zero => self.target.statistics().record_local(elapsed_us(fault)),
-            Ok(()) => self.target.wake(fault.page),
+        let slot = self.target.begin_fetch(fault.page, 1);
+        let part = RunPart { slot, first: fault.page, index: 0, count: 1 };
+        let installed = self.target.install(part, Content::Zeros, fault.write);
+        self.target.in_flight().end(slot);
+        match installed {
+            Ok(()) => self.target.statistics().record_local(elapsed_us(fault)),
             Err(error) => self.target.give_up(fault.page, &error),
         }
     }
@@ -166,10 +147,6 @@ impl Served for WindowFaults {
         self.landings.push((read.id, landing));
         Some(span)
     }
-
-    fn stalls(&self) -> Option<&StallClock> {
-        Some(self.target.tally().stalls())
-    }
 }
 
 impl Memory for WindowFaults {
@@ -183,7 +160,7 @@ impl Memory for WindowFaults {
                 Owner::Unknown => drop(directory.claim_page(fault.page)),
                 Owner::Local => {}
             }
-            self.fill_with_zeros(fault, || true);
+            self.fill_with_zeros(fault);
             return true;
         }
         let is_back = self.target.bring_back(fault.page);
@@ -194,7 +171,7 @@ impl Memory for WindowFaults {
     }
 
     fn is_restorable(&mut self, page: u64) -> bool {
-        self.target.tier().is_some_and(|tier| tier.has(page)) || self.zeros(Run { first: page, count: 1 }) != 0
+        self.target.tier().is_some_and(|tier| tier.has(page))
     }
 
     fn restore(&mut self, fault: &Fault) {
@@ -217,12 +194,12 @@ impl Memory for WindowFaults {
                 Err(error) => target.give_up(fault.page, &error),
             }
         } else {
-            self.fill_with_zeros(fault, || self.zeros(Run { first: fault.page, count: 1 }) != 0);
+            target.wake(fault.page);
         }
         self.target.give_room_back(1);
     }
 
-    fn restore_ahead(&mut self, run: Run, write: bool) -> Run {
+    fn restore_ahead(&mut self, run: Run) -> Run {
         let run = self.target.trim(run);
         if run.count == 0 {
             return run;
@@ -230,11 +207,7 @@ impl Memory for WindowFaults {
         // Pages that cannot be installed are left to their faults, which report the error.
         let compressed = self.target.tier().map_or(0, |tier| tier.bits(run.first, run.count));
         self.with_room(compressed, |this| drop(this.restorer.restore(&this.target, run.first, run.pages().end, false)));
-        let zeros = self.zeros(run) & !compressed & !self.target.resident(run);
-        // Memory that is being filled gets its pages at once. The shared page of zeros would cost a fault for each.
-        let written = write && self.target.mode() == RegionMode::Private;
-        self.with_room(zeros, |this| drop(this.install_zeros(run, written, || zeros & this.zeros(run))));
-        if compressed | zeros | self.target.resident(run) == low_bits(run.count) {
+        if compressed | self.target.resident(run) == low_bits(run.count) {
             return Run { count: 0, ..run };
         }
         self.target.trim(run)
@@ -290,7 +263,7 @@ impl Memory for WindowFaults {
         if run.count > 1 {
             // These need not be installed from the reply. The first page is exempt: a fault may just have shown that it is
             // missing, although it counts as resident.
-            let needless = (self.target.resident(run) | self.zeros(run)) & !1;
+            let needless = self.target.resident(run) & !1;
             self.target.in_flight().drop_pages(slot, needless);
         }
         slot
@@ -371,8 +344,7 @@ impl FaultLoop<WindowFaults> {
         let target = Arc::clone(&self.memory().target);
         while !target.stopped() || self.has_faults() {
             if let Err(error) = self.turn(None) {
-                // The program has closed this loop's files, as a forked child does just before it runs another program.
-                // That is fatal only once a page is missing.
+                // The program has closed this loop's files. That is fatal only once a page is missing.
                 assert!(
                     !self.has_faults() && !target.keeper().await_fault(|| target.stopped()),
                     "a page of region {} is missing, and faults cannot be read ({error}): did the program close files that \

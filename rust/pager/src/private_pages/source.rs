@@ -14,10 +14,6 @@ impl PageSource for PrivateSource {
         Box::new(PrivateChannel::new(Arc::clone(&self.0)))
     }
 
-    fn zeros(&self, first: u64, count: u32) -> u64 {
-        self.0.zeros(first, count)
-    }
-
     fn home(&self, page: u64) -> Arc<str> {
         self.0.home(page)
     }

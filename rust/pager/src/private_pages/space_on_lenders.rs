@@ -97,11 +97,6 @@ impl PrivatePages {
         (!request.is_closed).then(|| next_place_pages(slots.count()).min(missing))
     }
 
-    /// How many bytes are in places.
-    pub fn stored_bytes(&self) -> u64 {
-        self.slots.lock_unpoisoned().count_stored() * PAGE_BYTES
-    }
-
     /// Adds a place of `pages`, which nothing else uses.
     pub fn add_place(&self, source: Arc<dyn PageSource>, sink: Box<dyn PageSink>, pages: u64) {
         let mut slots = self.slots.lock_unpoisoned();
@@ -197,19 +192,6 @@ impl PrivatePages {
         // The request may have been planned when its pages had places, which have other stretches than the region.
         let most = if slots.of(page).is_some() { most } else { self.region.run_at(page).min(most) };
         slots.locate(page, most)
-    }
-
-    /// Which of the `count` pages from `first` on have no slot and are known to be zero in the region, as bits.
-    pub(crate) fn zeros(&self, first: u64, count: u32) -> u64 {
-        let zeros = self.region.zeros(first, count);
-        if zeros == 0 {
-            return 0;
-        }
-        let slots = self.slots.lock_unpoisoned();
-        zeros
-            & (first..first + u64::from(count))
-                .rev()
-                .fold(0, |bits, page| bits << 1 | u64::from(slots.of(page).is_none()))
     }
 
     /// A new channel to a place, or to the region.

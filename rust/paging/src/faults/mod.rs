@@ -109,9 +109,8 @@ pub trait Memory {
     fn is_restorable(&mut self, page: u64) -> bool;
     /// Installs a restorable page, for which room was taken, and returns that room. The thread is woken in any case.
     fn restore(&mut self, fault: &Fault);
-    /// Installs the restorable pages of a run, if there is room. Returns the part of the run that needs a read. The fault
-    /// that led here was a `write`, or not.
-    fn restore_ahead(&mut self, run: Run, write: bool) -> Run;
+    /// Installs the restorable pages of a run, if there is room. Returns the part of the run that needs a read.
+    fn restore_ahead(&mut self, run: Run) -> Run;
 
     /// What to fetch for a fault. Its page is `under_way` if it was requested ahead.
     fn advise(&mut self, fault: &Fault, under_way: bool) -> Advice;
@@ -189,8 +188,6 @@ struct Planned {
     run: Run,
     /// Numbers the fault that caused it; `None` if it is to be installed without waiting for a touch.
     round: Option<u64>,
-    /// Whether that fault was a write.
-    write: bool,
 }
 
 /// A read, from its request to its installation.

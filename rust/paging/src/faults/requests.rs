@@ -43,7 +43,7 @@ impl<R> FaultTable<R> {
             && self.buffers.has(RUN_PAGES_MAX, Use::Ahead)
             && let Some(run) = pass.memory.next_wanted()
         {
-            self.read_ahead(&mut pass, Planned { run, round: None, write: false });
+            self.read_ahead(&mut pass, Planned { run, round: None });
         }
     }
 
@@ -71,12 +71,12 @@ impl<R> FaultTable<R> {
                 advice = self.read_around.advise(fault.page, self.depth.round_trip());
                 // The pages before it belong to no stream, so they are installed as soon as they arrive.
                 let before = std::mem::replace(&mut advice.ahead, Ahead::NONE).runs();
-                self.planned.extend(before.map(|run| Planned { run, round: None, write: fault.write }));
+                self.planned.extend(before.map(|run| Planned { run, round: None }));
             }
             queued.count = if is_restorable { 1 } else { advice.now };
             if is_restorable && advice.now > 1 {
                 let run = Run { first: fault.page + 1, count: advice.now - 1 };
-                self.planned.push(Planned { run, round: None, write: fault.write });
+                self.planned.push(Planned { run, round: None });
             }
             self.plan(&fault, advice.ahead);
         }
@@ -111,7 +111,7 @@ impl<R> FaultTable<R> {
             (read.deadline, read.is_optional) =
                 ((fault.since + deadline).max(pass.now + READ_GRACE.min(deadline)), false);
         } else {
-            pass.memory.restore_ahead(Run { first: fault.page + 1, count: count - 1 }, fault.write);
+            pass.memory.restore_ahead(Run { first: fault.page + 1, count: count - 1 });
         }
         self.waiting += 1;
         let fetch = self.fetch(id);
@@ -168,15 +168,15 @@ impl<R> FaultTable<R> {
         self.rounds += 1;
         // A block around the touched page belongs to no stream, so no later fault is needed to continue one.
         let round = |run: Run| (!run.has(fault.page) && !self.limits.parked_max.is_zero()).then_some(self.rounds);
-        self.planned.extend(ahead.runs().map(|run| Planned { run, round: round(run), write: fault.write }));
+        self.planned.extend(ahead.runs().map(|run| Planned { run, round: round(run) }));
     }
 
     /// Starts a read before any touch. Without room or a buffer, its pages are left to their faults.
-    fn read_ahead<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, Planned { run, round, write }: Planned) {
+    fn read_ahead<M: Memory<Reply = R>>(&mut self, pass: &mut Pass<'_, M>, Planned { run, round }: Planned) {
         if pass.is_blocked {
             return;
         }
-        let mut run = pass.memory.restore_ahead(run, write);
+        let mut run = pass.memory.restore_ahead(run);
         if run.count > 0 {
             run.count = run.count.min(pass.memory.run_at(run.first));
         }

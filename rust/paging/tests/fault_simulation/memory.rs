@@ -118,7 +118,7 @@ impl Memory for Model {
         self.reserved -= 1;
     }
 
-    fn restore_ahead(&mut self, run: Run, _write: bool) -> Run {
+    fn restore_ahead(&mut self, run: Run) -> Run {
         if self.resident + self.reserved + u64::from(run.count) <= self.limit {
             run.pages().for_each(|page| self.restore_page(page));
         }
