@@ -60,6 +60,16 @@ pub fn leave() {
     }
 }
 
+/// Calls `body` with the calling thread's system calls passed straight to the kernel. Its signals must be blocked, and it must
+/// neither pass evictable memory to the kernel nor start a thread.
+pub fn bypass<T>(body: impl FnOnce() -> T) -> T {
+    let thread = HOOKS.get().and_then(|_| Thread::current()).filter(|thread| thread.is_dispatched());
+    thread.inspect(|thread| thread.set_dispatched(false));
+    let result = body();
+    thread.inspect(|thread| thread.set_dispatched(true));
+    result
+}
+
 extern "C" fn on_signal(signal: c_int, _: *mut c_void, context: *mut Context) {
     // SAFETY: the kernel has put the context into a frame, which only this run of the handler uses.
     let frame = unsafe { &mut *context.byte_sub(offset_of!(Frame, context)).cast::<Frame>() };

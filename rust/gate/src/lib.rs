@@ -36,5 +36,5 @@ mod splitting;
 mod table;
 mod thread;
 
-pub use handler::{arm, leave};
+pub use handler::{arm, bypass, leave};
 pub use hooks::{Hooks, Unknown};

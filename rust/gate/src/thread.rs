@@ -181,6 +181,11 @@ impl Thread {
         unsafe { self.selector.as_ptr().write_volatile(if is_dispatched { SELECTOR_BLOCKS } else { 0 }) };
     }
 
+    /// What was last [set](Self::set_dispatched).
+    pub fn is_dispatched(&self) -> bool {
+        self.selector.get() == SELECTOR_BLOCKS
+    }
+
     /// No thread uses the record any more.
     pub fn free(&self) {
         self.stub.end_call();

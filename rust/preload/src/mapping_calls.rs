@@ -25,6 +25,8 @@ const KIND: c_int =
 const FIXED_BYTES_MIN: usize = 64 << 10;
 /// From this size on, `MAP_POPULATE` is ignored: the kernel would populate faster than pages can be evicted.
 const UNPOPULATED_BYTES_MIN: usize = 256 << 10;
+/// The gate pins all that one call populates.
+const POPULATED_BYTES_MAX: usize = 2 << 20;
 /// Linux 6.13. It drops the content without an event.
 const MADV_GUARD_INSTALL: c_int = 102;
 
@@ -91,7 +93,10 @@ unsafe fn map(
 ) -> *mut c_void {
     // SAFETY: the caller's promise.
     let call = |flags| unsafe { (functions().mmap)(at, len, protection, flags, file, offset) };
-    let (is_pageable, is_fixed) = (flags & KIND == MAP_PRIVATE | MAP_ANONYMOUS, flags & MAP_FIXED != 0);
+    // Reading a read-only mapping takes no memory natively, and the pager could not evict what it had installed there.
+    let is_read_only = protection != libc::PROT_NONE && protection & PROT_WRITE == 0;
+    let (is_pageable, is_fixed) =
+        (flags & KIND == MAP_PRIVATE | MAP_ANONYMOUS && !is_read_only, flags & MAP_FIXED != 0);
     let Some(access) = (is_pageable || is_fixed).then(|| access(Access::shared)).flatten() else { return call(flags) };
     // Without `MAP_NORESERVE`, the kernel refuses more than the machine has.
     let adjusted = if is_pageable { flags & !libc::MAP_POPULATE | libc::MAP_NORESERVE } else { flags };
@@ -134,7 +139,7 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
             let source = source.max_by_key(|flags| flags.may_have_content);
             process.mappings.remove(pages_at(at, if flags & MREMAP_DONTUNMAP == 0 { from } else { 0 }));
             process.mappings.remove(pages_at(moved, to));
-            source.into_iter().for_each(|flags| tracking::add(process, pages_at(moved, to), flags));
+            source.into_iter().for_each(|flags| tracking::add_moved(process, pages_at(moved, to), flags));
         });
     }
     moved
@@ -142,24 +147,27 @@ unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sbrk(increment: isize) -> *mut c_void {
-    let access = (increment != 0).then(|| access(Access::exclusive)).flatten();
     // SAFETY: the caller's promise.
-    let old = unsafe { __sbrk(increment) };
-    if let Some(access) = access.filter(|_| old != MAP_FAILED) {
-        let [from, to] =
-            [old, old.wrapping_byte_offset(increment)].map(|end| (end as u64).next_multiple_of(PAGE_BYTES as u64));
-        access.process(|process| {
-            process.mappings.remove(to.min(from)..from);
-            tracking::add(process, from..to.max(from), Flags::WRITABLE);
-        });
-    }
-    old
+    moving_break(|| unsafe { __sbrk(increment) })
 }
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn brk(end: *mut c_void) -> c_int {
+    let brk: unsafe extern "C" fn(*mut c_void) -> c_int = crate::next_function(c"brk");
     // SAFETY: the caller's promise.
-    -c_int::from(unsafe { sbrk((end as isize).wrapping_sub(__sbrk(0) as isize)) } == MAP_FAILED)
+    moving_break(|| unsafe { brk(end) })
+}
+
+fn moving_break<T>(call: impl FnOnce() -> T) -> T {
+    let Some(access) = access(Access::exclusive) else { return call() };
+    // SAFETY: for this argument, the kernel only returns the break.
+    let end = || (unsafe { libc::syscall(libc::SYS_brk, 0_usize) } as u64).next_multiple_of(PAGE_BYTES as u64);
+    let (from, result, to) = (end(), call(), end());
+    access.process(|process| {
+        process.mappings.remove(to.min(from)..from);
+        tracking::add(process, from..to.max(from), Flags::WRITABLE);
+    });
+    result
 }
 
 #[unsafe(no_mangle)]
@@ -198,6 +206,11 @@ pub unsafe fn advise(at: *mut c_void, len: size_t, advice: c_int) -> c_int {
     use libc::{MADV_DOFORK, MADV_DONTFORK, MADV_DONTNEED, MADV_FREE, MADV_KEEPONFORK, MADV_WIPEONFORK};
     // SAFETY: the caller's promise.
     let call = |advice| unsafe { (functions().madvise)(at, len, advice) };
+    if matches!(advice, libc::MADV_POPULATE_READ | libc::MADV_POPULATE_WRITE) && len > POPULATED_BYTES_MAX {
+        // SAFETY: these change no content.
+        let piece = |done| unsafe { advise(at.wrapping_byte_add(done), POPULATED_BYTES_MAX.min(len - done), advice) };
+        return (0..len).step_by(POPULATED_BYTES_MAX).map(piece).find(|result| *result != 0).unwrap_or(0);
+    }
     let drops = matches!(advice, MADV_DONTNEED | libc::MADV_DONTNEED_LOCKED | MADV_FREE | MADV_GUARD_INSTALL);
     let is_for_forks = matches!(advice, MADV_DOFORK | MADV_DONTFORK | MADV_KEEPONFORK | MADV_WIPEONFORK);
     let Some(access) = (drops || is_for_forks).then(|| access(Access::shared)).flatten() else { return call(advice) };

@@ -8,7 +8,8 @@ use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process,
 const FILES_MIN: u64 = 32;
 
 pub fn warn(what: &str) {
-    let _ = rustix::io::write(rustix::stdio::stderr(), format!("weft: {what}\n").as_bytes());
+    let line = format!("weft: {what}\n");
+    let _ = crate::threads::outside_gate(|| rustix::io::write(rustix::stdio::stderr(), line.as_bytes()));
 }
 
 /// Ends a process that cannot continue correctly.

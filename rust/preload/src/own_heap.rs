@@ -16,6 +16,7 @@ use dlmalloc::{Allocator, Dlmalloc};
 use weft_sys::memory::PAGE_BYTES;
 use weft_sys::spin_lock::Lock;
 
+use crate::job::barrier::Barrier;
 use crate::{own_mappings, threads};
 
 /// Address space for the small allocations of each heap. Only what is used takes memory.
@@ -66,6 +67,8 @@ impl Heap {
 
     /// Calls `body` with its allocator. Only its own side may.
     fn with<T>(&self, body: impl FnOnce(&mut Dlmalloc<Space>) -> T) -> T {
+        // A garbage collector may suspend this thread with a signal, and then call `mmap`, which allocates.
+        let _signals = (!threads::is_own() && !Barrier::is_held()).then(threads::BlockedSignals::new);
         self.allocator.with(|allocator| {
             if !self.returned.load(Ordering::Relaxed).is_null() {
                 let mut at = self.returned.swap(null_mut(), Ordering::Acquire);

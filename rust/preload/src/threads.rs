@@ -166,3 +166,11 @@ impl Drop for BlockedSignals {
         unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, null_mut()) };
     }
 }
+
+/// Calls `body` outside the gate, which would end paging for a call that it does not know.
+pub fn outside_gate<T>(body: impl FnOnce() -> T) -> T {
+    let _signals = BlockedSignals::new();
+    #[cfg(target_arch = "x86_64")]
+    let body = || weft_gate::bypass(body);
+    body()
+}

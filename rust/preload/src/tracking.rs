@@ -17,12 +17,21 @@ const SPARE_PART: u64 = 16;
 
 /// Records a mapping that has no content yet.
 pub fn add(process: &mut Process, range: Range<u64>, flags: Flags) {
+    record(process, range, flags, true);
+}
+
+/// Records the result of `mremap`.
+pub fn add_moved(process: &mut Process, range: Range<u64>, flags: Flags) {
+    record(process, range, flags, false);
+}
+
+fn record(process: &mut Process, range: Range<u64>, flags: Flags, is_empty: bool) {
     process.mappings.insert(range.clone(), flags);
     if process.locks_future {
         own_mappings::unlock(&range);
     }
     if let Some(job) = STATE.job.get().filter(|_| process.is_paged() && !range.is_empty()) {
-        job.call(Request::Register { start: range.start, end: range.end });
+        job.call(Request::Register { start: range.start, end: range.end, is_empty });
         process.advise_forks(range, libc::MADV_DONTFORK);
     }
     note_size(process);

@@ -4,7 +4,6 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <glob.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <locale.h>
@@ -17,8 +16,6 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
-#include <sys/ptrace.h>
-#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -191,7 +188,6 @@ static void c_library(void) {
     CHECK(stream && fputs("kept", stream) >= 0 && fflush(stream) == 0);
     while (late_key < 40) CHECK(pthread_key_create(&late_key, NULL) == 0);
     CHECK(pthread_create(&thread, NULL, set_late_key, NULL) == 0 && read(is_filled[0], line, 1) == 0);
-    /* The newest memory is not paged yet. */
     filled(4 * MIB), await_eviction(neighbours[0]), await_eviction(stream);
     if (fork()) return await_children();
     rewind(stream);
@@ -236,48 +232,6 @@ static void failed_forks(void) {
     CHECK(thread_count() < before + 25);
 }
 
-/* In a helper process: stops the parent's fault threads for longer than its newest memory stays unpaged. */
-static void stall_parent(int channel) {
-    char name[32];
-    glob_t found;
-    snprintf(name, sizeof name, "/proc/%d/task/*/comm", getppid());
-    CHECK(glob(name, 0, NULL, &found) == 0);
-    long threads[64], count = 0;
-    for (char **path = found.gl_pathv; *path; path++)
-        if (read(open(*path, O_RDONLY), name, 10) == 10 && !memcmp(name, "weft-fault", 10)) sscanf(*path, "/proc/%*d/task/%ld", &threads[count++]);
-    /* The gate fetches all memory at the first ptrace, which would take too long later. This one fails. */
-    ptrace(PTRACE_INTERRUPT, getpid(), 0, 0);
-    CHECK(count > 0 && write(channel, "", 1) == 1 && read(channel, name, 1) == 1);
-    while (count--) CHECK(ptrace(PTRACE_SEIZE, threads[count], 0, 0) == 0 && ptrace(PTRACE_INTERRUPT, threads[count], 0, 0) == 0);
-    CHECK(write(channel, "", 1) == 1);
-    usleep(700000);
-    syscall(SYS_exit_group, 0);
-}
-
-/* The pager takes over more memory between a fork and reading its event. In the child, that part belongs to another pager. */
-static void late_event(void) {
-    int ends[2];
-    char byte;
-    CHECK(socketpair(AF_UNIX, SOCK_STREAM, 0, ends) == 0);
-    prctl(PR_SET_PTRACER, PR_SET_PTRACER_ANY);
-    if (fork() == 0) stall_parent(ends[1]);
-    CHECK(read(ends[0], &byte, 1) == 1);
-    /* A busy evictor would read the event early, and the test would show nothing. */
-    usleep(400000);
-    unsigned *newest = filled(MIB);
-    usleep(50000);
-    CHECK(write(ends[0], "", 1) == 1 && read(ends[0], &byte, 1) == 1);
-    if (fork()) return await_children();
-    data = filled(BYTES);
-    await_eviction((char *)newest + MIB - PAGE);
-    /* The parent's pager answers a fault with the pages after it too. Faults in the child's own part come later. */
-    for (char *at = (char *)newest - PAGE; at < (char *)newest + MIB - 8 * PAGE; at += 8 * PAGE) {
-        CHECK(madvise(at, PAGE, MADV_DONTNEED) == 0 && zero_pages((unsigned *)at, PAGE) == 1);
-        CHECK(zero_pages((unsigned *)(at + PAGE), 7 * PAGE) == 0);
-    }
-    _exit(0);
-}
-
 /* As a tracer does, this keeps its records on the heap. */
 static long *calls;
 int ioctl(int file, unsigned long request, void *argument) {
@@ -292,15 +246,6 @@ ssize_t readlink(const char *path, char *into, size_t length) {
     return syscall(SYS_readlinkat, AT_FDCWD, path, into, length);
 }
 
-/* The library does not bypass a wrapper of this function. */
-static int traces_errors;
-int *__errno_location(void) {
-    static int *(*next)(void);
-    if (!next) next = dlsym(RTLD_NEXT, "__errno_location");
-    if (traces_errors) ++*calls;
-    return next();
-}
-
 int main(int count, char **words) {
 #define ON(name) if (strcmp(words[1], name) == 0)
     /* This gives the executable its own copy of the variable, which the C library then uses too. */
@@ -308,7 +253,6 @@ int main(int count, char **words) {
     calls = calloc(1, sizeof *calls);
     CHECK(count > 1 && setenv("ANY", "value", 1) == 0 && setlocale(LC_ALL, "C.UTF-8"));
     signal(SIGBUS, on_bus_error);
-    ON("traced-errors") traces_errors = 1;
     ON("many") is_compressible = 1;
     char *record = NULL;
     CHECK(pipe(is_filled) == 0);
@@ -323,7 +267,6 @@ int main(int count, char **words) {
     if (record) advised(MADV_NORMAL);
     ON("c-library") c_library();
     ON("raw-clone") raw_clone();
-    ON("late-event") late_event();
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
     ON("killed") orphan(getpid(), 0);
@@ -336,7 +279,6 @@ int main(int count, char **words) {
     ON("constructor") CHECK(dlopen(words[2], RTLD_NOW));
     ON("signals") signals();
     ON("memory-file") memory_file();
-    ON("traced-errors") advised(MADV_NORMAL);
     ON("paged-stack") paged_stack();
     ON("leave") {
         char line;

@@ -186,13 +186,12 @@ def map_ring() -> None:
 
 
 def take_unserved() -> None:
-    """Take memory that no library serves, as Java does for its heap."""
-    size_bytes = 160 * MIB
-    everything = mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC
-    with mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS, everything) as taken:
-        for offset in range(0, size_bytes, mmap.PAGESIZE):
-            taken[offset] = 1
-        sys.stdin.read()
+    """Map memory past the library, as a plug-in with its own C library would."""
+    call = ctypes.CDLL("libc.so.6").mmap
+    call.restype = ctypes.c_void_p
+    flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS
+    ctypes.memset(call(None, ctypes.c_long(160 * MIB), 3, flags, -1, ctypes.c_long(0)), 1, 160 * MIB)
+    sys.stdin.read()
 
 
 if __name__ == "__main__":

@@ -239,7 +239,7 @@ static void branch(void) {
         if (unmaps) say("munmap gives %d", munmap(pieces[index].at, pieces[index].pages * PAGE));
         forget(&pieces[index]);
     }
-    /* So much new memory gives the child a pager of its own. */
+    /* So much new memory evicts most of the child's inherited pages. */
     if (!below(6) && piece_count < PIECES_MAX) add(14 * MIB_PAGES);
     run(below(12));
 }
@@ -290,7 +290,7 @@ int main(int count, char **words) {
     for (int index = 0; index < 3; index++) signal((int[]){SIGBUS, SIGSEGV, SIGALRM}[index], on_signal);
     signal(SIGPIPE, SIG_IGN);
     for (int index = 0; index < BLOCKS; index++) reallocate();
-    /* Children evict inherited pages only above 48 MiB. */
+    /* A few seeds are four times as large. */
     for (int index = 0; index < 7; index++) add((seed % 25 ? scale : 4) * (2 * MIB_PAGES + below(2 * MIB_PAGES)));
     run(10 + below(20));
 }

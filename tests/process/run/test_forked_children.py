@@ -9,12 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
-from tests.process.run.test_preload import CAN_CHECK_ACCESS, CHECKED, WHOLE_S, start
+from tests.process.run.test_preload import WHOLE_S, start
 from tests.process.run.test_preload import pytestmark as pytestmark
-from tests.waiting import wait_until
 from weft.cli.run.unservable_programs import needs_gate
-
-can_check = pytest.mark.skipif(not CAN_CHECK_ACCESS, reason="this CPU has no memory protection keys")
 
 ANNOUNCED = ("env", f"WEFT_HIDE_KERNEL_FEATURES=fork,{os.environ.get('WEFT_HIDE_KERNEL_FEATURES', '')}")
 """Precedes a program whose forks the kernel is not to report, as for an ordinary user."""
@@ -49,7 +46,7 @@ def output_of(pool: Pool, *command: str) -> list[str]:
 
 @pytest.mark.parametrize("what", ["wipe", "early-handler", "dontfork", "constructor", "memory-file", "c-library"])
 def test_program_sees_what_it_would_natively(pool, program, what):
-    assert output_of(pool, *CHECKED, program, what, str(Path(program).with_name("library"))) == ["right"]
+    assert output_of(pool, program, what, str(Path(program).with_name("library"))) == ["right"]
 
 
 @pytest.mark.parametrize("what", ["signals", "paged-stack", "early-paged-stack", "paged-forker"])
@@ -58,30 +55,26 @@ def test_thread_may_fault_inside_the_library(pool, program, what):
 
 
 @pytest.mark.parametrize(("what", "runs"), [("killed", 1), ("killed-at-once", 12)])
-def test_child_of_a_killed_parent_gets_sigbus_in_a_split_mapping(pool, program, what, runs):
+def test_child_of_a_killed_parent_keeps_its_memory(pool, program, what, runs):
     lines = output_of(pool, "sh", "-c", f"for run in $(seq {runs}); do ({program} {what} &) | cat; done")
-    assert [line for line in lines if not line.startswith("weft: families was killed")] == ["bus"] * runs
+    assert lines == ["right"] * runs
 
 
-def test_child_gets_sigbus_when_weft_run_is_killed_with_its_parent(pool, program, tmp_path):
-    output = tmp_path / "output"
-    job = start(pool, "sh", "-c", f"exec {program} supervisor-killed >{output} 2>&1")
+@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["default", "announced"])
+def test_child_dies_with_a_message_when_weft_run_is_killed(pool, program, forks):
+    """The output is complete only once the child has closed it."""
+    job = start(pool, *forks, program, "supervisor-killed")
     assert job.wait(WHOLE_S) == -signal.SIGKILL
-    wait_until(output.read_text)
-    assert output.read_text() == "bus\n"
+    assert any("paged memory is lost" in line for line in job.lines), job.lines
+    assert all(line.startswith("weft:") for line in job.lines), job.lines
 
 
 def test_child_of_a_raw_clone_never_reads_zeros(pool, program):
     lines = output_of(pool, program, "raw-clone")
-    # The gate ends paging instead, with one warning.
-    warnings = [line for line in lines if needs_gate() and "it uses `clone`" in line]
-    assert (len(warnings), [line for line in lines if line not in warnings]) == (int(needs_gate()), ["right"])
-
-
-def test_memory_that_is_taken_over_during_a_fork_has_one_pager_in_the_child(pool, program):
-    pool.lend("large", 512)
-    job = start(pool, program, "late-event", before=("--remote", "400MiB"))
-    assert (job.wait(WHOLE_S), job.lines[-1]) == (0, "right"), job.lines
+    # The gate ends paging instead. A child that is served has no agent, so it exceeds the limit.
+    cause = "it uses `clone`" if needs_gate() else "cannot be evicted"
+    assert [line for line in lines if cause not in line] == ["right"]
+    assert needs_gate() <= len(lines) - 1 <= 1
 
 
 def test_failed_forks_leave_no_threads_behind(pool, program):
@@ -115,17 +108,12 @@ def test_hundreds_of_children_are_served(pool, program):
 
 
 def test_fork_is_refused_at_the_hard_limit_of_files(pool, program):
-    warning, *rest = output_of(pool, "sh", "-c", f"ulimit -n 128; exec {program} many 60")
+    warning, *rest = output_of(pool, "sh", "-c", f"prlimit --nofile=128 --pid $PPID; exec {program} many 60")
     assert ("cannot fork" in warning, "`ulimit -Hn`" in warning, rest) == (True, True, ["refused", "right"])
 
 
 def test_workers_start_after_numpy_was_imported(pool):
-    assert output_of(pool, *CHECKED, sys.executable, "-uc", WORKERS) == ["before", "after"]
-
-
-@can_check
-def test_access_check_stops_a_pager_thread_that_touches_paged_memory(pool, program):
-    assert start(pool, *CHECKED, program, "traced-errors").wait(WHOLE_S) == 128 + signal.SIGSEGV
+    assert output_of(pool, sys.executable, "-uc", WORKERS) == ["before", "after"]
 
 
 @pytest.mark.parametrize("restarts", [True, pytest.param(False, marks=pytest.mark.long)])

@@ -8,10 +8,13 @@ import sys
 import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
+from tests.process.run.test_forked_children import ANNOUNCED
 from tests.process.run.test_preload import WHOLE_S
 from tests.process.run.test_preload import pytestmark as of_preload
+from tests.process.run.test_preload import start as start_privileged
 from weft.cli.demo.cluster import COORDINATOR
 from weft.cli.run.control_group import new_group
+from weft.cli.run.unservable_programs import needs_gate
 from weft.dataplane import report_machine
 
 pytestmark = [
@@ -105,7 +108,9 @@ def test_without_room_an_unknown_ioctl_fails_and_a_raw_clone_stops_the_program(p
 
 
 def test_program_is_stopped_if_a_later_child_could_read_zeros(pool, program):
-    job = start(pool, program, "reported_failed_fork_advice")
+    if needs_gate():
+        pytest.skip("the gate sees every fork, so it needs no such advice")
+    job = start_privileged(pool, *ANNOUNCED, program, "reported_failed_fork_advice")
     assert job.wait(WHOLE_S) == 125, job.lines
     assert any("cannot be withheld from forked children" in line for line in job.lines), job.lines
 

@@ -112,10 +112,22 @@ def test_copies_on_write_that_exceed_the_limit_are_reported(pool, spender, tmp_p
     assert child.wait(4 * DEADLINE_S) == 0, child.lines
 
 
-def test_small_processes_that_exceed_the_limit_together_are_reported(pool, spender):
-    job = f"for each in $(seq 12); do LINGER_S=120 {spender} holds 112 & done; wait"
-    child = pool.run_module("weft.cli", "run", "--local", "512MiB", "--", "sh", "-c", job)
-    assert "each use less than a quarter of --local" in child.line_with("limit is exceeded", 4 * DEADLINE_S)
+def test_limit_holds_for_many_medium_processes(large_pool, spender):
+    job = f"for each in $(seq 12); do LINGER_S=120 {spender} holds 20 & done; wait"
+    child = large_pool.run_module("weft.cli", "run", "--local", "96MiB", "--remote", "500MiB", "--", "sh", "-c", job)
+
+    def sleepers():
+        assert anonymous_mib(child.pid) <= 1.1 * 96 + 32
+        return sum("nanosleep" in wait_channel(process) for process in descendants(child.pid))
+
+    wait_until(lambda: sleepers() == 12, deadline_s=4 * DEADLINE_S)
+    assert lines_of_program(child) == []
+
+
+def wait_channel(process):
+    with suppress(OSError):
+        return Path(f"/proc/{process}/wchan").read_text()
+    return ""
 
 
 def extents_on(pool, node):
@@ -161,16 +173,14 @@ def test_child_may_rely_on_having_one_thread(pool, spender, habit):
 @needs_namespaces
 def test_child_that_cannot_evict_keeps_its_pages_and_says_why(pool, spender):
     lines = run(pool, "--local", "16MiB", "--remote", "104MiB", "--", spender, "child-writes", "96")
-    assert any("a forked child: the local memory limit is exceeded" in line and "--remote" in line for line in lines)
+    assert any("the local memory limit is exceeded" in line and "--remote" in line for line in lines)
 
 
 @needs_namespaces
-def test_parent_that_exits_first_says_that_its_child_exceeds_the_limit(pool, spender):
-    # `weft run` looks for unpaged memory every 2 s. It must not report the same child again.
-    job = f"LINGER_S=3 {spender} parent-exits 96 | cat"
-    warning, peak_mib = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
-    assert "the local memory limit is exceeded: its parent is exiting" in warning
-    assert int(peak_mib) >= 96
+def test_limit_holds_for_a_child_whose_parent_has_exited(pool, spender):
+    job = f"{spender} parent-exits 96 | cat"
+    [peak_mib] = run(pool, "--local", "16MiB", "--remote", "120MiB", "--", "sh", "-c", job)
+    assert int(peak_mib) <= 24
 
 
 def test_full_cluster_is_named_as_the_cause(pool, spender):

@@ -31,7 +31,8 @@ def compare(library, source, ranks, arguments, *, links="", may_serve_faults=Fal
         OMPI_MCA_rmaps_base_oversubscribe="1",
     )
     assert paged == native
-    assert messages.count("weft: program had") == ranks, messages
+    assert "weft: program had" in messages
+    assert ranks == 1 or "processes were paged" in messages
     assert not any(words in messages for words in ("stays local", "refuses", "EFAULT")), messages
     return native
 

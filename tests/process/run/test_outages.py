@@ -73,7 +73,7 @@ def test_growing_job_waits_within_its_limit(lenders, tmp_path, arguments, outage
     subprocess.run(["cc", "-w", *headers, "-xc", "-", "-o", tmp_path / "grow"], input=GROWING.encode(), check=True)
     job = start(lenders, "--local 24MiB --remote 400MiB", str(tmp_path / "grow"), *arguments)
     status = Path(f"/proc/{job.line_with('filled', 4 * DEADLINE_S).split()[1]}/status")
-    limit_mib = 24 + 32 + 48 * ("forked" in arguments)  # The allowances for a process and for children.
+    limit_mib = 24 + 32  # With the allowance for unpaged memory.
     with outage(lenders):
         job.say("go")
         job.line_with(WAITS, DEADLINE_S)

@@ -28,9 +28,6 @@ MIB = 1 << 20
 HELD_MIB = 40
 WHOLE_S = 2 * DEADLINE_S
 PYTHON = str(Path(sys.executable).with_name("python3"))
-CAN_CHECK_ACCESS = " ospke" in Path("/proc/cpuinfo").read_text()
-CHECKED = ("env", "WEFT_RUN_CHECK_ACCESS=on") if CAN_CHECK_ACCESS else ()
-"""Precedes a program whose pager threads are to fail when they touch paged memory. Its signal handlers must not."""
 
 
 def start(pool: Pool, *arguments: str, before: tuple[str, ...] = ()) -> Child:
@@ -40,7 +37,7 @@ def start(pool: Pool, *arguments: str, before: tuple[str, ...] = ()) -> Child:
 
 def grow(pool: Pool, what: str, *before: str) -> Child:
     """Start the program of these tests."""
-    return start(pool, *CHECKED, PYTHON, str(PROGRAMS / "growing.py"), str(HELD_MIB), what, before=before)
+    return start(pool, PYTHON, str(PROGRAMS / "growing.py"), str(HELD_MIB), what, before=before)
 
 
 @pytest.mark.parametrize(
@@ -220,9 +217,7 @@ def test_static_program_is_refused_with_the_reason(pool: Pool, tmp_path: Path) -
 
 def test_memory_that_the_library_cannot_serve_is_reported(pool: Pool) -> None:
     child = grow(pool, "take_unserved")
-    child.line_with("`weft run --swap` pages all of it", WHOLE_S)
-    assert "python3 has 1" in child.last_line
-    assert "that memory is mapped executable" in child.last_line
+    assert "python3 has 1" in child.line_with("`weft run --swap` pages all of it", WHOLE_S)
     child.say("")
     child.end()
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.conftest import PROGRAMS, Pool, lines_of_program
-from tests.process.run.test_preload import CHECKED, WHOLE_S, start
+from tests.process.run.test_preload import WHOLE_S, start
 from tests.process.run.test_preload import pytestmark as pytestmark
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can drop its privileges")
@@ -24,7 +24,7 @@ def build(folder: Path, *options: str) -> str:
 
 
 def output_of(pool: Pool, *command: str) -> list[str]:
-    child = start(pool, *CHECKED, *command)
+    child = start(pool, *command)
     assert child.wait(WHOLE_S) == 0, child.lines
     return lines_of_program(child)
 
@@ -34,6 +34,9 @@ def output_of(pool: Pool, *command: str) -> list[str]:
     [
         "locale fork-thread advise dlopen fixed stack",
         "grow shrink stack fork-exec check",
+        "grow shrink few-files check",
+        "grow shrink few-files-soft check fork-thread",
+        pytest.param("setuid lock-all", marks=as_root),
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),
@@ -66,9 +69,6 @@ def test_program_with_its_own_allocator_is_paged(pool: Pool, tmp_path: Path, nam
     ("habits", "limit"),
     [
         ("few-files grow check", "only 8 files (RLIMIT_NOFILE)"),
-        ("grow shrink few-files check", "RLIMIT_NOFILE cannot be lowered"),
-        ("grow shrink few-files-soft check", "RLIMIT_NOFILE cannot be lowered"),
-        pytest.param("setuid lock-all", "ulimit -l unlimited", marks=as_root),
         pytest.param("setuid no-threads grow check", "its RLIMIT_NPROC is 0", marks=as_root),
     ],
 )

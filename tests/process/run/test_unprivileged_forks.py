@@ -71,12 +71,11 @@ def test_multiprocessing_pool(may_serve_faults):
 
 
 @pytest.mark.long
-def test_buffers_for_many_children_are_not_reported_as_unpaged_memory(may_serve_faults):
+def test_many_children_are_not_reported_as_unpaged_memory(may_serve_faults):
     native, paged, messages = run_both(
         sys.executable, "-c", MANY_CHILDREN, may_serve_faults=may_serve_faults, LOCAL_MIB="20"
     )
     assert paged == native != ""
-    assert "each of" in messages, "the warning about too many children is missing"
     assert "stays local" not in messages
 
 

@@ -78,7 +78,7 @@ pub enum Origin<'a> {
 /// The descriptors of an agent.
 pub struct Link {
     /// First, so that it is closed first.
-    _lifeline: OwnedFd,
+    lifeline: OwnedFd,
     pub connection: Connection,
     pub uffd: Uffd,
     pub method: Method,
@@ -87,6 +87,12 @@ pub struct Link {
 }
 
 impl Link {
+    /// Without an agent, the program's own table keeps the userfaultfd and the lifeline. Returns the membership and `is_paging`.
+    pub fn leave_open(self) -> (Membership, bool) {
+        std::mem::forget((self.lifeline, self.uffd));
+        (self.membership, self.is_paging)
+    }
+
     /// If the calling thread `is_agent`, it gets its own table of descriptors.
     pub fn join(origin: Origin<'_>, is_agent: bool) -> io::Result<Self> {
         let (given, known) = match origin {
@@ -121,7 +127,7 @@ impl Link {
         }
         let reports_forks = opened.is_some_and(|uffd| uffd.features().has(Features::EVENT_FORK));
         let membership = known.unwrap_or(Membership { space, reports_forks });
-        Ok(Self { _lifeline: lifeline, connection, uffd, method, membership, is_paging })
+        Ok(Self { lifeline, connection, uffd, method, membership, is_paging })
     }
 }
 
@@ -149,6 +155,7 @@ fn refusal(order: Order) -> io::Error {
             "the C library has touched its evicted memory at {address:#x} before that could be served. Run `weft run` as \
              root on Linux 6.8 or newer, or raise --local"
         ),
+        Order::Outdated => "a raw `mremap` has moved its evicted memory during the fork; raise --local".to_owned(),
         _ => "`weft run` has another version than its library; reinstall Weft".to_owned(),
     })
 }

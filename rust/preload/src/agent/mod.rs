@@ -32,7 +32,7 @@ pub fn start(process: &mut Process, origin: Origin<'_>) -> Result<bool, String> 
     let started = start_thread(process, origin).or_else(|error| match origin {
         Origin::New => Err(io::Error::other(format!("cannot start a thread: {error}"))),
         // Its faults must be served, even if nothing can be evicted from it.
-        _ => Ok(Link::join(origin, false).map(|link| (link.membership, link.is_paging))),
+        _ => Ok(threads::outside_gate(|| Link::join(origin, false).map(Link::leave_open))),
     });
     let (membership, is_paging) = started.and_then(|joined| joined).map_err(|error| obstacles::explain(&error))?;
     process.membership = Some(membership);

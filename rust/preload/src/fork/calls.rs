@@ -21,7 +21,8 @@ fn rehearse(process: &mut Process) -> Result<(), (String, c_int)> {
     if !parent.reports_forks {
         obstacles::check_file_limit().map_err(|cause| (cause, libc::EAGAIN))?;
     }
-    match Welcome::request(None).and_then(|welcome| (!parent.reports_forks).then(|| welcome.open_uffd()).transpose()) {
+    let needs_privilege = !parent.reports_forks && !weft_sys::call_pins::are_in_use();
+    match Welcome::request(None).and_then(|welcome| needs_privilege.then(|| welcome.open_uffd()).transpose()) {
         // Only a refusal by the pager keeps it from serving a reported child.
         Err(error) if !parent.reports_forks || error.kind() == std::io::ErrorKind::Other => {
             let number =

@@ -36,9 +36,7 @@ unsafe extern "C" {
 
 /// Called by the thread that is about to fork, while no page can be evicted.
 pub fn make_resident(Process { mappings, paged_threads, .. }: &mut Process) {
-    let touch = |at: usize, before: usize, after: usize| {
-        _ = mappings.has(at as u64) && touch_all(mappings, at - before, before + after)
-    };
+    let touch = |at: usize, before: usize, after: usize| _ = touch_all(mappings, at - before, before + after);
     let frame = 0_u8;
     touch(&raw const frame as usize, STACK_BELOW_BYTES, STACK_ABOVE_BYTES);
     // SAFETY: this has no conditions.

@@ -14,6 +14,8 @@ use std::mem::ManuallyDrop;
 use std::ptr::null_mut;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use weft_run_protocol::Request;
+
 use crate::agent::joining::Welcome;
 use crate::agent::{self, Origin};
 use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
@@ -73,7 +75,9 @@ extern "C" fn prepare() {
 extern "C" fn resume_parent() {
     if let Some(Fork { announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) {
         access.process(|process| {
-            drop(announcement);
+            if announcement.is_some_and(|welcome| welcome.is_ok()) {
+                job().call(Request::Forked);
+            }
             process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
         });
     }

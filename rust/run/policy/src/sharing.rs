@@ -37,6 +37,12 @@ impl Sharing {
         }
     }
 
+    /// Those of these pages that only one address space still maps, as bits.
+    pub fn with_one_mapper(&self, pages: Pages) -> u64 {
+        let Some(counts) = self.map_counts.get(&pages.block) else { return 0 };
+        pages.indices().filter(|index| counts[*index] == 1).map(|index| 1 << index).sum()
+    }
+
     /// How many pages of memory they take.
     pub fn frames(&self) -> u64 {
         self.frames

@@ -51,6 +51,8 @@ pub enum Order {
     Refused { error: i32 },
     /// The child has touched an evicted page at this address before it joined, and has read zeros.
     Corrupted { address: u64 },
+    /// The parent has moved evicted pages, and that may have been before the fork or after it.
+    Outdated,
     /// Register all mappings.
     StartPaging,
     /// Keep the program from changing its mappings, and from forking.
@@ -74,8 +76,10 @@ pub enum Order {
 pub enum Request {
     /// May the process map so many writable bytes without being paged? 1 or 0.
     Reserve { bytes: u64 },
-    /// Page a new mapping.
-    Register { start: u64, end: u64 },
+    /// Page a new mapping, which `is_empty` unless it was moved there.
+    Register { start: u64, end: u64, is_empty: bool },
+    /// The announced fork has happened, or has failed.
+    Forked,
     /// Page an older mapping, which may have content unless it `is_empty`. A series of these ends with one that `is_last`.
     Adopt { start: u64, end: u64, is_empty: bool, is_last: bool },
     /// How many bytes of the process are evicted?

@@ -1,10 +1,11 @@
 //! The pager's handles on one process, and the state of its agent.
 
-use std::io;
+use std::io::{self, Write};
 use std::ops::{Deref, Range};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::time::Instant;
 
+use rustix::process::{Pid, Signal, kill_process};
 use weft_run_policy::{Pages, Removal};
 use weft_run_protocol::{Connection, ControlArea, Mailbox, Order};
 use weft_sys::clock;
@@ -13,6 +14,9 @@ use weft_sys::uffd::{Uffd, Why};
 
 use crate::procfs::Procfs;
 use crate::watched::Watched;
+
+/// The faults that are admitted for a new process, and each time that its agent finds it busy. A fork needs a few dozen.
+pub const OVERDRAFT: u32 = 32;
 
 pub struct Process {
     pub uffd: Watched<Uffd>,
@@ -57,6 +61,8 @@ pub enum Step {
 /// A request that takes more than one turn of the event loop.
 #[derive(Debug)]
 pub enum Task {
+    /// Register a new mapping, as requested at this time.
+    Register(Range<u64>, Instant),
     /// Evict these pages.
     EvictAll(Vec<Pages>),
     /// Fetch all evicted pages, from this one on.
@@ -76,7 +82,7 @@ impl Process {
             step: Step::Idle,
             silent_since: Some(clock::now()),
             task: None,
-            overdraft: 0,
+            overdraft: OVERDRAFT,
             mappings: None,
             checked_faults: 0,
             evicted_pages: 0,
@@ -90,6 +96,12 @@ impl Process {
     /// Returns whether it was sent. An agent that is gone is noticed by its lifeline.
     pub fn order(&self, order: Order) -> bool {
         self.connection().is_some_and(|connection| connection.send(order, &[]).is_ok())
+    }
+
+    /// Gives its agent no more orders.
+    pub fn disconnect(&mut self) {
+        self.agent.iter_mut().for_each(|agent| agent.connection = None);
+        self.silent_since.get_or_insert_with(clock::now);
     }
 
     /// Answers its request.
@@ -113,6 +125,22 @@ impl Process {
     /// Whether pages may be installed in a block now.
     pub fn accepts(&self, block: u32) -> bool {
         !self.removal().is_some_and(|removal| removal.blocks(block))
+    }
+
+    pub fn has_pending_event(&self) -> bool {
+        matches!(self.uffd.probe(self.control_area.mailbox()), Why::Changing)
+    }
+
+    /// Kills it, because it could otherwise read wrong data.
+    pub fn kill(&mut self, cause: &str) {
+        if self.agent.is_some() {
+            let _ = io::stderr().write_all(format!("weft: {} is killed, because {cause}\n", self.name).as_bytes());
+        }
+        self.agent = None;
+        self.procfs
+            .iter()
+            .filter_map(|procfs| Pid::from_raw(procfs.pid))
+            .for_each(|pid| _ = kill_process(pid, Signal::KILL));
     }
 
     /// Whether its address space is gone, after an exit or an `exec`.

@@ -13,7 +13,7 @@ from weft.model.sizes import format_size
 
 _EXCEEDED: Final = "the local memory limit is exceeded"
 _CAUSES: Final = {
-    "no_remote": "{detail}",
+    "no_remote": "{detail}. If this machine or cgroup runs out of memory, the program may be OOM-killed",
     "write_failed": "pages cannot be written to the lenders ({detail}); check `weft status`, or raise --local",
     "unevictable": (
         "too many pages cannot be evicted, because they are locked, pinned, executable or not writable (`mprotect`), "

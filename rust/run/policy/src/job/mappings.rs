@@ -50,7 +50,13 @@ impl Job {
 
     /// Records that no other process maps these pages any more.
     pub fn unshare(&mut self, id: SpaceId, pages: Pages) {
+        let pages @ Pages { bits: 1.., .. } = pages.and(self.space(id).block(pages.block).shared) else { return };
         self.update(id, pages.block, |block, _| block.shared &= !pages.bits);
+        // Otherwise the next fork would count the relative's version and this one as one frame.
+        let lone = self.sharing.with_one_mapper(pages);
+        for relative in self.spaces.values_mut().filter(|it| lone != 0 && it.block(pages.block).shared & lone != 0) {
+            relative.update(pages.block, &mut self.sharing, |block| block.shared &= !lone);
+        }
     }
 
     /// Applies an event of the kernel.

@@ -120,3 +120,14 @@ fn paging_starts_when_all_reservations_exceed_the_limit() {
     world.fork(second);
     assert_eq!((world.job.start_if_due(0), world.job.start_if_due(0), world.job.phase()), (true, false, Phase::Paging));
 }
+
+#[test]
+fn each_snapshot_of_rewritten_memory_is_charged() {
+    let mut world = World::new(LIMIT);
+    let parent = world.spawn(0..128);
+    for version in 1..=4 {
+        (0..128).for_each(|page| world.touch(parent, page, Some(version)));
+        world.fork(parent);
+    }
+    assert_eq!(world.job.charged(), 4 * 128);
+}

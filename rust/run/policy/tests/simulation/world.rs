@@ -31,7 +31,17 @@ impl World {
     pub fn new(limit: u64) -> Self {
         let (processes, loads, lender, mut sectors): (_, _, _, Sectors) = Default::default();
         sectors.add(0, 4 << 30);
-        Self { job: Job::new(limit), processes, sectors, loads, removal: None, lender, faults: 0, fetched: 0, written: 0 }
+        Self {
+            job: Job::new(limit),
+            processes,
+            sectors,
+            loads,
+            removal: None,
+            lender,
+            faults: 0,
+            fetched: 0,
+            written: 0,
+        }
     }
 
     pub fn spawn(&mut self, mapping: Range<u64>) -> SpaceId {

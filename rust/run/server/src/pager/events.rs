@@ -1,9 +1,11 @@
 //! Reads a process's userfaultfd.
 
 use std::io;
+use std::ops::Range;
 
+use rustix::io::Errno;
 use weft_paging::PAGE_BYTES;
-use weft_run_policy::{Event, SpaceId};
+use weft_run_policy::{Block, Event, SpaceId};
 use weft_run_protocol::{Events, Method};
 use weft_sys::uffd::{Message, Uffd};
 
@@ -25,7 +27,11 @@ impl Pager {
         }
         let mut messages = Vec::new();
         process.mailbox.iter().for_each(|mailbox| mailbox.set_events(Events::Reading));
-        process.uffd.read::<MESSAGES_MAX>(|message| messages.push(message))?;
+        match process.uffd.read::<MESSAGES_MAX>(|message| messages.push(message)) {
+            // A raw `clone` waits until the pager has a descriptor for its child.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => process.uffd.set_paused(true),
+            read => _ = read?,
+        }
         messages.into_iter().try_for_each(|message| self.handle(id, message))?;
         let process = &self.processes[&id];
         let events = if process.removal().is_some_and(|it| it.has_moved()) { Events::Moved } else { Events::Quiet };
@@ -53,7 +59,7 @@ impl Pager {
         Ok(())
     }
 
-    fn note_event(&mut self, id: SpaceId, event: Event) {
+    pub(super) fn note_event(&mut self, id: SpaceId, event: Event) {
         let events = match &mut self.process(id).step {
             Step::Removing(removal, _) => removal.filter(event),
             Step::Preparing(pages, _) => {
@@ -65,10 +71,26 @@ impl Pager {
         events.into_iter().for_each(|event| self.apply(id, event));
     }
 
+    /// Refuses a move of evicted pages whose order with a fork or another event is unknown. Only raw system calls cause that.
+    fn check_order(&mut self, id: SpaceId, from: &Range<u64>, to: &Range<u64>) {
+        let space = self.job.space(id);
+        if from != to
+            && [from, to].into_iter().any(|range| space.select(range.clone(), Block::evicted).next().is_some())
+        {
+            if space.registered.overlaps(to) && self.processes[&id].procfs.is_some() {
+                self.process(id)
+                    .kill("its threads move and unmap evicted memory with raw system calls; use `weft run --swap`");
+            }
+            self.unborn_of(id).for_each(|child| child.is_outdated = true);
+        }
+    }
+
     pub(super) fn apply(&mut self, id: SpaceId, event: Event) {
         self.note_peak();
-        if let Event::Unmap(pages) = &event {
-            self.wake(id, pages.clone());
+        match &event {
+            Event::Unmap(pages) => self.wake(id, pages.clone()),
+            Event::Remap(from, to) => self.check_order(id, from, &(*to..to + from.end - from.start)),
+            Event::Remove(_) => {}
         }
         self.job.apply(id, event);
     }

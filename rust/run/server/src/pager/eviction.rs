@@ -7,10 +7,7 @@ use weft_sys::clock;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 
 use super::Pager;
-use crate::process::{Step, Task};
-
-/// The faults that are admitted each time an agent finds the program busy. A fork needs a few dozen.
-const OVERDRAFT: u32 = 32;
+use crate::process::{OVERDRAFT, Step, Task};
 
 impl Pager {
     pub(super) fn start_evictions(&mut self) {
@@ -58,7 +55,7 @@ impl Pager {
                     self.advance_batch(id, report);
                 }
                 Some(Err(error)) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-                _ => self.process(id).agent.iter_mut().for_each(|agent| agent.connection = None),
+                _ => self.process(id).disconnect(),
             }
         }
     }
@@ -88,7 +85,7 @@ impl Pager {
             }
             (Step::Removing(removal, count), Report::Removed { removed, caused, absent }) => {
                 process.uffd.set_paused(false);
-                let victim = removal.pages();
+                let (victim, has_moved) = (removal.pages(), removal.has_moved());
                 let absent = victim.and(absent & !removed).indices().map(|index| victim.page(index));
                 let events: Vec<_> =
                     absent.map(|page| Event::Remove(page..page + 1)).chain(removal.finish(caused)).collect();
@@ -100,10 +97,17 @@ impl Pager {
                 }
                 self.store(id, victim, victim.and(removed), is_quiet);
                 events.into_iter().for_each(|event| self.apply(id, event));
+                // The agent then reports pages as removed that may have stayed.
+                if has_moved && let Some(procfs) = &self.processes[&id].procfs {
+                    let present = procfs.pagemap.exclusive(victim.base()).unwrap_or(0);
+                    self.job.adopt(id, victim.and(present & self.job.space(id).block(victim.block).evicted()), 0);
+                }
                 self.prepare_next(id, count + 1, None);
             }
-            // This kills the process, whose library is damaged.
-            (step, _) => (process.step, process.agent) = (step, None),
+            (step, _) => {
+                process.step = step;
+                process.kill("its agent is damaged: does the program write out of bounds?");
+            }
         }
     }
 

@@ -79,24 +79,26 @@ impl Faults {
 
 impl Pager {
     pub(super) fn serve_faults(&mut self) {
+        let mut has_room = true;
         for fault in self.faults.waiting.clone() {
-            if self.faults.waiting.contains(&fault) {
-                self.serve(fault);
+            let process = &self.processes[&fault.space];
+            let may_overdraw =
+                process.overdraft > 0 || process.agent.as_ref().is_some_and(|it| it.thread == fault.thread);
+            let is_requested = fault.is_remote && self.is_loading(fault.space, Pages::one(fault.page));
+            let is_due = (has_room || may_overdraw) && !is_requested && process.accepts(Pages::one(fault.page).block);
+            if fault.page * PAGE_BYTES == process.control_area.doorbell() {
+                self.identify(fault.space, fault.page);
+            } else if is_due && self.faults.waiting.contains(&fault) {
+                match self.job.plan(fault.space, fault.page, may_overdraw) {
+                    Some(plan) => self.serve(fault, plan),
+                    None => has_room = false,
+                }
             }
         }
     }
 
-    fn serve(&mut self, fault: Fault) {
+    fn serve(&mut self, fault: Fault, plan: Plan) {
         let (Fault { space: id, page, .. }, one) = (fault, Pages::one(fault.page));
-        let (process, is_loading) = (&self.processes[&id], self.is_loading(id, one));
-        if page * PAGE_BYTES == process.control_area.doorbell() {
-            return self.identify(id, page);
-        }
-        if !process.accepts(one.block) || fault.is_remote && is_loading {
-            return;
-        }
-        let may_overdraw = process.overdraft > 0 || process.agent.as_ref().is_some_and(|it| it.thread == fault.thread);
-        let Some(plan) = self.job.plan(id, page, may_overdraw) else { return };
         self.process(id).overdraft = self.processes[&id].overdraft.saturating_sub(1);
         match plan {
             Plan::Zero(pages) => self.fill(id, page, pages),
@@ -166,7 +168,7 @@ impl Pager {
         self.faults.resolve(id, &done);
         for pages in Pages::of(done) {
             self.job.installed(id, pages, keeps_slots);
-            for child in self.newcomers.iter_mut().filter_map(|it| it.unborn()).filter(|child| child.parent == id) {
+            for child in self.unborn_of(id) {
                 *child.installed.entry(pages.block).or_default() |= pages.bits;
             }
         }

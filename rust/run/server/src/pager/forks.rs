@@ -16,7 +16,7 @@ const UNCHECKED_MIN: u64 = 128;
 impl Pager {
     /// Adds the address space of a child.
     pub(super) fn fork(&mut self, parent: SpaceId) -> SpaceId {
-        self.process(parent).checked_faults = self.minor_faults(parent).unwrap_or(0);
+        self.find_copies_on_write(parent);
         self.job.fork(parent)
     }
 

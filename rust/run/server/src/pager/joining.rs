@@ -41,7 +41,11 @@ enum Stage {
 /// The child of an announced fork.
 pub struct Unborn {
     pub space: SpaceId,
-    pub parent: SpaceId,
+    /// `None` once the fork has happened.
+    pub parent: Option<SpaceId>,
+    pub announced: Instant,
+    /// Whether the parent has moved evicted pages since.
+    pub is_outdated: bool,
     /// The pages that the parent has received since the announcement, by block. The child may or may not have them.
     pub installed: BTreeMap<u32, u64>,
 }
@@ -53,6 +57,11 @@ impl Newcomer {
 }
 
 impl Pager {
+    /// The child whose fork a process has announced and not yet made.
+    pub(super) fn unborn_of(&mut self, parent: SpaceId) -> impl Iterator<Item = &mut Unborn> {
+        self.newcomers.iter_mut().filter_map(Newcomer::unborn).filter(move |child| child.parent == Some(parent))
+    }
+
     pub(super) fn poll_newcomers(&mut self) {
         let (ready, waiting) =
             self.newcomers.drain(..).partition::<Vec<_>, _>(|it| it.connection.is_ready(&self.reactor));
@@ -113,7 +122,13 @@ impl Pager {
             return drop(connection.send(refusal(Errno::MFILE.into()), &[]));
         }
         if parent.is_none_or(|parent| self.processes.contains_key(&parent)) {
-            let unborn = parent.map(|parent| Unborn { space: self.fork(parent), parent, installed: BTreeMap::new() });
+            let unborn = parent.map(|parent| Unborn {
+                space: self.fork(parent),
+                parent: Some(parent),
+                announced: clock::now(),
+                is_outdated: false,
+                installed: BTreeMap::new(),
+            });
             let _ = connection.send(Order::Welcome { method: self.method }, &[]);
             self.newcomers.push(Newcomer { connection, stage: Stage::Welcomed(unborn) });
         }
@@ -149,6 +164,9 @@ impl Pager {
         if process.mailbox.is_none() {
             process.mailbox = Some(SharedMailbox::new().map_err(refusal)?);
             self.inherit_mappings(id).map_err(refusal)?;
+        }
+        if unborn.as_ref().is_some_and(|unborn| unborn.is_outdated) {
+            return Err(Order::Outdated);
         }
         if let Some(address) = unborn.and_then(|unborn| self.find_corruption(&unborn)) {
             return Err(Order::Corrupted { address });

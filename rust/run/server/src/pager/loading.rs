@@ -5,7 +5,6 @@ use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
 use weft_pager::FetchError;
 use weft_paging::PAGE_BYTES;
 use weft_paging::page_bits::runs_of;
@@ -161,10 +160,7 @@ impl Pager {
                 Err(Why::Failed(_)) if !is_releasing && process.order(Order::Poison { address }) => {
                     self.faults.resolve(id, &(page..page + 1));
                 }
-                Err(Why::Failed(_)) => {
-                    let pid = process.procfs.as_ref().and_then(|procfs| Pid::from_raw(procfs.pid));
-                    pid.into_iter().for_each(|pid| _ = kill_process(pid, Signal::KILL));
-                }
+                Err(Why::Failed(_)) => self.process(id).kill("it needs a lost page"),
                 _ => self.wake(id, page..page + 1),
             }
             if is_releasing {

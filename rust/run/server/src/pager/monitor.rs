@@ -27,6 +27,8 @@ const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
 
 pub struct Monitor {
     pub evicted_pages: u64,
+    /// Whether pages have stayed resident because nothing could store them, since the job was last within its limit.
+    was_full: bool,
     peak_pages: u64,
     next_check: Instant,
     next_report: Instant,
@@ -39,6 +41,7 @@ impl Monitor {
         let now = clock::now();
         Self {
             evicted_pages: 0,
+            was_full: false,
             peak_pages: 0,
             next_check: now,
             next_report: now,
@@ -74,6 +77,9 @@ impl Pager {
 
     fn check(&mut self) {
         self.ids(|process| process.agent.is_none() && process.has_exited()).into_iter().for_each(|id| self.remove(id));
+        for child in self.newcomers.iter_mut().filter_map(|newcomer| newcomer.unborn()) {
+            self.job.space_mut(child.space).is_unresponsive = clock::since(child.announced) > SILENCE_MAX;
+        }
         let mut has_copied = false;
         for id in self.ids(|_| true) {
             let silence = self.processes[&id].silent_since.map(clock::since);
@@ -81,10 +87,13 @@ impl Pager {
             has_copied |= self.find_copies_on_write(id);
         }
         let (limit, charged) = (self.settings.local_bytes, self.job.charged() * PAGE_BYTES);
+        self.monitor.was_full = charged > limit && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
             _ if charged <= limit + limit / EXCESS_PART => None,
             shortage @ Some(_) if self.job.room() > 0 => shortage,
-            _ if self.job.room() > 0 && !self.storage.is_full() => Some((Excess::Unevictable, String::new())),
+            _ if self.job.room() > 0 && !self.storage.is_full() && !self.monitor.was_full => {
+                Some((Excess::Unevictable, String::new()))
+            }
             _ => (has_copied && charged > limit + COPIED_BYTES_MIN).then(|| (Excess::CopyOnWrite, String::new())),
         };
         if let Some((cause, detail)) = excess.filter(|(cause, _)| !self.monitor.reported_causes.contains(cause)) {
@@ -94,6 +103,7 @@ impl Pager {
     }
 
     fn maintain(&mut self) {
+        self.processes.values_mut().for_each(|process| process.uffd.set_paused(false));
         for id in self.ids(|process| process.task.is_none()) {
             if self.job.retry_unevictable(id) {
                 self.start_batch(id);
@@ -126,9 +136,10 @@ impl Pager {
     fn report(&mut self) {
         let (mut unpaged, mut processes) = (0, Vec::new());
         for (id, process) in &self.processes {
-            let (Some(procfs), resident) = (&process.procfs, self.job.space(*id).counts().resident) else { continue };
-            unpaged += procfs.anonymous_pages().unwrap_or(0).saturating_sub(resident);
-            processes.push(ProcessUse { pid: procfs.pid, resident_bytes: resident * PAGE_BYTES });
+            let (Some(procfs), counts) = (&process.procfs, self.job.space(*id).counts()) else { continue };
+            unpaged += procfs.anonymous_pages().unwrap_or(0).saturating_sub(counts.resident);
+            let pageable = counts.resident - if self.monitor.was_full { 0 } else { counts.unevictable };
+            processes.push(ProcessUse { pid: procfs.pid, resident_bytes: pageable * PAGE_BYTES });
         }
         let is_paging = self.job.phase() == Phase::Paging;
         self.start_paging_if_due(unpaged);

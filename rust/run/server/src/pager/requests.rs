@@ -1,16 +1,21 @@
 //! Answers the requests of a program's threads.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Block, Event, Phase, SpaceId};
-use weft_run_protocol::{Order, Request};
+use weft_run_protocol::{Method, Order, Request};
+use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
 use super::Pager;
-use crate::process::Task;
+use crate::process::{Process, Step, Task};
 use crate::procfs::Procfs;
 use crate::storage::reads::Purpose;
+
+/// How long an event that should come is waited for, although the kernel shows none. Before Linux 5.15, it may not.
+const EVENT_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Pager {
     pub(super) fn take_request(&mut self, id: SpaceId) {
@@ -23,8 +28,17 @@ impl Pager {
                 self.start_paging_if_due(0);
                 u64::from(self.job.phase() == Phase::Native)
             }
-            // A mapping that cannot be registered stays resident.
-            Request::Register { start, end } => self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into(),
+            Request::Register { start, end, is_empty: true } => {
+                return self.process(id).task =
+                    Some(Task::Register(start / PAGE_BYTES..end / PAGE_BYTES, clock::now()));
+            }
+            Request::Register { start, end, .. } => {
+                self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into()
+            }
+            Request::Forked => {
+                self.unborn_of(id).for_each(|child| child.parent = None);
+                0
+            }
             Request::Adopt { start, end, is_empty, is_last } => {
                 self.adopt(id, start / PAGE_BYTES..end / PAGE_BYTES, is_empty, is_last);
                 0
@@ -49,7 +63,8 @@ impl Pager {
     /// Registers a range and records its resident pages. After a raw `munmap`, other kinds of memory may be mapped there.
     fn adopt(&mut self, id: SpaceId, range: Range<u64>, is_empty: bool, is_last: bool) {
         let process = self.process(id);
-        let read = || process.procfs.as_ref().and_then(Procfs::anonymous_mappings);
+        let all = || std::iter::once(0..u64::MAX).collect();
+        let read = || process.procfs.as_ref().map(|procfs| procfs.anonymous_mappings().unwrap_or_else(all));
         let mappings = process.mappings.take().or_else(read).unwrap_or_default();
         let overlapping = &mappings[mappings.partition_point(|mapping| mapping.end <= range.start)..];
         for mapping in overlapping.iter().take_while(|mapping| mapping.start < range.end) {
@@ -67,23 +82,50 @@ impl Pager {
     }
 
     pub(super) fn advance_tasks(&mut self) {
-        for id in self.ids(|process| process.task.is_some() && process.is_idle()) {
+        // A thread that waits for a release may hold what the agent waits for.
+        let is_due = |it: &Process| {
+            matches!(
+                (&it.task, &it.step),
+                (Some(_), Step::Idle) | (Some(Task::Register(..)), _) | (Some(Task::Release(_)), Step::Locking)
+            )
+        };
+        for id in self.ids(is_due) {
             let process = self.processes.get_mut(&id).expect("it has not exited");
             match &process.task {
                 Some(Task::EvictAll(left)) if !left.is_empty() && process.can_evict() => {
                     self.storage.regions.grow(&mut self.supervisor);
-                    if !self.storage.is_congested() {
+                    // The kernel moves no page until the requesting thread has resumed, and reclaims none in another CPU's list.
+                    if process.has_pending_event() {
+                        self.must_retry = true;
+                    } else if !self.storage.is_congested() {
+                        if self.method != Method::Move {
+                            weft_sys::reclaim::collect_new_pages();
+                        }
                         self.start_batch(id);
                     }
+                }
+                Some(Task::Register(pages, since)) => {
+                    let (pages, is_late) = (pages.clone(), clock::since(*since) > EVENT_PATIENCE);
+                    self.register_new(id, pages, is_late);
                 }
                 &Some(Task::Release(from)) => self.release(id, from),
                 Some(Task::DismissAgent) => {
                     process.order(Order::Exit);
-                    process.agent.iter_mut().for_each(|agent| agent.connection = None);
+                    process.disconnect();
                     process.respond(0);
                 }
                 _ => process.respond(0),
             }
+        }
+    }
+
+    /// If the range is still registered, the kernel has yet to report what became of the mapping that was there.
+    fn register_new(&mut self, id: SpaceId, pages: Range<u64>, is_late: bool) {
+        if !self.job.space(id).registered.overlaps(&pages) || is_late && !self.processes[&id].has_pending_event() {
+            self.note_event(id, Event::Remove(pages.clone()));
+            // A mapping that cannot be registered stays resident.
+            let is_registered = self.register(id, pages).is_ok();
+            self.process(id).respond(is_registered.into());
         }
     }
 
