@@ -11,7 +11,7 @@ from tests.suites.programs import Outcomes, Suite
 
 CPYTHON_FILES = ("test_os", "test_io", "test_socket", "test_signal", "test_threading", "test_subprocess")
 REFUSED = "refused"
-TABLE = Path(__file__).parents[2] / "rust/gate/src"
+TABLE = Path(__file__).parents[2] / "rust/run/gate/src"
 # The interpreters that tests start get neither the ballast nor the stress mode, with which some would take hours.
 _RUN_PAGED = """
 import os

@@ -1,7 +1,7 @@
 """Keeps MPI libraries from sending a message from pages that the program has released.
 
 Their registration caches need to see each release. Most patch the C library for that, which works
-(`rust/preload/src/releasing_calls.rs`). These variables are for the others. They override the user's, because the
+(`rust/run/preload/src/releasing_calls.rs`). These variables are for the others. They override the user's, because the
 results would be wrong.
 """
 

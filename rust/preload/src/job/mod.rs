@@ -1,5 +1,0 @@
-//! This process as a member of its job.
-
-pub mod barrier;
-pub mod mappings;
-pub mod state;

@@ -1,0 +1,114 @@
+//! The agent: one thread in each paged process, which removes the pages that the pager names. It decides nothing.
+//!
+//! It has its own table of descriptors, which the program can neither close nor inherit. That table keeps the userfaultfd open,
+//! so evicted pages never read as zeros, and the lifeline, so the kernel kills the process if the pager dies.
+
+pub mod joining;
+mod purging;
+mod removal;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use joining::Origin;
+use weft_run_protocol::{Order, Report, Request};
+use weft_sys::lost_memory::EmptyFile;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
+use crate::runtime::threads::{self, Promise, Stack, Thread};
+use crate::runtime::{obstacles, own_mappings};
+use joining::Link;
+use purging::Purger;
+use removal::Remover;
+
+/// How long the agent waits for the program's changes. One may itself wait for a page, and so for an eviction.
+const LOCK_PATIENCE: Duration = Duration::from_millis(5);
+
+/// Starts the agent, and waits until it has joined the job. Returns whether the job is paged, or why this process cannot be.
+pub fn start(process: &mut Process, origin: Origin<'_>) -> Result<bool, String> {
+    let _limit = obstacles::RaisedFileLimit::new()?;
+    let started = start_thread(process, origin).or_else(|error| match origin {
+        Origin::New => Err(io::Error::other(format!("cannot start a thread: {error}"))),
+        // Its faults must be served, even if nothing can be evicted from it.
+        _ => Ok(threads::outside_gate(|| Link::join(origin, false).map(Link::leave_open))),
+    });
+    let (membership, is_paging) = started.and_then(|joined| joined).map_err(|error| obstacles::explain(&error))?;
+    process.membership = Some(membership);
+    Ok(is_paging)
+}
+
+type Joined = io::Result<(Membership, bool)>;
+
+fn start_thread(process: &mut Process, origin: Origin<'_>) -> io::Result<Joined> {
+    let new_stack = || Stack::new(job().thread_local_bytes);
+    let stacks = process.stacks.map_or_else(|| io::Result::Ok([new_stack()?, new_stack()?]), Ok)?;
+    let ([stack, purger_stack], result) = (*process.stacks.insert(stacks), Promise::new());
+    let promised = Arc::clone(&result);
+    // SAFETY: the thread uses the borrowed connection only before it sends its result.
+    let origin = unsafe { std::mem::transmute::<Origin<'_>, Origin<'static>>(origin) };
+    let thread = Thread::start(c"weft-agent", stack, move || match Link::join(origin, true) {
+        Ok(link) => {
+            let remover = Remover::new(&link);
+            promised.set(Ok((link.membership, link.is_paging)));
+            if let Err(error) = obey(&link, remover, purger_stack) {
+                obstacles::kill(&format!("the program is killed, because it has lost its pager: {error}"));
+            }
+        }
+        Err(error) => promised.set(Err(error)),
+    })?;
+    // Like a page fault, this waits as long as the pager exists.
+    let joined = result.take(Duration::MAX).expect("the agent sends its result");
+    if joined.is_ok() {
+        process.agent = Some(thread)
+    } else {
+        thread.join()
+    }
+    Ok(joined)
+}
+
+/// Ends the agent, and returns whether there was one. The pager still serves this process's faults.
+pub fn dismiss() -> bool {
+    let access = STATE.job.get().filter(|job| job.is_owner()).and_then(|_| Access::shared());
+    let Some(agent) = access.and_then(|access| access.process(|process| process.agent.take())) else { return false };
+    let _signals = threads::BlockedSignals::new();
+    threads::as_ours(|| {
+        job().call(Request::DismissAgent);
+        agent.join();
+    });
+    true
+}
+
+fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Result<()> {
+    // The purger may wait for the guard, so it is dropped later.
+    let (mut purger, mut guard) = (None, None);
+    loop {
+        match link.connection.receive()?.0 {
+            Order::StartPaging => STATE.process(&STATE.barrier.enter()).start_paging(),
+            Order::Lock => {
+                purger.get_or_insert_with(|| Purger::start(purger_stack));
+                guard = STATE.barrier.try_close(LOCK_PATIENCE);
+                if let Some(mut process) =
+                    guard.as_ref().map(|it| STATE.process(it)).filter(|it| it.phase == Phase::Registered)
+                {
+                    process.phase = Phase::Evicted;
+                    process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
+                }
+                link.connection.send(if guard.is_some() { Report::Locked } else { Report::Busy }, &[])?;
+            }
+            Order::Prepare { base, pages } => link.connection.send(remover.prepare(base, pages), &[])?,
+            Order::Remove { pages } => link.connection.send(remover.remove(pages)?, &[])?,
+            Order::Unlock => {
+                remover.end_batch()?;
+                guard.take();
+            }
+            Order::Poison { address } => {
+                EmptyFile::new()?.cover(own_mappings::span(&(address..address + PAGE_BYTES as u64)))?;
+                link.uffd.wake(address, PAGE_BYTES)?;
+            }
+            Order::Exit => return Ok(()),
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+}

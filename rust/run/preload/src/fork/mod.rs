@@ -1,0 +1,134 @@
+//! Has the pager serve forked children.
+//!
+//! With `CAP_SYS_PTRACE`, the kernel hands the pager the child's userfaultfd. Otherwise the fork is *announced*: the pager takes
+//! its snapshot beforehand, and the child's missing pages read as zeros until it has joined, in its first fork handler. What the
+//! C library touches before that is [made resident](libc_footprint), and the pager verifies that it has touched nothing else.
+
+mod calls;
+mod libc_footprint;
+
+use std::cell::Cell;
+use std::ffi::{c_int, c_void};
+use std::io;
+use std::mem::ManuallyDrop;
+use std::ptr::null_mut;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use weft_run_protocol::Request;
+
+use crate::agent::joining::Welcome;
+use crate::agent::{self, Origin};
+use crate::interpose::thread_calls;
+use crate::job::state::{Access, Membership, Phase, Process, STATE, job};
+use crate::next_function;
+use crate::runtime::{obstacles, own_heap, own_mappings, threads};
+
+type Handler = Option<unsafe extern "C" fn()>;
+type Register = unsafe extern "C" fn(Handler, Handler, Handler, *mut c_void) -> c_int;
+
+/// A fork in progress.
+struct Fork {
+    announcement: Option<io::Result<Welcome>>,
+    access: Access,
+}
+
+thread_local! {
+    static FORK: Cell<Option<ManuallyDrop<Fork>>> = const { Cell::new(None) };
+}
+
+/// Registers this library's handlers, unless they are. Returns the C library's function for that.
+///
+/// They must run last before a fork, and first after it. Handlers run in the order of their registration, and a library's
+/// constructor may precede this one's, so the first registration of any handler registers these.
+pub fn register_handlers() -> Register {
+    static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+    // An allocator may be starting, and before glibc 2.34 these calls allocate.
+    threads::as_ours(|| {
+        let register: Register = next_function(c"__register_atfork");
+        if !IS_REGISTERED.swap(true, Ordering::Relaxed) {
+            // SAFETY: the last handler does only what a child with one thread may do. This library is never unloaded.
+            unsafe { register(Some(prepare), Some(resume_parent), Some(begin_child), null_mut()) };
+        }
+        register
+    })
+}
+
+/// What `pthread_atfork` calls.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn __register_atfork(before: Handler, parent: Handler, child: Handler, object: *mut c_void) -> c_int {
+    // SAFETY: the caller's promise. The list of handlers must not be paged, because a child reads it before any has run.
+    threads::as_ours(|| unsafe { register_handlers()(before, parent, child, object) })
+}
+
+extern "C" fn prepare() {
+    let Some(access) = Access::exclusive() else { return };
+    let announcement = access.process(|process| {
+        let parent = process.active_membership().filter(|it| !it.reports_forks)?;
+        if process.phase == Phase::Evicted {
+            libc_footprint::make_resident(process);
+        }
+        process.advise_forks(0..u64::MAX, libc::MADV_DOFORK);
+        Some(Welcome::request(Some(parent.space)))
+    });
+    FORK.set(Some(ManuallyDrop::new(Fork { announcement, access })));
+}
+
+/// Also called after a fork has failed. The pager drops its snapshot when the connection closes.
+extern "C" fn resume_parent() {
+    if let Some(Fork { announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) {
+        access.process(|process| {
+            if announcement.is_some_and(|welcome| welcome.is_ok()) {
+                job().call(Request::Forked);
+            }
+            process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
+        });
+    }
+}
+
+/// The program's heap is still locked.
+unsafe extern "C" fn begin_child() {
+    own_heap::begin_anew();
+    let Some(Fork { announcement, access }) = FORK.take().map(ManuallyDrop::into_inner) else { return };
+    // SAFETY: the child has only this thread, which has closed it in `prepare`.
+    unsafe { STATE.barrier.forget_other_threads() };
+    access.process(|process| {
+        let gaps: Vec<_> = process.mappings.all().filter(|(_, flags)| flags.is_not_inherited).collect();
+        gaps.into_iter().for_each(|(gap, _)| drop(process.mappings.remove(gap)));
+        let parent = process.active_membership();
+        (process.agent, process.membership, process.locks_future) = (None, None, false);
+        if STATE.job.get().is_some() && parent.is_none_or(|parent| join(process, parent, announcement)) {
+            job().claim();
+            thread_calls::count_only_this_thread();
+        }
+        // The kernel has wiped the resident pages, and this tells the pager to drop the evicted ones.
+        process
+            .mappings
+            .all()
+            .filter(|(_, flags)| flags.is_wiped)
+            .for_each(|(it, _)| drop(own_mappings::span(&it).discard()));
+        process.advise_forks(0..u64::MAX, libc::MADV_DONTFORK);
+    });
+}
+
+/// Returns `false` if the child is served without its own doing, like that of a raw `clone`.
+fn join(process: &mut Process, parent: Membership, announcement: Option<io::Result<Welcome>>) -> bool {
+    let reported =
+        parent.reports_forks.then(|| job().served_space()).flatten().map(|space| Membership { space, ..parent });
+    let welcome = announcement.unwrap_or_else(|| Welcome::request(None)).map_err(|error| obstacles::explain(&error));
+    let joined = welcome.and_then(|welcome| match reported {
+        Some(membership) => agent::start(process, Origin::Known(&welcome, membership)),
+        None if parent.reports_forks => Err("`weft run` has exited".to_owned()),
+        None => agent::start(process, Origin::Announced(&welcome)),
+    });
+    match joined {
+        Ok(true) => process.start_paging(),
+        Ok(false) => {}
+        Err(_) if reported.is_some() => {
+            process.membership = reported;
+            return false;
+        }
+        Err(cause) if process.phase == Phase::Evicted => obstacles::kill(&format!("a forked child is killed: {cause}")),
+        Err(cause) => process.stay_local(cause),
+    }
+    true
+}

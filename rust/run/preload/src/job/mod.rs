@@ -1,0 +1,4 @@
+//! This process as a member of its job.
+
+pub mod mappings;
+pub mod state;

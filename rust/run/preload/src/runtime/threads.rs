@@ -1,0 +1,176 @@
+//! This library's threads, and whose code a thread runs.
+
+use std::cell::Cell;
+use std::ffi::{CStr, c_int, c_void};
+use std::io;
+use std::ptr::null_mut;
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use weft_sys::clock;
+use weft_sys::lock::MutexExt;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::next_function::NextFunction;
+use crate::runtime::own_mappings;
+
+const STACK_BYTES: usize = 256 << 10;
+/// How long a thread may take to disappear after it was joined.
+const EXIT_PATIENCE: Duration = Duration::from_secs(1);
+// <pthread.h>
+const PTHREAD_CANCEL_DISABLE: c_int = 1;
+
+/// The body of a thread in C.
+pub type Body = extern "C-unwind" fn(*mut c_void) -> *mut c_void;
+type Create = unsafe extern "C" fn(*mut libc::pthread_t, *const libc::pthread_attr_t, Body, *mut c_void) -> c_int;
+
+/// Looked up before the program's own code: that takes the loader's lock, which a library's constructor holds.
+pub static CREATE: NextFunction<Create> = NextFunction::new(c"pthread_create");
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    Program,
+    /// A thread of the program that runs this library's code.
+    Guest,
+    Own,
+}
+
+thread_local! {
+    static ROLE: Cell<Role> = const { Cell::new(Role::Program) };
+}
+
+unsafe extern "C" {
+    fn pthread_setcancelstate(state: c_int, before: *mut c_int) -> c_int;
+}
+
+/// Whether this library has started this thread.
+pub fn is_own() -> bool {
+    ROLE.get() == Role::Own
+}
+
+/// Whether this thread is the library's, or runs its code now: then nothing may come from the program's heap.
+pub fn is_ours() -> bool {
+    ROLE.get() != Role::Program
+}
+
+/// Calls `body` as code of this library, in any thread. That is not cancelled meanwhile.
+pub fn as_ours<T>(body: impl FnOnce() -> T) -> T {
+    let (role, mut state) = (ROLE.replace(ROLE.get().max(Role::Guest)), 0);
+    // SAFETY: the state is a live value.
+    unsafe { pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &raw mut state) };
+    let result = body();
+    ROLE.set(role);
+    // SAFETY: as above.
+    unsafe { pthread_setcancelstate(state, &raw mut state) };
+    result
+}
+
+/// A stack for one thread at a time. One of the C library's could come with a table in the program's heap, which may be locked.
+#[derive(Clone, Copy)]
+pub struct Stack {
+    base: usize,
+    len: usize,
+}
+
+impl Stack {
+    pub fn new(thread_local_bytes: usize) -> io::Result<Self> {
+        let len = STACK_BYTES + thread_local_bytes;
+        let base = own_mappings::reserve(PAGE_BYTES + len).map(|guard| guard.wrapping_add(PAGE_BYTES));
+        let base = base.filter(|base| own_mappings::open(*base, len)).ok_or(rustix::io::Errno::NOMEM)?;
+        Ok(Self { base: base as usize, len })
+    }
+}
+
+/// A thread of this library. It is outside the gate, and blocks all signals.
+pub struct Thread(libc::pthread_t);
+
+impl Thread {
+    pub fn start<F: FnOnce() + Send + 'static>(name: &'static CStr, stack: Stack, body: F) -> io::Result<Self> {
+        extern "C-unwind" fn run<F: FnOnce()>(start: *mut c_void) -> *mut c_void {
+            #[cfg(target_arch = "x86_64")]
+            weft_gate::leave();
+            ROLE.set(Role::Own);
+            // SAFETY: it was made for this thread.
+            let (name, body) = *unsafe { Box::from_raw(start.cast::<(&CStr, F)>()) };
+            let _ = rustix::thread::set_name(name);
+            body();
+            rustix::thread::gettid().as_raw_pid() as *mut c_void
+        }
+        let (_signals, start, mut id) = (BlockedSignals::new(), Box::into_raw(Box::new((name, body))), 0);
+        // SAFETY: the attributes are initialised before use, and no other thread has the stack. The thread takes the box.
+        unsafe {
+            let mut attributes = std::mem::zeroed();
+            libc::pthread_attr_init(&raw mut attributes);
+            libc::pthread_attr_setstack(&raw mut attributes, stack.base as *mut c_void, stack.len);
+            let failed = CREATE.get()(&raw mut id, &raw const attributes, run::<F>, start.cast());
+            libc::pthread_attr_destroy(&raw mut attributes);
+            if failed != 0 {
+                drop(Box::from_raw(start));
+                return Err(io::Error::from_raw_os_error(failed));
+            }
+        }
+        Ok(Self(id))
+    }
+
+    /// Waits until the kernel no longer counts it.
+    pub fn join(self) {
+        let mut id = null_mut();
+        // SAFETY: it is joined once.
+        unsafe { libc::pthread_join(self.0, &raw mut id) };
+        let began = clock::now();
+        // SAFETY: signal 0 is never delivered.
+        while unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), id, 0) } == 0
+            && clock::since(began) < EXIT_PATIENCE
+        {
+            std::thread::yield_now();
+        }
+    }
+}
+
+/// Passes one value between threads. Rust's channels would leave thread-local data in the program's threads.
+pub struct Promise<T>(Mutex<Option<T>>, Condvar);
+
+impl<T> Promise<T> {
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(None), Condvar::new()))
+    }
+
+    pub fn set(&self, value: T) {
+        *self.0.lock_unpoisoned() = Some(value);
+        self.1.notify_one();
+    }
+
+    pub fn take(&self, patience: Duration) -> Option<T> {
+        self.1.wait_timeout_while(self.0.lock_unpoisoned(), patience, |value| value.is_none()).ok()?.0.take()
+    }
+}
+
+/// Blocks all signals in this thread until it is dropped.
+pub struct BlockedSignals(libc::sigset_t);
+
+impl BlockedSignals {
+    pub fn new() -> Self {
+        // SAFETY: the masks are live values, initialised before use.
+        unsafe {
+            let (mut all, mut before) = (std::mem::zeroed(), std::mem::zeroed());
+            libc::sigfillset(&raw mut all);
+            libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
+            Self(before)
+        }
+    }
+}
+
+impl Drop for BlockedSignals {
+    fn drop(&mut self) {
+        // SAFETY: the mask is a live value.
+        unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &raw const self.0, null_mut()) };
+    }
+}
+
+/// Calls `body` outside the gate, which would end paging for a call that it does not know.
+pub fn outside_gate<T>(body: impl FnOnce() -> T) -> T {
+    let _signals = BlockedSignals::new();
+    #[cfg(target_arch = "x86_64")]
+    let body = || weft_gate::bypass(body);
+    body()
+}

@@ -1,0 +1,56 @@
+//! The library's constructor, which runs before the program's own code.
+
+use weft_run_protocol::ControlArea;
+use weft_sys::loaded_objects;
+use weft_sys::memory::PAGE_BYTES;
+
+use crate::interpose::{deep_binding, memory_file_calls, program_heap, thread_calls};
+use crate::job::mappings::Flags;
+use crate::job::state::{Access, Job, STATE};
+use crate::runtime::{c_library, obstacles, other_allocator, own_mappings, releasing_calls, threads};
+use crate::{fork, gate, static_memory, tracking};
+
+#[used]
+#[unsafe(link_section = ".init_array")]
+static START: extern "C" fn() = start;
+
+extern "C" fn start() {
+    let Some(job) = std::env::var("WEFT_RUN").ok().and_then(|setting| read_job(&setting)) else { return };
+    c_library::begin();
+    let _ = threads::CREATE.get();
+    deep_binding::begin();
+    releasing_calls::begin();
+    memory_file_calls::begin();
+    if !other_allocator::redirect_c_library() {
+        return obstacles::report("it has its own allocator, which cannot be overridden with this C library");
+    }
+    c_library::redirect_allocations();
+    fork::register_handlers();
+    program_heap::serve_this_thread();
+    job.claim();
+    STATE.job.get_or_init(|| job);
+    thread_calls::count_only_this_thread();
+    gate::begin();
+    let ranges = static_memory::find();
+    Access::shared().expect("this process has claimed the state").process(|process| {
+        ranges.into_iter().for_each(|range| tracking::add(process, range, Flags::WRITABLE));
+        // Other constructors may have mapped memory already.
+        tracking::note_size(process);
+    });
+}
+
+/// The setting has the name of the pager's socket, the token, and `--local` in bytes.
+fn read_job(setting: &str) -> Option<Job> {
+    let mut words = setting.split(' ');
+    let (socket, token, local_bytes) =
+        (words.next()?.to_owned(), words.next()?.as_bytes(), words.next()?.parse().ok()?);
+    let owner = own_mappings::map(PAGE_BYTES + ControlArea::BYTES)?;
+    let control_area = ControlArea(owner as u64 + PAGE_BYTES as u64);
+    own_mappings::span(&(owner as u64..control_area.0)).wipe_in_children().ok()?;
+    own_mappings::keep_small(control_area.0 as *mut u8, ControlArea::BYTES);
+    let mut thread_local_bytes = 0;
+    loaded_objects::for_each(|object| thread_local_bytes += object.thread_local_bytes.next_multiple_of(PAGE_BYTES));
+    // SAFETY: the page has zeros, and is never unmapped.
+    let (owner, exit_key) = (unsafe { &*owner.cast() }, thread_calls::create_exit_key()?);
+    Some(Job { socket, token: token.try_into().ok()?, local_bytes, control_area, owner, thread_local_bytes, exit_key })
+}
