@@ -21,7 +21,7 @@ def check_programs() -> list[Finding]:
         _finding(
             "weft run --swap",
             find_swap_obstacle(),
-            "Java and static programs cannot use remote memory",
+            "static programs cannot use remote memory",
         ),
         _finding("weft mount", find_mount_obstacle(), f"nothing can be mounted, but {WITHOUT_MOUNT}"),
     ]
