@@ -24,6 +24,7 @@ def fake_place(_cluster: object, _name: str, size_bytes: int, number: int, say: 
 def serve_job(_listener: int, descriptor: int, *_: object) -> None:
     """Play the scenario, print each answer, and then stop the job."""
     control = socket.socket(fileno=os.dup(descriptor))
+    control.recv(MIB)  # The watchdog's socket.
 
     def send(name: str, /, **fields: Any) -> None:
         control.send(json.dumps({name: fields}).encode())

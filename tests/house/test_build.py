@@ -34,13 +34,20 @@ def test_rust_tests_run_with_assertions() -> None:
     workspace = tomllib.loads((ROOT / "Cargo.toml").read_text())
     manifests = [ROOT / member / "Cargo.toml" for member in workspace["workspace"]["members"]]
     crates = {tomllib.loads(manifest.read_text())["package"]["name"] for manifest in manifests}
-    without_tests = {"weft-features", "weft-gate", "weft-native", "weft-preload"}
+    without_tests = {
+        "weft-features",
+        "weft-gate",
+        "weft-native",
+        "weft-preload",
+        "weft-run-protocol",
+        "weft-run-server",
+    }
     assert crates - without_tests == set(workspace["profile"]["test"]["package"])
 
 
 def test_library_of_weft_run_does_not_call_its_own_replacements() -> None:
     """The linker redirects these calls, but link-time optimization inlines them first, so only wheels would fail."""
-    crates = ("gate", "pager", "paging", "preload", "sys", "transport", "wire")
+    crates = ("pager", "paging", "run/gate", "run/preload", "run/protocol", "sys")
     sources = [path for crate in crates for path in (ROOT / "rust" / crate / "src").rglob("*.rs")]
     assert sources
     assert [str(path) for path in sources if re.search(r"libc::(madvise|mmap|munmap)\b", path.read_text())] == []

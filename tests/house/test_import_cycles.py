@@ -10,9 +10,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PYTHON = ROOT / "python"
-CRATES = sorted(manifest.parent for manifest in (ROOT / "rust").glob("*/Cargo.toml"))
-CRATE_WITH_A_CYCLE = "preload"
-"""The one known exception: its heap, its fork handlers and the growth of its region call each other."""
+CRATES = sorted(manifest.parent for manifest in (ROOT / "rust").rglob("Cargo.toml"))
 _TEST_MODULE = re.compile(r"^#\[cfg\(test\)\]\n(?:pub\S* )?mod \w+ \{.*?^\}", re.DOTALL | re.MULTILINE)
 
 Graph = dict[Path, set[Path]]
@@ -98,11 +96,7 @@ def test_python_files_have_no_cyclic_imports() -> None:
 
 @pytest.mark.parametrize("crate", CRATES, ids=lambda crate: crate.name)
 def test_crate_modules_have_no_cyclic_uses(crate: Path) -> None:
-    cycle = find_cycle(rust_uses(crate))
-    if crate.name == CRATE_WITH_A_CYCLE:
-        assert cycle, "the cycle is gone; remove this exception"
-    else:
-        assert cycle == []
+    assert find_cycle(rust_uses(crate)) == []
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-SOURCE = Path(__file__).parents[3] / "rust" / "gate" / "src"
+SOURCE = Path(__file__).parents[3] / "rust" / "run" / "gate" / "src"
 
 _VECTOR = ["", ".0", ".16"]
 _MESSAGE = ["", ".0", *(f".16{part}" for part in _VECTOR), ".32"]

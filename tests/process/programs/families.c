@@ -63,14 +63,16 @@ static void await_children(void) {
 static void on_bus_error(int number) { _exit(write(1, "bus\n", 4) != 4 ? number : 0); }
 
 /* The child reads once its parent is gone, and `weft run` has had time to close its descriptor. */
-static void orphan(pid_t victim, int is_at_once) {
+static void orphan(pid_t victim, int is_at_once, int is_raw) {
     int ends[2], started[2];
     char none;
     CHECK(pipe(ends) == 0 && pipe(started) == 0);
     CHECK(madvise(data + PAGE, BYTES / 2, MADV_HUGEPAGE) == 0 && madvise(first, MIB, MADV_DONTFORK) == 0);
-    if (fork()) {
+    if (is_raw ? syscall(SYS_clone, SIGCHLD, 0, 0, 0, 0) : fork()) {
         close(started[1]);
         if (!is_at_once) CHECK(read(started[0], &none, 1) == 0);
+        /* A fault shows that the pager has handled the fork. */
+        if (is_raw) CHECK(zero_pages(data, BYTES) == 0);
         kill(victim, SIGKILL);
         pause();
     }
@@ -269,9 +271,9 @@ int main(int count, char **words) {
     ON("raw-clone") raw_clone();
     ON("failed-forks") failed_forks();
     ON("other-network") other_network();
-    ON("killed") orphan(getpid(), 0);
-    ON("killed-at-once") orphan(getpid(), 1);
-    ON("supervisor-killed") orphan(getppid(), 0);
+    ON("killed") orphan(getpid(), 0, 0);
+    ON("killed-at-once") orphan(getpid(), 1, 0);
+    ON("supervisor-killed") orphan(getppid(), 0, count > 2);
     ON("wipe") advised(MADV_WIPEONFORK);
     ON("early-handler") is_written_early = 1, advised(MADV_WIPEONFORK);
     ON("dontfork") advised(MADV_DONTFORK);

@@ -60,13 +60,16 @@ def test_child_of_a_killed_parent_keeps_its_memory(pool, program, what, runs):
     assert lines == ["right"] * runs
 
 
-@pytest.mark.parametrize("forks", [(), ANNOUNCED], ids=["default", "announced"])
-def test_child_dies_with_a_message_when_weft_run_is_killed(pool, program, forks):
+@pytest.mark.parametrize(
+    ("forks", "kind"), [((), ()), (ANNOUNCED, ()), ((), ("raw",))], ids=["fork", "announced", "clone"]
+)
+def test_child_dies_with_a_message_when_weft_run_is_killed(pool, program, forks, kind):
     """The output is complete only once the child has closed it."""
-    job = start(pool, *forks, program, "supervisor-killed")
+    job = start(pool, *forks, program, "supervisor-killed", *kind)
     assert job.wait(WHOLE_S) == -signal.SIGKILL
     assert any("paged memory is lost" in line for line in job.lines), job.lines
-    assert all(line.startswith("weft:") for line in job.lines), job.lines
+    # The gate gives the child of a raw `clone` all of its memory, so that may finish first.
+    assert all(line.startswith("weft:") or (kind and needs_gate() and line == "right") for line in job.lines), job.lines
 
 
 def test_child_of_a_raw_clone_never_reads_zeros(pool, program):

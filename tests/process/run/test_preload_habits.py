@@ -36,7 +36,6 @@ def output_of(pool: Pool, *command: str) -> list[str]:
         "grow shrink stack fork-exec check",
         "grow shrink few-files check",
         "grow shrink few-files-soft check fork-thread",
-        pytest.param("setuid lock-all", marks=as_root),
         "no-file-size little-data grow shrink check",
         pytest.param("chroot setuid grow shrink check", marks=as_root),
         pytest.param("grow shrink setuid check fork-thread", marks=as_root),
@@ -69,6 +68,7 @@ def test_program_with_its_own_allocator_is_paged(pool: Pool, tmp_path: Path, nam
     ("habits", "limit"),
     [
         ("few-files grow check", "only 8 files (RLIMIT_NOFILE)"),
+        pytest.param("setuid lock-all", "ulimit -l unlimited", marks=as_root),
         pytest.param("setuid no-threads grow check", "its RLIMIT_NPROC is 0", marks=as_root),
     ],
 )

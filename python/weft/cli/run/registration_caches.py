@@ -1,8 +1,8 @@
 """Keeps MPI libraries from sending a message from pages that the program has released.
 
 Their registration caches need to see each release. Most patch the C library for that, which works
-(`rust/run/preload/src/releasing_calls.rs`). These variables are for the others. They override the user's, because the
-results would be wrong.
+(`rust/run/preload/src/runtime/releasing_calls.rs`). These variables are for the others. They override the user's,
+because the results would be wrong.
 """
 
 from collections.abc import Mapping

@@ -22,12 +22,12 @@ from weft.cli.run.outage_notice import OutageNotice
 from weft.cli.run.program import descendants
 from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
-from weft.cli.run.supervision.death_notice import DeathNotice
 from weft.cli.run.supervision.excess import describe_excess, describe_unpaged, is_exceeded_by_unpaged
 from weft.cli.run.supervision.pager_channel import PagerChannel
 from weft.cli.run.supervision.places import Places
 from weft.cli.run.supervision.summary import Summary
 from weft.cli.run.supervision.use import Use
+from weft.cli.run.supervision.watchdog import Watchdog
 from weft.cli.run.unserved_memory import find_unserved
 from weft.client import Cluster, JobUse
 from weft.client.open_files_limit import raise_open_files_limit
@@ -58,7 +58,7 @@ class Supervisor:
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
         self._peak = JobPeak()
-        self._death_notice: DeathNotice | None = None
+        self._watchdog: Watchdog | None = None
         self._last_use, self._use_expires_s = Use(budget_bytes=sizes.local_bytes), float("inf")
         self._was_killed = False
         self._threads: list[threading.Thread] = []
@@ -72,6 +72,8 @@ class Supervisor:
     def start(self) -> None:
         """Begin to serve. The program runs already, so it keeps the user's limit of open files."""
         raise_open_files_limit()
+        self._watchdog = Watchdog(self._pager.socket_name)
+        self._pager.send_watchdog(self._watchdog.queue)
         serve = partial(self._pager.serve, self._sizes, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
         self._threads = [_start_thread(name, partial(self._run_or_kill, work)) for name, work in vital.items()]
@@ -113,8 +115,8 @@ class Supervisor:
         for thread in self._threads:
             thread.join(max(0.0, ended_s + _END_S - time.monotonic()))
         self._pager.close()
-        if self._death_notice is not None:
-            self._death_notice.cancel()
+        if self._watchdog is not None:
+            self._watchdog.cancel()
         if error is None:
             self._summary.conclude(ended_s, is_verbose=self._is_verbose)
             if self._is_verbose and not self._summary.has_evicted:
@@ -169,8 +171,6 @@ class Supervisor:
         self._places.report(use)
         self._outage.check(time.monotonic())
         self._summary.note(use, time.monotonic())
-        if use.is_paging and self._death_notice is None and not self._has_ended.is_set():
-            self._death_notice = DeathNotice()
 
     def _use(self) -> Use:
         is_current = time.monotonic() < self._use_expires_s

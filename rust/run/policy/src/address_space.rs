@@ -1,6 +1,7 @@
 //! The pager's page table for one process.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -22,6 +23,8 @@ pub struct Block {
     pub unevictable: u64,
     /// With a slot. That of a resident page spares a write if the page is still unchanged at its next eviction.
     pub stored: u64,
+    /// The job's count of evicted pages when it was evicted; `None` once a page has arrived since.
+    pub(crate) evicted_at: Option<NonZeroU64>,
     /// Shared between relatives until one changes it. The array holds the references, whoever shares it.
     slots: Option<Rc<[Option<SlotId>; 64]>>,
 }
@@ -106,6 +109,8 @@ pub struct AddressSpace {
     /// How many writable pages it may map while the job is not paged.
     pub(crate) reserved: u64,
     pub(crate) victims: Victims,
+    /// For each of the last 64 blocks that became resident, whether it had just been evicted.
+    pub(crate) refaults: u64,
     /// The pages with a read in flight. They stay at their addresses, whatever happens to the mapping.
     pub(crate) loading: BTreeMap<u32, u64>,
     blocks: BTreeMap<u32, Block>,

@@ -5,7 +5,6 @@
 
 use std::ops::Range;
 
-use weft_paging::eviction::EvictionPolicy;
 use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
@@ -19,6 +18,10 @@ const CLUSTER_HITS: u64 = 2;
 const BLOCK_HITS: u64 = 32;
 /// A shorter run is no evidence of a scan.
 const RUN_PAGES_MIN: u64 = 4;
+/// If so many of the last 64 blocks had just been evicted, the working set does not fit. A neighbour then only displaces a page
+/// that is as likely to be needed, and short runs occur by chance.
+const THRASHING_REFAULTS: u32 = 48;
+const THRASHING_RUN_PAGES: u64 = 48;
 /// 2 MiB keep a link of 10 Gbit/s busy for 1.7 ms.
 const FETCHED_PAGES_MAX: u64 = 512;
 /// Larger fills save little, and delay other faults.
@@ -66,10 +69,13 @@ impl AddressSpace {
         let unit = if len < BLOCK_PAGES { CLUSTER_PAGES } else { BLOCK_PAGES };
         match () {
             () if window_max < CLUSTER_PAGES => aligned(1),
+            () if self.refaults.count_ones() >= THRASHING_REFAULTS && below.max(above) < THRASHING_RUN_PAGES => {
+                aligned(1)
+            }
             () if below.min(above) >= RUN_PAGES_MIN => aligned(CLUSTER_PAGES),
             () if below >= RUN_PAGES_MIN => page..(page + len).next_multiple_of(unit),
             () if above >= RUN_PAGES_MIN => (page + 1).saturating_sub(len) / unit * unit..page + 1,
-            () if self.victims.policy.is_thrashing() => aligned(1),
+
             () if resident.count() >= BLOCK_HITS => aligned(BLOCK_PAGES),
             () if resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => aligned(CLUSTER_PAGES),
             () => aligned(1),

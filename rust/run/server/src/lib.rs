@@ -13,6 +13,7 @@ mod process;
 mod procfs;
 mod storage;
 mod supervisor;
+mod watchdog;
 mod watched;
 
 pub use pager::{Settings, serve};

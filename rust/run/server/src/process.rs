@@ -6,7 +6,7 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
-use weft_run_policy::{Pages, Removal};
+use weft_run_policy::{Pages, Removal, SpaceId};
 use weft_run_protocol::{Connection, ControlArea, Mailbox, Order};
 use weft_sys::clock;
 use weft_sys::memory::Mapping;
@@ -22,6 +22,8 @@ pub struct Process {
     pub uffd: Watched<Uffd>,
     pub control_area: ControlArea,
     pub name: String,
+    /// The address space that it was forked from.
+    pub parent: Option<SpaceId>,
     /// These three are absent in the child of a raw `clone`. Its faults are served, but nothing is evicted from it.
     pub mailbox: Option<SharedMailbox>,
     pub procfs: Option<Procfs>,
@@ -71,11 +73,12 @@ pub enum Task {
 }
 
 impl Process {
-    pub fn new(uffd: Watched<Uffd>, control_area: ControlArea, name: String) -> Self {
+    pub fn new(uffd: Watched<Uffd>, control_area: ControlArea, name: String, parent: Option<SpaceId>) -> Self {
         Self {
             uffd,
             control_area,
             name,
+            parent,
             mailbox: None,
             procfs: None,
             agent: None,
@@ -152,8 +155,8 @@ impl Process {
 pub struct SharedMailbox(Mapping);
 
 impl SharedMailbox {
-    pub fn new() -> io::Result<Self> {
-        Mapping::for_sharing("weft-mailbox", size_of::<Mailbox>()).map(Self)
+    pub fn new(name: &str) -> io::Result<Self> {
+        Mapping::for_sharing(name, size_of::<Mailbox>()).map(Self)
     }
 
     pub fn file(&self) -> BorrowedFd<'_> {

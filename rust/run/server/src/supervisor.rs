@@ -44,7 +44,10 @@ impl Supervisor {
 
     /// The next message, once the connection is ready; `None` at the end of the job.
     pub fn hear(&mut self) -> io::Result<Option<Heard>> {
-        let (len, _) = self.connection.receive(&mut self.record)?;
+        let (len, file) = self.connection.receive(&mut self.record)?;
+        if let Some(socket) = file {
+            return Ok(Some(Heard::Watchdog(socket)));
+        }
         Ok((len > 0).then(|| serde_json::from_slice(&self.record[..len])).transpose()?)
     }
 }
@@ -133,6 +136,9 @@ pub struct ProcessUse {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Heard {
+    /// The one record that comes with a descriptor.
+    #[serde(skip)]
+    Watchdog(OwnedFd),
     /// The budget.
     Local {
         size_bytes: u64,

@@ -3,5 +3,5 @@
 processes ── faults ──► the pager (Rust threads) ◄── pager_channel ──► Supervisor
                                                                          ├─ places         remote memory
                                                                          ├─ budget_keeper  local memory
-                                                                         └─ summary, excess, death_notice
+                                                                         └─ summary, excess, watchdog
 """

@@ -43,6 +43,10 @@ class PagerChannel:
         with suppress(OSError):
             self._own_end.send(msgspec.json.encode({name: message}))
 
+    def send_watchdog(self, queue: socket.socket) -> None:
+        """Pass on the watchdog's socket."""
+        socket.send_fds(self._own_end, [b"{}"], [queue.fileno()])
+
     def receive(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """The name and fields of each message, until the pager has returned."""
         while record := self._own_end.recv(_RECORD_BYTES_MAX):

@@ -1,5 +1,7 @@
 //! Chooses what to evict, and records the result.
 
+use std::num::NonZeroU64;
+
 use weft_paging::eviction::EvictionPolicy;
 
 use super::{Job, SpaceId};
@@ -85,10 +87,13 @@ impl Job {
         let was_retried = self.space(id).block(victim.block).unevictable == removed && removed != 0;
         self.space_mut(id).victims.retries +=
             usize::from(was_retried && self.charged() + 2 * self.budget.reserve() > self.budget.limit);
+        self.evictions += victim.with(removed).count();
+        let evicted_at = NonZeroU64::new(self.evictions);
         self.update(id, victim.block, |block, slots| {
             assert_eq!(removed & !(victim.bits & block.resident), 0, "only resident victims are removed");
             victim.with(removed).indices().for_each(|index| block.set_slot(index, content[index], slots));
             block.resident &= !removed;
+            block.evicted_at = evicted_at;
             block.unevictable |= victim.bits;
         });
         self.space_mut(id).victims.policy.evicted(victim.block, is_dirty);

@@ -31,13 +31,23 @@ pub struct Job {
     loading: u64,
     /// Counts arrivals of blocks and address spaces.
     time: u64,
+    evictions: u64,
 }
 
 impl Job {
     /// A job without processes, with a limit in pages.
     pub fn new(limit: u64) -> Self {
         let (slots, spaces, sharing) = Default::default();
-        Self { budget: Budget { limit, storage: 0 }, slots, phase: Phase::Native, spaces, sharing, loading: 0, time: 0 }
+        Self {
+            budget: Budget { limit, storage: 0 },
+            slots,
+            phase: Phase::Native,
+            spaces,
+            sharing,
+            loading: 0,
+            time: 0,
+            evictions: 0,
+        }
     }
 
     /// Whether it is paged.
@@ -83,6 +93,11 @@ impl Job {
     pub fn evicted(&self) -> u64 {
         let largest = self.spaces.values().map(|space| space.counts().evicted).max().unwrap_or(0);
         self.slots.live_count().saturating_sub(self.sum(|space| space.counts().cached)).max(largest)
+    }
+
+    /// How many pages were ever evicted.
+    pub fn evictions(&self) -> u64 {
+        self.evictions
     }
 
     /// What counts against the limit.

@@ -131,3 +131,25 @@ fn each_snapshot_of_rewritten_memory_is_charged() {
     }
     assert_eq!(world.job.charged(), 4 * 128);
 }
+
+#[test]
+fn random_reads_bring_neighbours_only_if_the_working_set_fits() {
+    let limit = 1 << 15;
+    let pages_per_fault = |working_set: u64| {
+        let (mut world, mut random) = (World::new(limit), Random(0));
+        let id = world.spawn(0..4 * limit);
+        (0..4 * limit).for_each(|page| world.touch(id, page, Some(page + 1)));
+        let mut read = |world: &mut World, count| {
+            (world.faults, world.fetched) = (0, 0);
+            for _ in 0..count {
+                world.touch(id, random.below(working_set), None);
+                while world.complete_load(0) {}
+            }
+        };
+        read(&mut world, if working_set > limit { 2 * limit } else { 0 });
+        read(&mut world, 2 * limit);
+        world.fetched as f64 / world.faults as f64
+    };
+    let (fitting, thrashing) = (pages_per_fault(limit / 2), pages_per_fault(limit * 3 / 2));
+    assert!(fitting > 4.0 && thrashing < 1.3, "{fitting} {thrashing}");
+}

@@ -16,7 +16,7 @@ use weft_sys::memory::PAGE_BYTES;
 use crate::job::mappings::Flags;
 use crate::job::state::{Access, STATE};
 use crate::runtime::releasing_calls::functions;
-use crate::runtime::{own_mappings, threads};
+use crate::runtime::{obstacles, own_mappings, threads};
 use crate::tracking;
 
 /// A mapping is paged if it has the first two of these flags, and none of the others.
@@ -252,6 +252,11 @@ extern "C" fn mlockall(flags: c_int) -> c_int {
             process.mappings.all().for_each(|(range, _)| own_mappings::unlock(&range));
             own_mappings::unlock(&job.control_area.registered());
         });
+    } else if std::io::Error::last_os_error().raw_os_error() == Some(libc::ENOMEM) {
+        obstacles::warn(
+            "mlockall(MCL_CURRENT) fails, because the address space, with that of Weft's library, exceeds RLIMIT_MEMLOCK. If the \
+             program needs it, ask an administrator for `ulimit -l unlimited`",
+        );
     }
     result
 }

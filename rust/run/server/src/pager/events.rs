@@ -51,7 +51,7 @@ impl Pager {
             }
             Message::Fork { descriptor } => {
                 let uffd = Watched::new(Uffd::of_child(descriptor, &process.uffd), &mut self.reactor)?;
-                let child = Process::new(uffd, process.control_area, process.name.clone());
+                let child = Process::new(uffd, process.control_area, process.name.clone(), Some(id));
                 let child_id = self.fork(id);
                 self.processes.insert(child_id, child);
             }

@@ -153,7 +153,6 @@ impl Pager {
             }
         }
         process.evicted_pages += removed.count();
-        self.monitor.evicted_pages += removed.count();
         self.job.evicted_from(id, victim, removed.bits, &content, is_dirty);
     }
 }

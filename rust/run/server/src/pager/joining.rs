@@ -41,8 +41,9 @@ enum Stage {
 /// The child of an announced fork.
 pub struct Unborn {
     pub space: SpaceId,
-    /// `None` once the fork has happened.
-    pub parent: Option<SpaceId>,
+    pub parent: SpaceId,
+    /// Whether the fork has happened.
+    pub is_forked: bool,
     pub announced: Instant,
     /// Whether the parent has moved evicted pages since.
     pub is_outdated: bool,
@@ -59,7 +60,10 @@ impl Newcomer {
 impl Pager {
     /// The child whose fork a process has announced and not yet made.
     pub(super) fn unborn_of(&mut self, parent: SpaceId) -> impl Iterator<Item = &mut Unborn> {
-        self.newcomers.iter_mut().filter_map(Newcomer::unborn).filter(move |child| child.parent == Some(parent))
+        self.newcomers
+            .iter_mut()
+            .filter_map(Newcomer::unborn)
+            .filter(move |child| child.parent == parent && !child.is_forked)
     }
 
     pub(super) fn poll_newcomers(&mut self) {
@@ -124,7 +128,8 @@ impl Pager {
         if parent.is_none_or(|parent| self.processes.contains_key(&parent)) {
             let unborn = parent.map(|parent| Unborn {
                 space: self.fork(parent),
-                parent: Some(parent),
+                parent,
+                is_forked: false,
                 announced: clock::now(),
                 is_outdated: false,
                 installed: BTreeMap::new(),
@@ -149,7 +154,10 @@ impl Pager {
             let uffd = Uffd::take(uffd).and_then(|uffd| Watched::new(uffd, &mut self.reactor)).map_err(refusal)?;
             let own = control_area.registered();
             uffd.register_at(own.start, own.end - own.start, false).map_err(refusal)?;
-            self.processes.insert(id, Process::new(uffd, control_area, "a process".to_owned()));
+            self.processes.insert(
+                id,
+                Process::new(uffd, control_area, "a process".to_owned(), unborn.as_ref().map(|it| it.parent)),
+            );
         }
         let process = self.processes.get_mut(&id).ok_or(refusal(Errno::MFILE.into()))?;
         // The connection of a forked child was made by its parent, but the lifeline by itself.
@@ -162,7 +170,7 @@ impl Pager {
         procfs.as_ref().and_then(Procfs::name).into_iter().for_each(|name| process.name = name);
         (process.procfs, process.step) = (procfs, Step::Idle);
         if process.mailbox.is_none() {
-            process.mailbox = Some(SharedMailbox::new().map_err(refusal)?);
+            process.mailbox = Some(SharedMailbox::new(&self.name).map_err(refusal)?);
             self.inherit_mappings(id).map_err(refusal)?;
         }
         if unborn.as_ref().is_some_and(|unborn| unborn.is_outdated) {

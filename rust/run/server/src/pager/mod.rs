@@ -11,10 +11,11 @@ mod requests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rustix::net::{SocketAddrUnix, getsockname};
 use weft_pager::{Dialing, EvictionMethod, Options, Reactor};
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId};
@@ -25,6 +26,7 @@ use weft_sys::{clock, cpu, reclaim};
 use crate::process::Process;
 use crate::storage::Storage;
 use crate::supervisor::{Heard, Supervisor};
+use crate::watchdog::Watchdog;
 use crate::watched::Watched;
 
 /// After an event is read, the kernel refuses installs until the thread that caused it has run. That is polled for this long,
@@ -62,6 +64,9 @@ struct Pager {
     must_retry: bool,
     retrying_since: Option<Instant>,
     supervisor: Supervisor,
+    watchdog: Option<Watchdog>,
+    /// That of the listener. Mailboxes have it too, so that the watchdog finds the processes that map one.
+    name: String,
     listener: Watched<OwnedFd>,
     reactor: Reactor,
 }
@@ -77,6 +82,7 @@ pub fn serve(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Res
         if pager.supervisor.connection.is_ready(&pager.reactor) {
             match pager.supervisor.hear()? {
                 Some(Heard::Local { size_bytes }) => pager.job.budget.limit = size_bytes / PAGE_BYTES,
+                Some(Heard::Watchdog(socket)) => pager.watchdog = Some(Watchdog::new(socket)),
                 Some(heard) => pager.storage.regions.heed(heard)?,
                 None => break,
             }
@@ -93,6 +99,7 @@ impl Pager {
         options.check().map_err(io::Error::other)?;
         let mut reactor = Reactor::new(Arc::new(Waker::new()?), Dialing::Threads)?;
         rustix::io::ioctl_fionbio(&listener, true)?;
+        let address = SocketAddrUnix::try_from(getsockname(&listener)?)?;
         let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
         Ok(Self {
             settings,
@@ -108,6 +115,8 @@ impl Pager {
             must_retry: false,
             retrying_since: None,
             supervisor: Supervisor::new(control, &mut reactor)?,
+            watchdog: None,
+            name: String::from_utf8_lossy(address.abstract_name().unwrap_or_default()).into_owned(),
             listener: Watched::new(listener, &mut reactor)?,
             options,
             reactor,
@@ -118,6 +127,14 @@ impl Pager {
         for id in self.ids(|_| true) {
             self.poll_agent(id);
             self.poll_kernel(id)?;
+        }
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.hold(
+                self.processes
+                    .iter()
+                    .filter(|(_, it)| it.connection().is_none())
+                    .map(|(id, it)| (*id, it.uffd.as_fd())),
+            );
         }
         self.poll_newcomers();
         self.monitor();

@@ -1,5 +1,6 @@
 //! Periodic work: finds what the kernel does not report, and reports to Python.
 
+use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -26,7 +27,6 @@ const COPIED_BYTES_MIN: u64 = 48 << 20;
 const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
 
 pub struct Monitor {
-    pub evicted_pages: u64,
     /// Whether pages have stayed resident because nothing could store them, since the job was last within its limit.
     was_full: bool,
     peak_pages: u64,
@@ -40,7 +40,6 @@ impl Monitor {
     pub fn new() -> Self {
         let now = clock::now();
         Self {
-            evicted_pages: 0,
             was_full: false,
             peak_pages: 0,
             next_check: now,
@@ -134,10 +133,14 @@ impl Pager {
     }
 
     fn report(&mut self) {
-        let (mut unpaged, mut processes) = (0, Vec::new());
+        let (mut unpaged, mut by_space, mut processes) = (0, BTreeMap::new(), Vec::new());
         for (id, process) in &self.processes {
             let (Some(procfs), counts) = (&process.procfs, self.job.space(*id).counts()) else { continue };
-            unpaged += procfs.anonymous_pages().unwrap_or(0).saturating_sub(counts.resident);
+            let own = procfs.anonymous_pages().unwrap_or(0).saturating_sub(counts.resident);
+            // A child shares its parent's stacks and heap metadata.
+            unpaged +=
+                own.saturating_sub(process.parent.and_then(|parent| by_space.get(&parent).copied()).unwrap_or(0));
+            by_space.insert(*id, own);
             let pageable = counts.resident - if self.monitor.was_full { 0 } else { counts.unevictable };
             processes.push(ProcessUse { pid: procfs.pid, resident_bytes: pageable * PAGE_BYTES });
         }
@@ -158,7 +161,7 @@ impl Pager {
             remote_faults: self.faults.remote_count,
             remote_fault_us: self.faults.remote_time.as_micros() as u64,
             compressed_faults: self.faults.local_count,
-            evicted_pages: self.monitor.evicted_pages,
+            evicted_pages: self.job.evictions(),
             processes,
         }));
     }

@@ -36,7 +36,7 @@ impl Pager {
                 self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into()
             }
             Request::Forked => {
-                self.unborn_of(id).for_each(|child| child.parent = None);
+                self.unborn_of(id).for_each(|child| child.is_forked = true);
                 0
             }
             Request::Adopt { start, end, is_empty, is_last } => {

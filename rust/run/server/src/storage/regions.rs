@@ -97,7 +97,7 @@ impl Regions {
                     region.source.set_address(&lender.node, (lender.host, lender.port).into());
                 }
             }
-            Heard::Local { .. } => {}
+            Heard::Local { .. } | Heard::Watchdog(_) => {}
         }
         Ok(())
     }

@@ -1,20 +1,40 @@
-"""Prints why a job has died if `weft run` is killed. A shell does that when its pipe from this process closes."""
+"""Ends a job with a message if `weft run` is killed. A shell does that when its pipe from this process closes.
+
+The kernel kills each process that has an agent. The shell kills the others, and until then keeps their userfaultfds
+open, so that they read no zeros (`rust/run/server/src/watchdog.rs`).
+"""
 
 import os
 import signal
+import socket
 from contextlib import suppress
 from typing import Final
 
 from weft.cli.run.unservable_programs import SHELL
 
-_SCRIPT: Final = 'read -r line || echo "$NOTICE" >&2'
+# Each paged process maps a file with the job's random name.
+_SCRIPT: Final = """
+read -r line && exit
+trap '' PIPE TTOU
+echo "$NOTICE" >&2
+for round in 1 2 3 4 5; do
+    for maps in $(grep -lsF "/memfd:$JOB " /proc/[0-9]*/maps); do
+        process=${maps#/proc/}
+        kill -9 "${process%/maps}" 2>/dev/null
+    done
+done
+"""
 _NOTICE: Final = "weft: `weft run` was killed, and the job's paged memory is lost with it"
 
 
-class DeathNotice:
+class Watchdog:
     """Armed until `cancel` is called. Does nothing if no shell can be started."""
 
-    def __init__(self) -> None:
+    def __init__(self, job: str) -> None:
+        self.queue = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        """The descriptors that are sent through this socket stay open as long as the shell runs."""
+        self.queue.bind("")
+        self.queue.connect(self.queue.getsockname())
         self._shell: int | None = None
         read_end, self._write_end = os.pipe()
         with suppress(OSError):
@@ -23,8 +43,8 @@ class DeathNotice:
             self._shell = os.posix_spawn(
                 SHELL,
                 [SHELL.name, "-c", _SCRIPT],
-                {"NOTICE": _NOTICE},
-                file_actions=[(os.POSIX_SPAWN_DUP2, read_end, 0), (os.POSIX_SPAWN_CLOSE, 1)],
+                {"NOTICE": _NOTICE, "JOB": job},
+                file_actions=[(os.POSIX_SPAWN_DUP2, read_end, 0), (os.POSIX_SPAWN_DUP2, self.queue.fileno(), 1)],
                 setpgroup=0,
                 setsigmask=(),
                 setsigdef=(signal.SIGTERM,),
@@ -38,3 +58,4 @@ class DeathNotice:
             if self._shell is not None:
                 os.waitpid(self._shell, 0)
         os.close(self._write_end)
+        self.queue.close()
