@@ -50,6 +50,7 @@ pub use calls::pager::{Compressed, Pager};
 pub use compressed::codec::{Compressor, decompress};
 pub use compressed::size_classes::SizeClasses;
 pub use counters::{Counter, Counters};
+pub use engine::cpu_follower::CpuFollower;
 pub use engine::fault_loop::{FaultLoop, LoopOptions, Served};
 pub use error_messages::{FetchError, PageUnavailable, PagerError};
 pub use eviction_method::EvictionMethod;

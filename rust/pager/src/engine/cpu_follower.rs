@@ -19,7 +19,7 @@ const RECHECK_FAULTS: u32 = 64;
 
 /// Where one fault thread runs, and for which toucher.
 #[derive(Debug)]
-pub(crate) struct CpuFollower {
+pub struct CpuFollower {
     /// The CPUs it may use; `None` if there is only one or the kernel does not say.
     free: Option<Cpus>,
     /// The thread whose faults are served; 0 if there is none.

@@ -36,7 +36,23 @@ pub enum Plan {
     Fetch(Vec<Pages>),
 }
 
+impl Plan {
+    /// Whether it brings so few pages that waking threads costs more than they do.
+    pub fn is_small(&self) -> bool {
+        CLUSTER_PAGES
+            >= match self {
+                Self::Zero(pages) => pages.end - pages.start,
+                Self::Fetch(wanted) => wanted.iter().map(|pages| pages.count()).sum(),
+            }
+    }
+}
+
 impl AddressSpace {
+    /// Whether most of its faults are in blocks that were just evicted.
+    pub fn is_thrashing(&self) -> bool {
+        self.refaults.count_ones() >= THRASHING_REFAULTS
+    }
+
     /// The plan for a fault, with about `window_max` pages at most.
     pub(crate) fn plan(&self, page: u64, window_max: u64) -> Plan {
         let one = Pages::one(page);
@@ -69,9 +85,7 @@ impl AddressSpace {
         let unit = if len < BLOCK_PAGES { CLUSTER_PAGES } else { BLOCK_PAGES };
         match () {
             () if window_max < CLUSTER_PAGES => aligned(1),
-            () if self.refaults.count_ones() >= THRASHING_REFAULTS && below.max(above) < THRASHING_RUN_PAGES => {
-                aligned(1)
-            }
+            () if self.is_thrashing() && below.max(above) < THRASHING_RUN_PAGES => aligned(1),
             () if below.min(above) >= RUN_PAGES_MIN => aligned(CLUSTER_PAGES),
             () if below >= RUN_PAGES_MIN => page..(page + len).next_multiple_of(unit),
             () if above >= RUN_PAGES_MIN => (page + 1).saturating_sub(len) / unit * unit..page + 1,

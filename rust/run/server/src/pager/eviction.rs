@@ -142,7 +142,13 @@ impl Pager {
         filled.indices().for_each(|index| checksums[index] = self.storage.checksum(page(index)));
         let (mut content, mut is_dirty) = (self.job.find_copies(id, filled, &checksums), false);
         for index in filled.indices() {
-            let (slot @ None, slots) = (&mut content[index], &mut self.job.slots) else { continue };
+            let (slot, slots) = (&mut content[index], &mut self.job.slots);
+            if let Some(copy) = *slot {
+                if self.storage.wants_clean_pages() {
+                    self.storage.repack(copy, page(index), slots);
+                }
+                continue;
+            }
             let put_back =
                 || process.uffd.copy(victim.page(index) * PAGE_BYTES, Span::of_const(page(index)), false).is_ok();
             (*slot, is_dirty) = (self.storage.compress(page(index), checksums[index], slots), true);

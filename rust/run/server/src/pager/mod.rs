@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rustix::net::{SocketAddrUnix, getsockname};
-use weft_pager::{Dialing, EvictionMethod, Options, Reactor};
+use weft_pager::{CpuFollower, Dialing, EvictionMethod, Options, Reactor};
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Job, SpaceId};
 use weft_run_protocol::{Method, Token};
@@ -57,6 +57,7 @@ struct Pager {
     processes: BTreeMap<SpaceId, Process>,
     newcomers: Vec<joining::Newcomer>,
     faults: faults::Faults,
+    follower: CpuFollower,
     storage: Storage,
     loads: loading::Loads,
     monitor: monitor::Monitor,
@@ -109,6 +110,7 @@ impl Pager {
             processes: BTreeMap::new(),
             newcomers: Vec::new(),
             faults: faults::Faults::default(),
+            follower: CpuFollower::new(cpu::Cpus::allowed().ok()),
             storage: Storage::new(settings.remote_bytes > 0, &options, reactor.waker())?,
             loads: loading::Loads::new(options.buffer_bytes)?,
             monitor: monitor::Monitor::new(),

@@ -102,6 +102,7 @@ impl Pager {
     }
 
     fn maintain(&mut self) {
+        self.follower.end();
         self.processes.values_mut().for_each(|process| process.uffd.set_paused(false));
         for id in self.ids(|process| process.task.is_none()) {
             if self.job.retry_unevictable(id) {

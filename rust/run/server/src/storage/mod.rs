@@ -8,10 +8,12 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use twox_hash::XxHash3_64;
 use weft_pager::{Compressor, Options, decompress};
 use weft_run_policy::{Job, Location, SlotId, Slots};
+use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 use weft_sys::readiness::Waker;
 
@@ -26,7 +28,9 @@ const SMALL_BYTES: usize = PAGE / 4;
 const SKIPPED_PAGES: u32 = 30;
 /// The tier takes this part of the budget while lenders have room. More would cause more faults than it saves.
 const TIER_PART: u64 = 8;
-const TIER_PART_ON_SLOW_LINK: u64 = 2;
+/// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
+const LARGE_TIER_PART: u64 = 2;
+const THRASHING_MEMORY: Duration = Duration::from_secs(5);
 
 pub struct Storage {
     pub regions: Regions,
@@ -35,6 +39,8 @@ pub struct Storage {
     compressor: Compressor,
     skipped: u32,
     has_remote: bool,
+    /// When a process last faulted while it was thrashing, if that is recent.
+    thrashed: Option<Instant>,
     options: Options,
     /// Checksums decide whether pages are equal, so a program's input must not be able to choose collisions.
     seed: u64,
@@ -49,6 +55,7 @@ impl Storage {
             compressor: Compressor::default(),
             skipped: 0,
             has_remote,
+            thrashed: None,
             options: options.clone(),
             seed: weft_sys::random::number()?,
         })
@@ -81,14 +88,31 @@ impl Storage {
 
     /// Stores a page in the tier, if it compresses well enough.
     pub fn compress(&mut self, page: &[u8], checksum: u64, slots: &mut Slots) -> Option<SlotId> {
+        self.compressed(page, |tier, bytes| slots.insert(checksum, |id| tier.push(id, bytes)))
+    }
+
+    fn compressed<T>(&mut self, page: &[u8], store: impl FnOnce(&mut Tier, &[u8]) -> T) -> Option<T> {
         self.skipped = if self.is_full() { 0 } else { self.skipped.saturating_sub(1) };
         if self.skipped > 0 || !self.options.compresses {
             return None;
         }
-        let takes_all = self.is_scarce() || self.prefers_tier();
-        let compressed = self.compressor.compress(page).filter(|bytes| takes_all || bytes.len() <= SMALL_BYTES);
+        let bytes_max = match self.thrashed {
+            _ if self.is_scarce() || self.prefers_tier() => PAGE,
+            Some(_) => 2 * SMALL_BYTES,
+            None => SMALL_BYTES,
+        };
+        let compressed = self.compressor.compress(page).filter(|bytes| bytes.len() <= bytes_max);
         self.skipped = if compressed.is_some() { 0 } else { SKIPPED_PAGES + 1 };
-        compressed.map(|bytes| slots.insert(checksum, |id| self.tier.push(id, bytes)))
+        compressed.map(|bytes| store(&mut self.tier, bytes))
+    }
+
+    pub fn note_thrashing(&mut self, now: Instant) {
+        self.thrashed = Some(now);
+    }
+
+    /// Whether evicted pages should enter the tier even if lenders have their content.
+    pub fn wants_clean_pages(&self) -> bool {
+        self.thrashed.is_some()
     }
 
     fn prefers_tier(&self) -> bool {
@@ -103,11 +127,9 @@ impl Storage {
     /// Moves a remote slot with this content to the tier, if it compresses. It returns to lenders packed with others.
     pub fn repack(&mut self, id: SlotId, page: &[u8], slots: &mut Slots) {
         if let Location::Remote { sector, .. } = slots.location(id)
-            && self.options.compresses
-            && self.compressor.tries_next()
-            && let Some(bytes) = self.compressor.compress(page)
+            && let Some(location) = self.compressed(page, |tier, bytes| tier.push(id, bytes))
         {
-            slots.relocate(id, self.tier.push(id, bytes));
+            slots.relocate(id, location);
             self.regions.sectors.release(sector);
         }
     }
@@ -133,7 +155,9 @@ impl Storage {
             }
         }
         self.writeback.collect(&mut job.slots, &mut self.regions);
-        let tier_max = job.budget.limit / if self.prefers_tier() { TIER_PART_ON_SLOW_LINK } else { TIER_PART };
+        self.thrashed.take_if(|at| clock::since(*at) > THRASHING_MEMORY);
+        let tier_max =
+            job.budget.limit / if self.prefers_tier() || self.thrashed.is_some() { LARGE_TIER_PART } else { TIER_PART };
         while self.tier.used_pages() > tier_max && !self.is_full() && !self.writeback.is_congested() {
             self.tier.spill_oldest(&mut job.slots, |id, bytes| self.writeback.push(id, bytes));
         }
