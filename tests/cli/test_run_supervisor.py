@@ -24,7 +24,7 @@ def test_paged_job_gets_its_budget_warnings_and_one_summary() -> None:
     job = play("paging")
     assert 46 * MIB < json.loads(job.stdout)["local"]["size_bytes"] <= 48 * MIB
     warning, summary, advice = job.stderr.splitlines()
-    assert warning == "weft: the local memory limit is exceeded: all {are} full"
+    assert warning.startswith("weft: the local memory limit is exceeded: all {are} full. If this machine")
     assert "1.0 MiB remote; 10 pages were evicted" in summary
     assert summary.endswith("; 2 processes were paged")
     assert advice.startswith("weft: large was stalled")

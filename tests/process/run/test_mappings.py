@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from tests.prerequisites import needs_namespaces
 from tests.process.conftest import PROGRAMS
 from tests.process.run.test_failing_jobs import finish, start
 from tests.process.run.test_failing_jobs import pytestmark as pytestmark
@@ -37,6 +38,12 @@ def test_content_survives_where_the_limit_may_not_hold(pool, program, kind, hidd
     lines = finish(start(pool, "--local 16MiB --remote 120MiB", program, kind, hidden=hidden))
     [peak_mib] = [line for line in lines if "limit is exceeded" not in line]
     assert int(peak_mib) < 64
+
+
+@needs_namespaces
+def test_job_is_paged_with_the_proc_of_an_outer_pid_namespace(pool, program):
+    job = start(pool, "--local 16MiB --remote 120MiB", program, "small", first='set -- unshare --pid --kill-child "$@"')
+    assert int(finish(job)[-1]) <= 28
 
 
 def test_freed_memory_returns_to_the_pool(pool):

@@ -3,28 +3,32 @@
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
+use std::os::fd::AsRawFd;
 
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::Pages;
 use weft_sys::pagemap::Pagemap;
 
 pub struct Procfs {
     pub pid: i32,
+    folder: String,
     pub pagemap: Pagemap,
 }
 
 impl Procfs {
     /// Fails for an ordinary user if the process is not dumpable.
-    pub fn open(pid: i32) -> io::Result<Self> {
-        Ok(Self { pid, pagemap: Pagemap::of(File::open(format!("/proc/{pid}/pagemap"))?) })
+    pub fn open(pid: Pid) -> io::Result<Self> {
+        let folder = format!("/proc/{}", number_in_proc(pid)?);
+        Ok(Self { pid: pid.as_raw_pid(), pagemap: Pagemap::of(File::open(format!("{folder}/pagemap"))?), folder })
     }
 
     pub fn memory(&self) -> io::Result<File> {
-        File::open(format!("/proc/{}/mem", self.pid))
+        File::open(format!("{}/mem", self.folder))
     }
 
     fn read(&self, name: &str) -> Option<String> {
-        fs::read(format!("/proc/{}/{name}", self.pid)).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        fs::read(format!("{}/{name}", self.folder)).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
     pub fn name(&self) -> Option<String> {
@@ -60,6 +64,17 @@ impl Procfs {
         })?;
         Ok(found)
     }
+}
+
+/// `/proc` may be that of an outer PID namespace, where the same number means another process.
+fn number_in_proc(pid: Pid) -> io::Result<String> {
+    let field = |text: &str, name| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()));
+    if field(&fs::read_to_string("/proc/self/status")?, "NSpid:").is_none_or(|numbers| !numbers.contains('\t')) {
+        return Ok(pid.as_raw_pid().to_string());
+    }
+    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+    field(&fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?, "Pid:")
+        .ok_or(io::ErrorKind::NotFound.into())
 }
 
 fn anonymous_mapping(line: &str) -> Option<Range<u64>> {

@@ -161,7 +161,7 @@ impl Pager {
         }
         let process = self.processes.get_mut(&id).ok_or(refusal(Errno::MFILE.into()))?;
         // The connection of a forked child was made by its parent, but the lifeline by itself.
-        let procfs = sockopt::socket_peercred(&lifeline).ok().and_then(|peer| Procfs::open(peer.pid.as_raw_pid()).ok());
+        let procfs = sockopt::socket_peercred(&lifeline).ok().and_then(|peer| Procfs::open(peer.pid).ok());
         let memory = procfs.as_ref().and_then(|procfs| procfs.memory().ok());
         // After an `exec` of a setuid program, these files would give access to that.
         if process.has_exited() {
