@@ -19,7 +19,9 @@ pub struct Block {
     pub resident: u64,
     /// Resident, and shared with a relative until one writes.
     pub shared: u64,
-    /// Resident, and the last eviction has left them: they are pinned, locked or not writable, or nothing could store them.
+    /// Resident, and an eviction has left them. Most pins last for one system call, so these get another turn.
+    pub(crate) spared: u64,
+    /// Resident, and two evictions have left them: they are pinned, locked or not writable, or nothing could store them.
     pub unevictable: u64,
     /// With a slot. That of a resident page spares a write if the page is still unchanged at its next eviction.
     pub stored: u64,
@@ -148,6 +150,7 @@ impl AddressSpace {
         let (counts, shared) = (block.counts(), block.shared);
         change(block);
         block.shared &= block.resident;
+        block.spared &= block.resident;
         block.unevictable &= block.resident;
         self.counts.replace(counts, block.counts());
         sharing.add(Pages { block: number, bits: block.shared & !shared });

@@ -35,6 +35,12 @@ impl Victims {
         self.arrivals.resize(self.policy.block_count(), time);
     }
 
+    /// Puts a block at the end of the queue.
+    pub fn stayed(&mut self, block: u32, time: u64) {
+        self.policy.stayed(block);
+        self.arrivals.resize(self.policy.block_count(), time);
+    }
+
     pub fn forget(&mut self, block: u32) {
         self.policy.forget(block);
         self.arrivals.truncate(self.policy.block_count());

@@ -74,7 +74,7 @@ impl Job {
     }
 
     /// Records that the `removed` pages of a victim have these slots, whose references it takes over. A page without one was zeros.
-    /// The victim's other pages are unevictable. If it `is_dirty`, some content had to be stored.
+    /// The victim's other pages have stayed. If it `is_dirty`, some content had to be stored.
     pub fn evicted_from(
         &mut self,
         id: SpaceId,
@@ -94,8 +94,13 @@ impl Job {
             victim.with(removed).indices().for_each(|index| block.set_slot(index, content[index], slots));
             block.resident &= !removed;
             block.evicted_at = evicted_at;
-            block.unevictable |= victim.bits;
+            block.unevictable |= victim.bits & block.spared;
+            block.spared |= victim.bits;
         });
+        let (time, block) = (self.time, self.space(id).block(victim.block));
+        if victim.bits & block.resident & !block.unevictable != 0 {
+            self.space_mut(id).victims.stayed(victim.block, time);
+        }
         self.space_mut(id).victims.policy.evicted(victim.block, is_dirty);
         for relative in self.spaces.values_mut().filter(|it| shared != 0 && it.block(victim.block).shared & shared != 0)
         {

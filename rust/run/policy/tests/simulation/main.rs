@@ -153,3 +153,16 @@ fn random_reads_bring_neighbours_only_if_the_working_set_fits() {
     let (fitting, thrashing) = (pages_per_fault(limit / 2), pages_per_fault(limit * 3 / 2));
     assert!(fitting > 4.0 && thrashing < 1.3, "{fitting} {thrashing}");
 }
+
+#[test]
+fn brief_pins_do_not_raise_the_limit() {
+    let mut world = World::new(LIMIT);
+    let id = world.spawn(0..4 * PAGES);
+    for page in 0..4 * PAGES {
+        world.touch(id, page, Some(1));
+        if page % 400 == 0 {
+            world.begin_removal(u64::MAX);
+        }
+        assert!(world.job.charged() <= LIMIT);
+    }
+}
