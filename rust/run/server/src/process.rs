@@ -37,6 +37,8 @@ pub struct Process {
     pub overdraft: u32,
     /// Its mappings, during a series of requests to adopt them.
     pub mappings: Option<Vec<Range<u64>>>,
+    /// The source of its last move, until that is unmapped or the library has registered the target.
+    pub moved: Option<Range<u64>>,
     /// Its count of minor faults when its shared pages were last checked.
     pub checked_faults: u64,
     pub evicted_pages: u64,
@@ -87,6 +89,7 @@ impl Process {
             task: None,
             overdraft: OVERDRAFT,
             mappings: None,
+            moved: None,
             checked_faults: 0,
             evicted_pages: 0,
         }

@@ -132,8 +132,18 @@ unsafe extern "C" fn munmap(at: *mut c_void, len: size_t) -> c_int {
 unsafe extern "C" fn mremap(at: *mut c_void, from: size_t, to: size_t, flags: c_int, new: *mut c_void) -> *mut c_void {
     let new = if flags & MREMAP_FIXED == 0 { std::ptr::null_mut() } else { new };
     let access = access(Access::exclusive);
+    // Linux 5.10 reports a move that also shrinks with its old length. So that is a move, and then an unmapping.
+    let (source, kept, target) = (pages_at(at, from), pages_at(at, to), pages_at(new, to));
+    let shrinks = flags == libc::MREMAP_MAYMOVE | MREMAP_FIXED
+        && !kept.is_empty()
+        && kept.end < source.end
+        && (target.end <= source.start || source.end <= target.start);
     // SAFETY: the caller's promise.
-    let moved = unsafe { (functions().mremap)(at, from, to, flags, new) };
+    let moved = unsafe { (functions().mremap)(at, if shrinks { to } else { from }, to, flags, new) };
+    if shrinks && moved != MAP_FAILED {
+        // SAFETY: the caller has given up this part.
+        unsafe { (functions().munmap)(kept.end as *mut c_void, (source.end - kept.end) as usize) };
+    }
     if let Some(access) = access.filter(|_| moved != MAP_FAILED) {
         access.process(|process| {
             let source = process.mappings.within(pages_at(at, from)).map(|(_, flags)| flags);

@@ -60,6 +60,7 @@ impl Pager {
     }
 
     pub(super) fn note_event(&mut self, id: SpaceId, event: Event) {
+        self.check_length(id, &event);
         let events = match &mut self.process(id).step {
             Step::Removing(removal, _) => removal.filter(event),
             Step::Preparing(pages, _) => {
@@ -69,6 +70,21 @@ impl Pager {
             Step::Idle | Step::Locking => vec![event],
         };
         events.into_iter().for_each(|event| self.apply(id, event));
+    }
+
+    /// Refuses a raw move that also shrinks, if the kernel has reported its old length. It then reports the cut part next.
+    fn check_length(&mut self, id: SpaceId, event: &Event) {
+        let process = self.process(id);
+        if let Event::Remap(from, _) = event {
+            process.moved = Some(from.clone());
+        } else if let Event::Unmap(pages) = event
+            && process
+                .moved
+                .take_if(|from| from.contains(&pages.start))
+                .is_some_and(|from| from.start < pages.start && from.end == pages.end)
+        {
+            process.kill("this kernel misreports its raw `mremap`, which moves and shrinks; use `weft run --swap`");
+        }
     }
 
     /// Refuses a move of evicted pages whose order with a fork or another event is unknown. Only raw system calls cause that.

@@ -33,6 +33,7 @@ impl Pager {
                     Some(Task::Register(start / PAGE_BYTES..end / PAGE_BYTES, clock::now()));
             }
             Request::Register { start, end, .. } => {
+                self.process(id).moved = None;
                 self.register(id, start / PAGE_BYTES..end / PAGE_BYTES).is_ok().into()
             }
             Request::Forked => {
