@@ -19,13 +19,23 @@ pub struct Victims {
     pub unevictable: BTreeSet<u32>,
     /// How many of those may be tried next.
     pub retries: usize,
+    /// How many other victims were taken since retries were last allowed.
+    pub taken: usize,
     last_retried: u32,
 }
 
 impl Default for Victims {
     fn default() -> Self {
         let (arrivals, shared, unevictable) = Default::default();
-        Self { policy: FarthestFirst::new(BLOCKS), arrivals, shared, unevictable, retries: 0, last_retried: 0 }
+        Self {
+            policy: FarthestFirst::new(BLOCKS),
+            arrivals,
+            shared,
+            unevictable,
+            retries: 0,
+            taken: 0,
+            last_retried: 0,
+        }
     }
 }
 
@@ -54,6 +64,7 @@ impl Victims {
     }
 
     pub fn pop(&mut self) -> Option<u32> {
+        self.taken += 1;
         self.arrivals.pop_front();
         self.policy.next()
     }

@@ -51,7 +51,12 @@ impl Job {
     /// Call it periodically, because the kernel does not report when pages become evictable.
     pub fn retry_unevictable(&mut self, id: SpaceId) -> bool {
         let is_at_limit = self.charged() + 2 * self.budget.reserve() + BATCH_PAGES > self.budget.limit;
-        let victims = &mut self.space_mut(id).victims;
+        let (is_short, victims) = (self.is_short(), &mut self.space_mut(id).victims);
+        // On a slow machine, retries would otherwise take all of the agent's time while faults wait.
+        if is_short && victims.rank().is_some() && victims.taken < 4 * RETRIED_BLOCKS {
+            return false;
+        }
+        victims.taken = 0;
         victims.retries = if is_at_limit { victims.unevictable.len().min(RETRIED_BLOCKS) } else { 0 };
         victims.retries > 0
     }

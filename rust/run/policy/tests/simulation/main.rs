@@ -166,3 +166,16 @@ fn brief_pins_do_not_raise_the_limit() {
         assert!(world.job.charged() <= LIMIT);
     }
 }
+
+#[test]
+fn retries_do_not_starve_other_victims() {
+    let mut world = World::new(4 * LIMIT);
+    let id = world.spawn(0..PAGES);
+    (0..PAGES).for_each(|page| world.touch(id, page, Some(1)));
+    world.job.budget.limit = LIMIT;
+    for _ in 0..400 {
+        world.job.retry_unevictable(id);
+        world.begin_removal(u64::MAX);
+    }
+    assert!(world.job.room() > 0);
+}
