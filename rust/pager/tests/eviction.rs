@@ -226,7 +226,7 @@ fn no_update_is_lost_under_eviction() {
                 .map(|writer| {
                     scope.spawn(move || {
                         // Each writer counts in a word of its own on every page, in an order of its own. The first has the
-                        // kernel write: it receives the new count into the window.
+                        // kernel write, if its faults are served: it receives the new count into the window.
                         let (mut sender, receiver) = connected();
                         for round in 0..rounds {
                             for step in 0..PAGES / 2 {
@@ -236,7 +236,7 @@ fn no_update_is_lost_under_eviction() {
                                 word.copy_to(&mut count);
                                 assert_eq!(u64::from_le_bytes(count), round, "writer {writer}, page {page}");
                                 let count = (round + 1).to_le_bytes();
-                                if writer == 0 {
+                                if writer == 0 && pager.serves_system_calls() {
                                     sender.write_all(&count).expect("send");
                                     receive_all(&receiver, word);
                                 } else {
