@@ -9,7 +9,7 @@ import platform
 import shutil
 import sys
 import tempfile
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +17,8 @@ from benches.far.suite import ended_by_signals
 from benches.far.unavailable import if_available
 from benches.far.unchanged import ROUNDS, local_bytes_of
 from benches.jobs.catalogue import JOBS, OTHER_JOBS, prepare
-from benches.jobs.modes import DEFAULT_MODES, MODES, Setup
+from benches.jobs.costs import cost_lines
+from benches.jobs.modes import DEFAULT_MODES, MODES, WEFT_MODES, Setup
 from benches.jobs.results import HEADING, Result, mean_lines
 from benches.jobs.sampled_run import Launch, Outcome, run_sampled
 from benches.rounds import OUT, end_run
@@ -48,6 +49,10 @@ def measure(job: str, folder: Path, options: argparse.Namespace) -> list[Result]
                 setup = Setup(folder, options.weft, result.local_bytes, peak_bytes)
                 with if_available(f"{job}, {result.mode}"), MODES[result.mode](setup) as launch:
                     result.add_run(partial(run_sampled, command, folder, launch, options.timeout))
+                has_failed = any(run.failure for run in result.baseline)
+                if options.baseline and result.mode in WEFT_MODES and result.runs and not has_failed:
+                    with MODES[result.mode](replace(setup, weft=options.baseline)) as launch:
+                        result.baseline.append(run_sampled(command, folder, launch, options.timeout))
     return [Result(job, "ordinary", 100, peak_bytes, ordinary, ordinary), *(one for one in results if one.runs)]
 
 
@@ -69,6 +74,7 @@ def _parse() -> argparse.Namespace:
     add("--timeout", type=float, default=300, metavar="SECONDS", help="for each run")
     add("--python", type=_program, default=sys.executable, help="has the packages of benches/jobs/requirements.txt")
     add("--weft", type=_program, nargs=1, default=[sys.executable, "-m", "weft.cli"], help="another build's command")
+    add("--baseline", type=_program, nargs=1, help="a build's command to alternate with; the lenders are this build's")
     options = parser.parse_args()
     if min(options.rounds, options.scale, options.timeout, *options.local) <= 0:
         parser.error("--local, --rounds, --scale and --timeout must be positive")
@@ -87,7 +93,7 @@ def main() -> None:
             results += measured
     if not any(result.mode != "ordinary" for result in results):
         raise SystemExit("nothing could be compared")
-    print(*mean_lines(results), "", sep="\n")
+    print(*mean_lines(results), "", *cost_lines(results), "", sep="\n")
     missed = [f"{one.job}, {one.mode}, {one.percent}%" for one in results if one.is_missed]
     rows = [asdict(one) | {"ratio": one.ratio, "remarks": one.remarks} for one in results]
     end_run("jobs.json", {"machine": machine, "scale": options.scale, "rows": rows}, missed)

@@ -1,7 +1,7 @@
 """The modes in which a job runs with part of its memory local. Each sets up what it needs, and removes it again."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -22,6 +22,8 @@ _ZSWAP_PERCENT = 20
 _NO_TIER, _ENCRYPTED = {"WEFT_COMPRESSED_TIER": "off"}, {"WEFT_ENCRYPTION": "on"}
 _OLDER_KERNEL = {"WEFT_HIDE_KERNEL_FEATURES": "after-5.10"}
 _NO_PRIVILEGES = {"WEFT_HIDE_KERNEL_FEATURES": "privileges"}
+_MOST_USERS = _ENCRYPTED | {"WEFT_HIDE_KERNEL_FEATURES": "privileges,after-6.1"}
+"""The gate, and eviction by copying."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,9 @@ class Setup:
         """Enough for all of the job's memory, which an allocator other than its own may use less densely."""
         return self.peak_bytes * 3 // 2 // MIB + 64
 
+    def supervisor(self, remote: str) -> list[str]:
+        return [*self.weft, "run", "-v", "--library", "--local", str(self.local_bytes), "--remote", remote, "--"]
+
 
 def allowed_bytes(local_bytes: int) -> int:
     """The most anonymous resident memory that `weft run` may use."""
@@ -46,14 +51,20 @@ def allowed_bytes(local_bytes: int) -> int:
 
 @contextmanager
 def _weft(
-    setup: Setup, *, has_delay: bool = False, is_capped: bool = False, settings: Mapping[str, str] | None = None
+    setup: Setup,
+    *,
+    has_delay: bool = False,
+    megabits: int = 0,
+    is_capped: bool = False,
+    settings: Mapping[str, str] | None = None,
 ) -> Iterator[Launch]:
-    sizes = ("--local", str(setup.local_bytes), "--remote", f"{setup.remote_mib}MiB")
-    supervisor, groups = [*setup.weft, "run", "--library", *sizes, "--"], []
+    supervisor, groups = setup.supervisor(f"{setup.remote_mib}MiB"), []
     lent_mib = setup.remote_mib // 2 + 16
     with ExitStack() as stack:
-        if has_delay:
-            stack.enter_context(network.link(_ROUND_TRIP_MS / 2))
+        if has_delay or megabits:
+            stack.enter_context(network.link(_ROUND_TRIP_MS / 2 if has_delay else 0))
+            if megabits:
+                network.limit(megabits)
             environment = stack.enter_context(lenders(lent_mib, count=2)) | {"WEFT_TRANSPORT": "tcp"}
             supervisor = network.on(network.BORROWER, *supervisor)
         else:
@@ -100,11 +111,15 @@ WEFT_MODES: dict[str, Mode] = {
     "loopback-tls": partial(_weft, settings=_ENCRYPTED),
     "loopback-tls-5.10": partial(_weft, settings=_ENCRYPTED | _OLDER_KERNEL),
     "loopback-tls-gate": partial(_weft, settings=_ENCRYPTED | _NO_PRIVILEGES),
+    "loopback-user": partial(_weft, settings=_MOST_USERS),
     "loopback-no-tier": partial(_weft, settings=_NO_TIER),
     "loopback-capped": partial(_weft, is_capped=True),
     "link": partial(_weft, has_delay=True),
     "link-tls": partial(_weft, has_delay=True, settings=_ENCRYPTED),
     "link-no-tier": partial(_weft, has_delay=True, settings=_NO_TIER),
+    "link-user": partial(_weft, has_delay=True, settings=_MOST_USERS),
+    "gigabit-user": partial(_weft, megabits=1000, settings=_MOST_USERS),
+    "compress-user": lambda setup: nullcontext(Launch(setup.supervisor("0"), _MOST_USERS)),
 }
 MODES: dict[str, Mode] = WEFT_MODES | {"swap-file": _swap_file, "zswap": _zswap, "cloud-disk": _cloud_disk}
 DEFAULT_MODES = ("loopback", "loopback-tls", "link", "link-tls", "swap-file", "zswap", "cloud-disk")

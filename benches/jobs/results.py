@@ -28,6 +28,8 @@ class Result:
     runs: list[Outcome] = field(default_factory=list)
     repeated: int = 0
     """The runs that were OOM-killed and then repeated. They are not in `runs`."""
+    baseline: list[Outcome] = field(default_factory=list)
+    """The runs of another build, which alternate with `runs`."""
 
     def add_run(self, run: Callable[[], Outcome]) -> None:
         """The kernel sometimes OOM-kills a job that waits for swap, so those modes get further tries."""

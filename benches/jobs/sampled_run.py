@@ -38,6 +38,9 @@ class Outcome:
     digest: str
     failure: str
     messages: str
+    cpu_s: float = 0.0
+    """Of the job and its supervisor."""
+    lenders_cpu_s: float = 0.0
 
 
 def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s: float) -> Outcome:
@@ -47,6 +50,7 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         for group in launch.groups:
             (group / "cgroup.procs").write_text(str(os.getpid()))
 
+    children_s, lenders_s = _children_cpu_s(), _lenders_cpu_s()
     with (folder / "output").open("wb") as output, (folder / "messages").open("wb") as messages:
         began_s, peak_bytes, has_exited = time.monotonic(), 0, False
         process = subprocess.Popen(
@@ -77,7 +81,24 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         digest=hashlib.sha256((folder / "output").read_bytes()).hexdigest(),
         failure=_described(status) if has_exited else TIMED_OUT,
         messages=(folder / "messages").read_text(errors="replace")[-4000:],
+        cpu_s=_children_cpu_s() - children_s,
+        lenders_cpu_s=_lenders_cpu_s() - lenders_s,
     )
+
+
+def _children_cpu_s() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
+
+
+def _lenders_cpu_s() -> float:
+    """Of the lenders that this process has started."""
+    ticks = 0
+    for process in _process_tree(os.getpid()):
+        with suppress(OSError):
+            if b"weft.agent" in Path(f"/proc/{process}/cmdline").read_bytes():
+                ticks += sum(map(int, Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _described(status: int) -> str:
