@@ -9,6 +9,7 @@ use weft_sys::files::duplicate;
 /// Pages the processes that connect to `listener` with `token`, until the caller shuts down its end of `control`. Both
 /// descriptors stay the caller's. When this returns, the kernel kills the processes that are still connected.
 #[pyfunction]
+#[expect(clippy::too_many_arguments, reason = "they are the settings")]
 pub fn serve_job(
     py: Python<'_>,
     listener: i32,
@@ -17,9 +18,10 @@ pub fn serve_job(
     local_bytes: u64,
     remote_bytes: u64,
     outage_timeout_s: f64,
+    shards: usize,
 ) -> PyResult<()> {
     let outage_timeout = Duration::try_from_secs_f64(outage_timeout_s).map_err(std::io::Error::other)?;
-    let settings = Settings { token: token.as_bytes().try_into()?, local_bytes, remote_bytes, outage_timeout };
+    let settings = Settings { token: token.as_bytes().try_into()?, local_bytes, remote_bytes, outage_timeout, shards };
     let (listener, control) = (duplicate(listener)?, duplicate(control)?);
     Ok(py.detach(|| weft_run_server::serve(listener, control, settings))?)
 }

@@ -12,6 +12,7 @@ pub mod cpu;
 pub mod exit_status;
 pub mod files;
 pub mod fork;
+pub mod fork_join;
 pub mod granted_files;
 pub mod guarded_copy;
 pub mod hidden_features;

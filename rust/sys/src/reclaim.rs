@@ -7,7 +7,8 @@ use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
+use rustix::fs::{Mode, OFlags, fstat, makedev, open};
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 
 use crate::hidden_features::Feature;
 use crate::memory::{Mapping, PAGE_BYTES, Span};
@@ -21,6 +22,8 @@ const PROBE_TRIES: usize = 50;
 pub struct HeldPages {
     reader: OwnedFd,
     writer: OwnedFd,
+    /// `/dev/null`, which takes pages without a copy.
+    sink: Option<OwnedFd>,
 }
 
 impl HeldPages {
@@ -31,7 +34,10 @@ impl HeldPages {
     pub fn new(bytes: usize) -> io::Result<Self> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
         let _ = fcntl_setpipe_size(&writer, bytes);
-        Ok(Self { reader, writer })
+        let is_null = |file: &OwnedFd| fstat(file).is_ok_and(|status| status.st_rdev == makedev(1, 3));
+        let sink =
+            open("/dev/null", OFlags::WRONLY | OFlags::CLOEXEC | OFlags::NONBLOCK, Mode::empty()).ok().filter(is_null);
+        Ok(Self { reader, writer, sink })
     }
 
     /// Holds the first pages of `span`, as many as are readable and fit, and returns their length. Missing pages are faulted in.
@@ -53,6 +59,9 @@ impl HeldPages {
 
     /// Releases all pages.
     pub fn clear(&self) {
+        if let Some(sink) = &self.sink {
+            let _ = splice(&self.reader, None, sink, None, i32::MAX as usize, SpliceFlags::NONBLOCK);
+        }
         while rustix::io::read(&self.reader, &mut [0; PAGE_BYTES]).is_ok_and(|count| count > 0) {}
     }
 }

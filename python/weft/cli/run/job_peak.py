@@ -4,6 +4,7 @@ import os
 import resource
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
 from weft.cli.run.process_memory import proportional_bytes
@@ -19,13 +20,14 @@ _SAMPLE_PART: Final = 50
 class JobPeak:
     """The most memory that the processes below this one have had together."""
 
-    def __init__(self) -> None:
+    def __init__(self, has_evicted: Callable[[], bool]) -> None:
+        self._has_evicted = has_evicted
         self._sampled_bytes = 0
 
     def sample(self, has_ended: threading.Event) -> None:
-        """Measure them repeatedly, until the job `has_ended`."""
+        """Measure them repeatedly, until the job `has_ended` or is paged."""
         pause_s = _PAUSE_S
-        while not has_ended.wait(pause_s):
+        while not has_ended.wait(pause_s) and not self._has_evicted():
             began_s = time.thread_time()
             self._sampled_bytes = max(self._sampled_bytes, sum(map(proportional_bytes, descendants(os.getpid()))))
             pause_s = max(_PAUSE_S, _SAMPLE_PART * (time.thread_time() - began_s))

@@ -51,13 +51,13 @@ class Supervisor:
         self._region, self._command, self._sizes, self._is_verbose = region, command_line(command), sizes, is_verbose
         timeout_s = 0.0 if cluster is None else cluster.outage_timeout_s
         self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
-        self._pager = PagerChannel()
+        self._pager = PagerChannel(sizes)
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
         self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, _warn)
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
-        self._peak = JobPeak()
+        self._peak = JobPeak(lambda: self._summary.has_evicted)
         self._watchdog: Watchdog | None = None
         self._last_use, self._use_expires_s = Use(budget_bytes=sizes.local_bytes), float("inf")
         self._was_killed = False
@@ -74,7 +74,7 @@ class Supervisor:
         raise_open_files_limit()
         self._watchdog = Watchdog(self._pager.socket_name)
         self._pager.send_watchdog(self._watchdog.queue)
-        serve = partial(self._pager.serve, self._sizes, self._outage.timeout_s)
+        serve = partial(self._pager.serve, self._outage.timeout_s)
         vital: dict[str, Callable[[], None]] = {"pager": serve, "reports": self._read, "places": self._places.serve}
         self._threads = [_start_thread(name, partial(self._run_or_kill, work)) for name, work in vital.items()]
         watches = {

@@ -3,13 +3,14 @@
 //!
 //! 1. Hold the pages in a pipe, so that none is reclaimed before it is copied.
 //! 2. Mark them as clean.
-//! 3. Release and copy them.
+//! 3. Copy and release them.
 //! 4. Reclaim them. A page that is gone now was not written since step 2, so its copy is right.
 //! 5. Mark the others as dirty, or the kernel could still free them later.
 //!
 //! The awkward questions:
 //! * Why are the pages not write-protected? From Linux 5.9 to 5.18, that separates a pinned page from the program.
-//! * What if a page is replaced by a copy-on-write after step 1? The pipe then has the old one, so step 3 reads the mapping too.
+//! * What if a page is replaced by a copy-on-write after step 1? The pipe then has the old one, so step 3 reads the mapping, and
+//!   the pipe only for pages that are no longer there.
 //! * What if a device writes after step 3, and unpins the page before step 4? That marks it as dirty, except in io_uring: see
 //!   [`super::ring_buffers`].
 //! * What if step 5 fails, because the program has protected or moved the page meanwhile? It counts as evicted. Either it is
@@ -21,7 +22,7 @@
 //!   child does not inherit the mapping of a window.
 
 use std::io::{self, IoSliceMut};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use weft_paging::residency::BLOCK_PAGES;
 use weft_sys::lock::MutexExt;
@@ -32,22 +33,21 @@ use weft_sys::reclaim::{self, HeldPages};
 use crate::announcer;
 use crate::residency::removal::{Pages, Remover, Source, Taken};
 use crate::residency::ring_buffers::RingBuffers;
-use weft_paging::page_bits::{bits_between, bits_of, runs_of, where_possible};
+use weft_paging::page_bits::{bits_between, bits_of, bridged, runs_of, where_possible};
 
 /// Removes pages of this process by copying.
 pub struct Copier {
-    memory: OwnMemory,
+    memory: Arc<OwnMemory>,
+    rings: Arc<Mutex<RingBuffers>>,
     /// An error tells why this kernel cannot do it safely.
     state: Result<Mutex<State>, String>,
 }
 
+#[derive(Default)]
 struct State {
     /// Made at the first eviction, because the kernel limits the size of all pipes of a user.
     pipe: Option<HeldPages>,
     held: Pages,
-    rings: RingBuffers,
-    /// Where the mapping is read to.
-    mapped: Vec<u8>,
 }
 
 impl Copier {
@@ -56,9 +56,14 @@ impl Copier {
     /// # Errors
     /// That fails.
     pub fn new() -> io::Result<Self> {
-        let state =
-            || Mutex::new(State { pipe: None, held: Pages::default(), rings: RingBuffers::new(), mapped: Vec::new() });
-        Ok(Self { memory: OwnMemory::open()?, state: reclaim::probe().map(|()| state()) })
+        let (memory, rings) = (Arc::new(OwnMemory::open()?), Arc::new(Mutex::new(RingBuffers::new())));
+        Ok(Self { memory, rings, state: reclaim::probe().map(|()| Mutex::default()) })
+    }
+
+    /// One for another thread.
+    pub fn sibling(&self) -> Self {
+        let state = self.state.as_ref().map(|_| Mutex::default()).map_err(String::clone);
+        Self { memory: Arc::clone(&self.memory), rings: Arc::clone(&self.rings), state }
     }
 
     /// Marks a clean page as dirty again, or aborts: the kernel could otherwise replace it with zeros at any time.
@@ -78,28 +83,41 @@ impl Copier {
         }
     }
 
-    /// Step 3 for the mapping: replaces what the pipe had of `pages`. Returns `false` if they are not there any more.
-    fn copy_mapped(&self, pages: Pages, content: &mut [u8], mapped: &mut Vec<u8>, source: Source<'_>) -> bool {
-        mapped.resize(content.len(), 0);
-        let bytes = |index: u32, count: u32| index as usize * PAGE..(index + count) as usize * PAGE;
-        // A page that cannot be read is gone already, and the pipe had its last content.
-        let read = where_possible(pages.bits, |index, count| {
-            self.memory.read(pages.span(index, count).base() as u64, &mut mapped[bytes(index, count)]).is_ok()
+    /// Step 3, for those of the `held` pages that are `leaving`. Returns `false` if they are not at their addresses any more.
+    fn copy_and_release(&self, pipe: &HeldPages, held: Pages, leaving: u64, place: Span, source: Source<'_>) -> bool {
+        #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
+        // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
+        let (content, _) = unsafe { std::slice::from_raw_parts_mut(place.base(), place.len()) }.as_chunks_mut::<PAGE>();
+        let read = where_possible(leaving, |index, count| {
+            let into = content[index as usize..][..count as usize].as_flattened_mut();
+            self.memory.read(held.span(index, count).base() as u64, into).is_ok()
         });
-        if (source.has_moved)() {
-            return false;
+        let has_moved = (source.has_moved)();
+        let unread = if has_moved { leaving } else { leaving & !read };
+        for index in bits_of(if unread == 0 { 0 } else { held.bits }) {
+            let into = if unread >> index & 1 == 1 { &mut content[index as usize] } else { &mut [0; PAGE] };
+            pipe.release(&mut [IoSliceMut::new(into)])
+                .expect("the held pages are in the pipe: did the program close files that it did not open?");
         }
-        for (index, count) in runs_of(read) {
-            content[bytes(index, count)].copy_from_slice(&mapped[bytes(index, count)]);
-        }
-        true
+        pipe.clear();
+        !has_moved
     }
+}
+
+/// `pages` and the missing ones between them, so that few calls cover them all. Each call waits for the pager, and flushes TLBs.
+fn with_gaps(pages: Pages, source: Source<'_>) -> Pages {
+    if bridged(pages.bits, source.gaps) == pages.bits {
+        return pages;
+    }
+    let missing = source.gaps & !source.pagemap.resident_bits(pages.base).unwrap_or(u64::MAX);
+    let joined = pages.with(bridged(pages.bits, missing));
+    if joined.spans().any(Span::is_locked_or_unmapped) { pages } else { joined }
 }
 
 impl Remover for Copier {
     fn prepare(&self, pages: Pages, pagemap: &Pagemap) {
         let Ok(state) = &self.state else { return };
-        let State { pipe, held, .. } = &mut *state.lock_unpoisoned();
+        let State { pipe, held } = &mut *state.lock_unpoisoned();
         if pipe.is_none() {
             *pipe = HeldPages::new(BLOCK_PAGES as usize * PAGE).ok();
         }
@@ -119,36 +137,35 @@ impl Remover for Copier {
 
     fn take(&self, pages: Pages, place: Span, source: Source<'_>) -> io::Result<Taken> {
         let state = self.state.as_ref().map_err(|cause| io::Error::other(cause.clone()))?;
-        let State { pipe, held, rings, mapped } = &mut *state.lock_unpoisoned();
+        let State { pipe, held } = &mut *state.lock_unpoisoned();
         let pipe = pipe.as_ref().ok_or_else(|| io::Error::other("no pipe can be opened; raise `ulimit -n`"))?;
         let is_ready = held.base == pages.base;
-        let mut guarded = rings.guard(pages.with(if is_ready { held.bits & pages.bits } else { 0 }), source.uffd)?;
+        let prepared = pages.with(if is_ready { held.bits & pages.bits } else { 0 });
+        let mut guarded = self.rings.lock_unpoisoned().guard(prepared, source.uffd)?;
         let (held, clean) = (std::mem::take(held), guarded.unpinned());
+        let marked = with_gaps(clean, source);
+        let gaps = marked.bits & !clean.bits;
         // Even a call that fails may have marked some.
-        clean.spans().for_each(|span| drop(span.mark_clean()));
+        marked.spans().for_each(|span| drop(span.mark_clean()));
         let leaving = clean.with(clean.bits & !(source.repeated)(clean));
         // No copy of the others is kept, so they must be dirty before the pipe releases them.
         guarded.release(clean.bits & !leaving.bits);
         bits_of(clean.bits & !leaving.bits).for_each(|index| self.keep(clean, index, source));
 
-        #[expect(unsafe_code, reason = "the kernel copies straight into the staging memory")]
-        // SAFETY: only the thread that has a place uses it, and the program cannot reach it.
-        let content = unsafe { std::slice::from_raw_parts_mut(place.base(), place.len()) };
-        let copies = content.chunks_exact_mut(PAGE).enumerate().filter(|(index, _)| held.bits >> index & 1 == 1);
-        let released = pipe.release(&mut copies.map(|(_, page)| IoSliceMut::new(page)).collect::<Vec<_>>());
         // From here on there is no way back: a clean page may be gone at any time.
-        released.expect("the held pages are in the pipe: did the program close files that it did not open?");
         let mut gone = 0;
-        if self.copy_mapped(leaving, content, mapped, source) {
-            leaving.spans().for_each(|span| drop(span.reclaim()));
+        if self.copy_and_release(pipe, held, leaving.bits, place, source) {
+            leaving.with(bridged(leaving.bits, gaps)).spans().for_each(|span| drop(span.reclaim()));
             // Step 5 finds the pages that this misses.
             gone = leaving.bits & !source.pagemap.resident_bits(clean.base).unwrap_or(u64::MAX);
+        } else {
+            bits_of(gaps).for_each(|index| drop(marked.span(index, 1).mark_dirty()));
         }
         drop(guarded);
         for index in bits_of(leaving.bits & !gone) {
             gone |= u64::from(leaving.span(index, 1).mark_dirty().is_err()) << index;
         }
-        Ok(Taken { pages: if (source.has_moved)() { leaving.bits } else { gone }, reported: clean.bits })
+        Ok(Taken { pages: if (source.has_moved)() { leaving.bits } else { gone }, reported: marked.bits })
     }
 
     fn takes_zeros(&self) -> bool {

@@ -82,6 +82,8 @@ pub struct Source<'a> {
     pub has_moved: &'a dyn Fn() -> bool,
     /// [`Pages::repeated_in`] them. It is called at most once.
     pub repeated: &'a dyn Fn(Pages) -> u64,
+    /// Evicted pages of the block, as bits, for which a removal may be reported too. `has_moved` must cover them.
+    pub gaps: u64,
 }
 
 /// Takes pages out of memory, for one thread at a time.

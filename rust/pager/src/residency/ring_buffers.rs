@@ -12,10 +12,10 @@ use std::io;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use weft_sys::clock;
 use weft_sys::io_rings::IoRings;
 use weft_sys::reclaim::protection_keeps_pins;
 use weft_sys::uffd::{Halt, Uffd, Why};
+use weft_sys::{call_pins, clock};
 
 use crate::residency::removal::Pages;
 use weft_paging::page_bits::where_possible;
@@ -51,7 +51,8 @@ impl RingBuffers {
     /// This process's pages cannot be evicted safely.
     pub fn guard<'a>(&mut self, pages: Pages, uffd: &'a Uffd) -> io::Result<Guarded<'a>> {
         let mut guarded = Guarded { unpinned: pages, protected: 0, uffd };
-        if pages.bits == 0 || !self.rings.are_in_use() {
+        // The gate, which pins the memory of system calls, refuses io_uring.
+        if pages.bits == 0 || call_pins::are_in_use() || !self.rings.are_in_use() {
             return Ok(guarded);
         }
         if self.can_protect {

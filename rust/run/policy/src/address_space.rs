@@ -70,7 +70,11 @@ impl Block {
             return pages.and(self.stored).indices().for_each(|index| self.set_slot(index, None, slots));
         }
         self.stored = 0;
-        self.slots.take().and_then(Rc::into_inner).into_iter().flatten().flatten().for_each(|id| slots.release(id));
+        self.slots
+            .take()
+            .filter(|array| Rc::strong_count(array) == 1)
+            .into_iter()
+            .for_each(|array| slots.abandon(array));
     }
 
     fn counts(&self) -> Counts {

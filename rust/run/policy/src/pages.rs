@@ -36,6 +36,11 @@ impl Pages {
         self.with(self.bits & bits)
     }
 
+    /// Those whose indices are wanted.
+    pub fn filter(self, is_wanted: impl Fn(usize) -> bool) -> Self {
+        self.with(self.indices().filter(|index| is_wanted(*index)).map(|index| 1 << index).sum())
+    }
+
     /// Those that are in a range of pages.
     pub fn within(self, pages: &Range<u64>) -> Self {
         let first = first_of(self.block);

@@ -24,8 +24,8 @@ const THRASHING_REFAULTS: u32 = 48;
 const THRASHING_RUN_PAGES: u64 = 48;
 /// 2 MiB keep a link of 10 Gbit/s busy for 1.7 ms.
 const FETCHED_PAGES_MAX: u64 = 512;
-/// Larger fills save little, and delay other faults.
-const ZEROED_PAGES_MAX: u64 = 128;
+/// About the most pages of a [`Plan::Zero`], and never twice as many. Larger fills save little, and delay other faults.
+pub const ZEROED_PAGES_MAX: u64 = 128;
 
 /// How to resolve a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]

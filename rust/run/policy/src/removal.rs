@@ -3,6 +3,7 @@
 //! The library's `madvise`, `munmap` and `mremap` wait for the agent, but raw system calls do not. Eviction by copying also
 //! causes a remove event itself, and events do not name their thread. So the first one for a page counts as the agent's.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::pages::Pages;
@@ -28,31 +29,43 @@ impl Event {
     }
 }
 
-/// A removal in progress.
+/// Victims as a batch: each block once, in ascending order.
+pub fn batch_of(victims: impl Iterator<Item = Pages>) -> Vec<Pages> {
+    let mut by_block = BTreeMap::<u32, u64>::new();
+    victims.for_each(|pages| *by_block.entry(pages.block).or_default() |= pages.bits);
+    by_block.into_iter().map(|(block, bits)| Pages { block, bits }).collect()
+}
+
+/// The removal of a batch, in progress.
 #[derive(Debug)]
 pub struct Removal {
+    parts: Vec<Part>,
+    has_moved: bool,
+    /// In order: the events for these pages, and all after a move. Each has the position of its part, and the bit of its page if
+    /// it may be the agent's own.
+    deferred: Vec<(Event, usize, u64)>,
+}
+
+/// The pages in one block, and those of them that have had one remove event, or more.
+#[derive(Debug)]
+struct Part {
     pages: Pages,
     reported: u64,
     repeated: u64,
-    has_moved: bool,
-    /// In order: the events for these pages, and all after a move. Each has the bit of its page if it may be the agent's own.
-    deferred: Vec<(Event, u64)>,
 }
 
 impl Removal {
-    /// The agent is told to remove these pages.
-    pub fn new(pages: Pages) -> Self {
-        Self { pages, reported: 0, repeated: 0, has_moved: false, deferred: Vec::new() }
+    /// The agent may cause a remove event for each of these pages. Their blocks are in ascending order.
+    pub fn new(pages: impl IntoIterator<Item = Pages>) -> Self {
+        let parts: Vec<_> = pages.into_iter().map(|pages| Part { pages, reported: 0, repeated: 0 }).collect();
+        assert!(parts.is_sorted_by(|one, next| one.pages.block < next.pages.block));
+        Self { parts, has_moved: false, deferred: Vec::new() }
     }
 
-    /// Those pages.
-    pub fn pages(&self) -> Pages {
-        self.pages
-    }
-
-    /// Those that the program is dropping. The agent must leave them, because the program may write to them after `MADV_FREE`.
-    pub fn repeated(&self) -> u64 {
-        self.repeated
+    /// For each block, those that the program is dropping. The agent must leave them, because the program may write to them after
+    /// `MADV_FREE`.
+    pub fn repeated(&self) -> impl Iterator<Item = u64> {
+        self.parts.iter().map(|part| part.repeated)
     }
 
     /// Whether the program has moved or unmapped some of them.
@@ -62,36 +75,46 @@ impl Removal {
 
     /// Whether the page table may be out of date for a block, so that nothing may be installed there.
     pub fn blocks(&self, block: u32) -> bool {
-        self.has_moved() || block == self.pages.block
+        self.has_moved || self.parts.iter().any(|part| part.pages.block == block)
     }
 
     /// Takes an event, and returns the parts of it that can be applied now.
     pub fn filter(&mut self, event: Event) -> Vec<Event> {
-        let hit = self.pages.with(event.affected(self.pages));
-        self.has_moved |= hit.bits != 0 && !matches!(event, Event::Remove(_));
-        let mut parts = if let Event::Remove(range) = event { self.defer_removal(hit, range) } else { vec![event] };
+        let mut rest = if let Event::Remove(range) = event {
+            self.defer_removal(range)
+        } else {
+            self.has_moved |= self.parts.iter().any(|part| event.affected(part.pages) != 0);
+            vec![event]
+        };
         if self.has_moved {
-            self.deferred.extend(parts.drain(..).map(|event| (event, 0)));
+            self.deferred.extend(rest.drain(..).map(|event| (event, 0, 0)));
         }
-        parts
+        rest
     }
 
     /// Returns the rest of the range.
-    fn defer_removal(&mut self, hit: Pages, mut range: Range<u64>) -> Vec<Event> {
+    fn defer_removal(&mut self, mut range: Range<u64>) -> Vec<Event> {
         let mut rest = Vec::new();
-        for page in hit.indices().map(|index| hit.page(index)) {
-            self.deferred.push((Event::Remove(page..page + 1), Pages::one(page).bits & !self.reported));
-            rest.extend((range.start < page).then_some(Event::Remove(range.start..page)));
-            range.start = page + 1;
+        for (position, part) in self.parts.iter_mut().enumerate() {
+            let hit = part.pages.within(&range);
+            for page in hit.indices().map(|index| hit.page(index)) {
+                self.deferred.push((Event::Remove(page..page + 1), position, Pages::one(page).bits & !part.reported));
+                rest.extend((range.start < page).then_some(Event::Remove(range.start..page)));
+                range.start = page + 1;
+            }
+            part.repeated |= part.reported & hit.bits;
+            part.reported |= hit.bits;
         }
-        self.repeated |= self.reported & hit.bits;
-        self.reported |= hit.bits;
         rest.extend((!range.is_empty()).then_some(Event::Remove(range)));
         rest
     }
 
-    /// Ends it, given the pages for which the agent has caused an event. Returns the events to apply after its result.
-    pub fn finish(self, caused: u64) -> impl Iterator<Item = Event> {
-        self.deferred.into_iter().filter(move |(_, bit)| bit & caused == 0).map(|(event, _)| event)
+    /// Ends it, given the pages at each position for which the agent has caused an event. Returns the events to apply after its
+    /// result.
+    pub fn finish(self, caused: impl Fn(usize) -> u64) -> impl Iterator<Item = Event> {
+        self.deferred
+            .into_iter()
+            .filter(move |(_, position, bit)| bit & caused(*position) == 0)
+            .map(|(event, ..)| event)
     }
 }

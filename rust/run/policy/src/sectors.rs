@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_paging::PAGE_BYTES;
 
 const CHUNK_SECTORS: u32 = 64;
-/// A region is half as large as all others, within these limits. So little is reserved in vain, and none takes long to create.
+/// A region is a quarter as large as all others, within these limits. So little is reserved in vain, and none takes long to create.
 const REGION_SECTORS_MIN: u64 = (64 << 20) / PAGE_BYTES;
 const REGION_SECTORS_MAX: u64 = (1 << 30) / PAGE_BYTES;
 /// Each region has its own lease and connections, so those of a very large job are this part of all others.
@@ -149,7 +149,7 @@ impl Sectors {
 }
 
 fn next_region_sectors(capacity: u64) -> u64 {
-    (capacity / 2)
+    (capacity / 4)
         .clamp(REGION_SECTORS_MIN, REGION_SECTORS_MAX)
         .max(capacity / LARGE_REGION_PART)
         .next_multiple_of(1024)

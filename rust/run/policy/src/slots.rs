@@ -1,8 +1,12 @@
 //! The contents of evicted pages, by reference. A slot's content never changes, but its location does.
 
 use std::num::NonZeroU32;
+use std::rc::Rc;
 
 use crate::sectors::Sector;
+
+/// Freeing the storage of so many blocks takes about half a millisecond.
+const SWEPT_BLOCKS: usize = 32;
 
 /// Names a slot until its last reference is dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +35,8 @@ struct Slot {
 #[derive(Debug, Default)]
 pub struct Slots {
     slots: Vec<Slot>,
+    /// The references of blocks that were dropped as a whole.
+    abandoned: Vec<Rc<[Option<SlotId>; 64]>>,
     unreferenced: Vec<SlotId>,
     free: Vec<SlotId>,
 }
@@ -62,6 +68,22 @@ impl Slots {
         if *references == 0 {
             self.unreferenced.push(id);
         }
+    }
+
+    /// Drops a block's references later, so that a large `munmap` or an exit does not delay faults.
+    pub(crate) fn abandon(&mut self, block: Rc<[Option<SlotId>; 64]>) {
+        self.abandoned.push(block);
+    }
+
+    /// Drops the references of some abandoned blocks.
+    pub fn sweep(&mut self) {
+        let blocks = self.abandoned.split_off(self.abandoned.len().saturating_sub(SWEPT_BLOCKS));
+        blocks.into_iter().filter_map(Rc::into_inner).flatten().flatten().for_each(|id| self.release(id));
+    }
+
+    /// Whether none are left.
+    pub fn is_swept(&self) -> bool {
+        self.abandoned.is_empty()
     }
 
     /// Frees a slot without references, and returns the storage that the caller must free.

@@ -12,7 +12,7 @@ use rustix::net::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const MESSAGE_BYTES_MAX: usize = 64;
+const MESSAGE_BYTES_MAX: usize = 256;
 const FILES_MAX: usize = 5;
 
 /// One end. An agent's blocks for as long as the pager exists, which may be stopped; the pager's never blocks.

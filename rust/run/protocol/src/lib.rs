@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  joining     Hello ► ◄ Welcome   (fork)   Join ► ◄ Joined
-//!  eviction    ◄ Lock  Locked ►  { ◄ Prepare  Prepared ►  ◄ Remove  [ Marked ► ◄ Spare ]  Removed ► }  ◄ Unlock
+//!  eviction    ◄ Lock  Locked ►  { ◄ Prepare  Prepared ►  ◄ Remove  Removed ► }  ◄ Unlock
 //! ```
 
 mod connection;
@@ -14,5 +14,5 @@ mod mailbox;
 mod messages;
 
 pub use connection::Connection;
-pub use mailbox::{BATCH_BLOCKS, BLOCK_BYTES, ControlArea, Events, Mailbox};
-pub use messages::{Method, Order, Report, Request, Token};
+pub use mailbox::{BLOCK_BYTES, ControlArea, Events, Mailbox, ROUND_BLOCKS};
+pub use messages::{Method, Order, Outcome, Report, Request, Token};

@@ -10,10 +10,10 @@ use weft_sys::memory::{PAGE_BYTES, Span};
 
 use crate::messages::Request;
 
-/// The most that an agent removes at a time.
+/// The unit of eviction.
 pub const BLOCK_BYTES: usize = 64 * PAGE_BYTES;
-/// The most blocks between a lock and an unlock. The program's `mmap` and `munmap` wait that long: about a millisecond.
-pub const BATCH_BLOCKS: usize = 8;
+/// The most blocks in a round, from lock to unlock. The program's `mmap` and `munmap` wait that long: about a millisecond.
+pub const ROUND_BLOCKS: usize = 8;
 const REQUEST_BYTES_MAX: usize = 32;
 /// How often a waiting thread checks that the pager exists.
 const CHECKED: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
@@ -24,13 +24,15 @@ const WRITING: u32 = 1;
 const POSTED: u32 = 2;
 const TAKEN: u32 = 3;
 const ANSWERED: u32 = 4;
+/// [`Events::Reading`], with a thread that waits for its end.
+const AWAITED: u32 = u32::MAX;
 
 /// The library's addresses in a process: a doorbell page, the staging memory for moved pages, and the mailbox.
 #[derive(Clone, Copy, Debug)]
 pub struct ControlArea(pub u64);
 
 impl ControlArea {
-    const PRIVATE_BYTES: usize = PAGE_BYTES + BATCH_BLOCKS * BLOCK_BYTES;
+    const PRIVATE_BYTES: usize = PAGE_BYTES + ROUND_BLOCKS * BLOCK_BYTES;
     /// Its size.
     pub const BYTES: usize = Self::PRIVATE_BYTES + size_of::<Mailbox>();
 
@@ -39,7 +41,7 @@ impl ControlArea {
         self.0
     }
 
-    /// Where the block with this index of a batch is moved to.
+    /// Where the block with this index of a round is moved to.
     pub fn staging(self, index: usize) -> u64 {
         self.0 + (PAGE_BYTES + index * BLOCK_BYTES) as u64
     }
@@ -69,23 +71,25 @@ pub enum Events {
 /// All zeros is a valid value. The pager trusts none of it.
 #[repr(C, align(4096))]
 pub struct Mailbox {
-    block: UnsafeCell<[u8; BLOCK_BYTES]>,
+    blocks: [UnsafeCell<[u8; BLOCK_BYTES]>; ROUND_BLOCKS],
+    /// For each of them, the pages that the program is dropping during their removal. It is current unless events are being read.
+    pub repeated: [AtomicU64; ROUND_BLOCKS],
     state: AtomicU32,
     request: [AtomicU8; REQUEST_BYTES_MAX],
     response: AtomicU64,
-    events: AtomicU8,
+    events: AtomicU32,
     /// Whether a page of this process raises SIGBUS because it is lost.
     pub has_lost_page: AtomicBool,
 }
 
-// SAFETY: the block is accessed only as a span, and all else is atomic.
+// SAFETY: the blocks are accessed only as spans, and all else is atomic.
 unsafe impl Sync for Mailbox {}
 
 impl Mailbox {
-    /// Where the agent puts removed pages, each at its position in the block.
-    pub fn block(&self) -> Span {
+    /// Where the agent puts the block with this position in a batch.
+    pub fn block(&self, position: usize) -> Span {
         // SAFETY: a mailbox stays mapped while either side uses it.
-        unsafe { Span::from_raw(self.block.get().cast(), BLOCK_BYTES) }
+        unsafe { Span::from_raw(self.blocks[position].get().cast(), BLOCK_BYTES) }
     }
 
     /// Posts a request, calls `ring`, and returns the response. Like a page fault, it waits as long as the pager exists:
@@ -129,11 +133,18 @@ impl Mailbox {
 
     /// Called by the pager.
     pub fn set_events(&self, events: Events) {
-        self.events.store(events as u8, SeqCst);
+        if self.events.swap(events as u32, SeqCst) == AWAITED {
+            let _ = futex::wake(&self.events, Flags::empty(), i32::MAX.cast_unsigned());
+        }
     }
 
-    /// Called by the agent.
-    pub fn events(&self) -> Events {
-        *[Events::Quiet, Events::Reading].get(usize::from(self.events.load(SeqCst))).unwrap_or(&Events::Moved)
+    /// Called by the agent, which the kernel kills if the pager dies. Waits while that is reading.
+    pub fn await_events(&self) -> Events {
+        loop {
+            match self.events.compare_exchange(Events::Reading as u32, AWAITED, SeqCst, SeqCst) {
+                Ok(_) | Err(AWAITED) => _ = futex::wait(&self.events, Flags::empty(), AWAITED, Some(&CHECKED)),
+                Err(state) => return if state == Events::Quiet as u32 { Events::Quiet } else { Events::Moved },
+            }
+        }
     }
 }

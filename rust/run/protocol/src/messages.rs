@@ -17,7 +17,7 @@ pub enum Method {
 }
 
 /// From a process to the pager.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Report {
     /// The first message. With a `parent`, that address space is about to fork, and the connection is for its child.
     Hello { token: Token, parent: Option<u64> },
@@ -32,14 +32,23 @@ pub enum Report {
     Busy,
     /// The pages are ready for [`Order::Remove`].
     Prepared,
-    /// They are marked as clean. The agent waits for [`Order::Spare`].
-    Marked,
-    /// The `removed` pages are in the mailbox. The agent has `caused` a remove event for some, and found others `absent`.
-    Removed { removed: u64, caused: u64, absent: u64 },
+    /// What became of each block of the batch.
+    Removed(Vec<Outcome>),
+}
+
+/// What became of a block's pages, as bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Outcome {
+    /// These are in the mailbox.
+    pub removed: u64,
+    /// The agent has caused a remove event for these.
+    pub caused: u64,
+    /// These were not there.
+    pub absent: u64,
 }
 
 /// From the pager to an agent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Order {
     /// The token is right.
     Welcome { method: Method },
@@ -55,14 +64,12 @@ pub enum Order {
     Outdated,
     /// Register all mappings.
     StartPaging,
-    /// Keep the program from changing its mappings, and from forking.
-    Lock,
-    /// Make these pages of the block at `base` exclusive. This may fault.
-    Prepare { base: u64, pages: u64 },
-    /// Remove these of the prepared pages. This must not fault.
-    Remove { pages: u64 },
-    /// Leave these of the marked pages in place.
-    Spare { pages: u64 },
+    /// Keep the program from changing its mappings, and from forking. Evict with at least so many threads, if they can be had.
+    Lock { evictors: usize },
+    /// Make a batch of pages exclusive, given as each block's address and bits. This may fault.
+    Prepare(Vec<(u64, u64)>),
+    /// Remove prepared pages, given as each block's bits and the evicted pages between them. This must not fault.
+    Remove(Vec<(u64, u64)>),
     /// Undo `Lock`.
     Unlock,
     /// Make a lost page raise SIGBUS, on a kernel without `UFFDIO_POISON`.

@@ -3,11 +3,13 @@
 use std::io::{self, Write};
 use std::ops::{Deref, Range};
 use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process};
 use weft_run_policy::{Pages, Removal, SpaceId};
-use weft_run_protocol::{Connection, ControlArea, Mailbox, Order};
+use weft_run_protocol::{BLOCK_BYTES, Connection, ControlArea, Events, Mailbox, Order};
 use weft_sys::clock;
 use weft_sys::memory::Mapping;
 use weft_sys::uffd::{Uffd, Why};
@@ -52,14 +54,14 @@ pub struct Agent {
     pub thread: u32,
 }
 
-/// Where an agent is in a batch of evictions.
+/// Where an agent is in a round of evictions.
 #[derive(Debug)]
 pub enum Step {
     Idle,
     Locking,
-    /// With the number of blocks that this batch has removed.
-    Preparing(Pages, usize),
-    Removing(Removal, usize),
+    /// With a batch of victims, and the number of blocks that this round had before them.
+    Preparing(Vec<Pages>, usize),
+    Removing(Removal, Vec<Pages>, usize),
 }
 
 /// A request that takes more than one turn of the event loop.
@@ -125,12 +127,21 @@ impl Process {
     }
 
     pub fn removal(&self) -> Option<&Removal> {
-        if let Step::Removing(removal, _) = &self.step { Some(removal) } else { None }
+        if let Step::Removing(removal, ..) = &self.step { Some(removal) } else { None }
     }
 
     /// Whether pages may be installed in a block now.
     pub fn accepts(&self, block: u32) -> bool {
         !self.removal().is_some_and(|removal| removal.blocks(block))
+    }
+
+    /// Tells its agent what the kernel has reported during the current removal.
+    pub fn publish_events(&self) {
+        let Some(mailbox) = &self.mailbox else { return };
+        for (shared, bits) in mailbox.repeated.iter().zip(self.removal().into_iter().flat_map(Removal::repeated)) {
+            shared.store(bits, Ordering::SeqCst);
+        }
+        mailbox.set_events(if self.removal().is_some_and(Removal::has_moved) { Events::Moved } else { Events::Quiet });
     }
 
     pub fn has_pending_event(&self) -> bool {
@@ -155,15 +166,27 @@ impl Process {
     }
 }
 
-pub struct SharedMailbox(Mapping);
+pub struct SharedMailbox {
+    mapping: Mapping,
+    /// How many of its blocks may take memory.
+    pub blocks: usize,
+}
 
 impl SharedMailbox {
     pub fn new(name: &str) -> io::Result<Self> {
-        Mapping::for_sharing(name, size_of::<Mailbox>()).map(Self)
+        Mapping::for_sharing(name, size_of::<Mailbox>()).map(|mapping| Self { mapping, blocks: 1 })
+    }
+
+    /// Sets the size of the next batches, and frees the other blocks.
+    pub fn resize(&mut self, blocks: usize) {
+        if let freed @ 1.. = std::mem::replace(&mut self.blocks, blocks).saturating_sub(blocks) {
+            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            let _ = fallocate(self.file(), flags, (blocks * BLOCK_BYTES) as u64, (freed * BLOCK_BYTES) as u64);
+        }
     }
 
     pub fn file(&self) -> BorrowedFd<'_> {
-        self.0.lent().expect("it is made for sharing")
+        self.mapping.lent().expect("it is made for sharing")
     }
 }
 
@@ -172,6 +195,6 @@ impl Deref for SharedMailbox {
 
     fn deref(&self) -> &Mailbox {
         // SAFETY: the mapping has this size and alignment, and cannot shrink.
-        unsafe { &*self.0.base().cast() }
+        unsafe { &*self.mapping.base().cast() }
     }
 }

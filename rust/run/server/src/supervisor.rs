@@ -119,11 +119,22 @@ pub struct Use {
     pub peak_bytes: u64,
     /// For how long at least one thread has waited for memory.
     pub stalled_us: u64,
+    #[serde(flatten)]
+    pub counts: Counts,
+    pub evicted_pages: u64,
+    pub processes: Vec<ProcessUse>,
+}
+
+/// The job's faults, and what resolved them.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Counts {
+    pub faults: u64,
     pub remote_faults: u64,
     pub remote_fault_us: u64,
     pub compressed_faults: u64,
-    pub evicted_pages: u64,
-    pub processes: Vec<ProcessUse>,
+    pub install_calls: u64,
+    pub new_pages: u64,
+    pub restored_pages: u64,
 }
 
 #[derive(Clone, Debug, Serialize)]

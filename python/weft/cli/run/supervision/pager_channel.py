@@ -9,17 +9,29 @@ from typing import Any, Final
 
 import msgspec
 
+from weft import config
 from weft.cli.run.sizes import Sizes
 from weft.dataplane import serve_job
 
 _BACKLOG: Final = 4096
 _RECORD_BYTES_MAX: Final = 1 << 20
+_SHARDS_MAX: Final = 8
+_CPUS_PER_SHARD: Final = 4
+_LOCAL_BYTES_PER_SHARD: Final = 512 << 20
+"""A shard's buffers are outside the budget, so they must be small beside it."""
+
+
+def count_shards(env: Mapping[str, str], cpu_count: int, local_bytes: int) -> int:
+    """How many shards the pager has. Raises `Misconfigured`."""
+    default = min(cpu_count // _CPUS_PER_SHARD, local_bytes // _LOCAL_BYTES_PER_SHARD, _SHARDS_MAX)
+    return config.count_of(env, "WEFT_RUN_SHARDS", max(1, default), highest=_SHARDS_MAX)
 
 
 class PagerChannel:
     """The sockets of one pager. Processes may connect before it runs."""
 
-    def __init__(self) -> None:
+    def __init__(self, sizes: Sizes) -> None:
+        self._sizes, self._shards = sizes, count_shards(os.environ, len(os.sched_getaffinity(0)), sizes.local_bytes)
         self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
         self.token = secrets.token_hex(16)
         """Authenticates the job's processes, because every user can list the socket's name."""
@@ -28,11 +40,12 @@ class PagerChannel:
         self._listener.listen(_BACKLOG)
         self._own_end, self._pager_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
-    def serve(self, sizes: Sizes, outage_timeout_s: float) -> None:
+    def serve(self, outage_timeout_s: float) -> None:
         """Run the pager until `stop` is called. Raises OSError."""
         listener, control = self._listener.fileno(), self._pager_end.fileno()
+        sizes = self._sizes.local_bytes, self._sizes.remote_bytes
         try:
-            serve_job(listener, control, self.token, sizes.local_bytes, sizes.remote_bytes, outage_timeout_s)
+            serve_job(listener, control, self.token, *sizes, outage_timeout_s, self._shards)
         finally:
             # Unlike closing, this also applies to duplicates that the pager's threads may still hold.
             with suppress(OSError):

@@ -50,6 +50,7 @@ class Summary:
         is_wanted = is_verbose and self.has_evicted
         if is_wanted:
             self._warn(self._describe())
+            self._warn(self._describe_installs())
         if is_wanted or (part >= STALLED_PART_MIN and WINDOW_S <= wall_s <= self._outage.age_s(now_s)):
             free_bytes = measure_memory().available_bytes
             self._warn(describe_stalls(self._name, part, f"its {wall_s:.1f} s", self.peak_bytes, free_bytes))
@@ -63,4 +64,11 @@ class Summary:
             f"{format_size(peak.away_bytes)} remote; {last.evicted_pages:,} pages were evicted, "
             f"{last.compressed_faults:,} faults hit the compressed tier, and {last.remote_faults:,} were remote"
             f"{processes}"
+        )
+
+    def _describe_installs(self) -> str:
+        last = self._last
+        return (
+            f"{last.faults:,} faults took {last.install_calls:,} install calls, for {last.new_pages:,} new pages and "
+            f"{last.restored_pages:,} evicted ones"
         )

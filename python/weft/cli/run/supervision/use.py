@@ -24,6 +24,10 @@ class Use(Struct, frozen=True, kw_only=True):
     away_bytes: int = 0
     peak_bytes: int = 0
     stalled_us: int = 0
+    faults: int = 0
+    install_calls: int = 0
+    new_pages: int = 0
+    restored_pages: int = 0
     remote_faults: int = 0
     remote_fault_us: int = 0
     compressed_faults: int = 0

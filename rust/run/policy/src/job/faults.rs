@@ -48,9 +48,7 @@ impl Job {
     pub fn installable(&self, load: &Load) -> Pages {
         let Some(space) = self.spaces.get(&load.space) else { return load.pages.with(0) };
         let block = space.block(load.pages.block);
-        let current =
-            load.pages.and(block.evicted()).indices().filter(|index| block.slot(*index) == load.slots[*index]);
-        load.pages.with(current.map(|index| 1 << index).sum())
+        load.pages.and(block.evicted()).filter(|index| block.slot(index) == load.slots[index])
     }
 
     /// Ends a load, whether or not its pages were installed.

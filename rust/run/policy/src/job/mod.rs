@@ -89,10 +89,11 @@ impl Job {
         self.sharing.frames() + self.sum(|space| space.counts().resident - space.counts().shared)
     }
 
-    /// The memory that the evicted pages would take. Where relatives share slots, this is a lower bound.
+    /// The memory that the evicted pages would take. Where relatives share slots, or during a sweep, this is a lower bound.
     pub fn evicted(&self) -> u64 {
         let largest = self.spaces.values().map(|space| space.counts().evicted).max().unwrap_or(0);
-        self.slots.live_count().saturating_sub(self.sum(|space| space.counts().cached)).max(largest)
+        let stored = if self.slots.is_swept() { self.slots.live_count() } else { 0 };
+        stored.saturating_sub(self.sum(|space| space.counts().cached)).max(largest)
     }
 
     /// How many pages were ever evicted.

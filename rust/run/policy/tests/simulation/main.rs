@@ -67,6 +67,9 @@ fn processes_read_their_native_content_and_leave_nothing_behind() {
             world.kill(id);
         }
         while world.complete_load(0) {}
+        while !world.job.slots.is_swept() {
+            world.reclaim();
+        }
         assert!(world.fetched > LIMIT);
         assert_eq!((world.job.charged(), world.job.slots.live_count(), world.sectors.free_count()), (0, 0, free));
     }
@@ -178,4 +181,17 @@ fn retries_do_not_starve_other_victims() {
         world.begin_removal(u64::MAX);
     }
     assert!(world.job.room() > 0);
+}
+
+#[test]
+fn large_mapping_frees_its_budget_at_once_and_its_storage_in_steps() {
+    let (pages, mut world) = (1 << 15, World::new(LIMIT));
+    let id = world.spawn(0..pages);
+    (0..pages).for_each(|page| world.touch(id, page, Some(page + 1)));
+    world.change(id, Event::Unmap(0..pages));
+    assert_eq!((world.job.charged(), world.job.evicted()), (0, 0));
+    while let before @ 1.. = world.job.slots.live_count() {
+        world.reclaim();
+        assert!((1..=2048).contains(&(before - world.job.slots.live_count())));
+    }
 }

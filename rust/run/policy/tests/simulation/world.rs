@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use weft_run_policy::{Event, Job, Load, Location, Pages, Plan, Removal, Sector, Sectors, SpaceId};
+use weft_paging::page_bits::bridged;
+use weft_run_policy::{Event, Job, Load, Location, Pages, Plan, Removal, Sector, Sectors, SpaceId, batch_of};
 
 #[derive(Clone, Default)]
 pub struct Memory {
@@ -13,6 +14,14 @@ pub struct Memory {
     pub present: BTreeMap<u64, u64>,
 }
 
+struct Taken {
+    victim: Pages,
+    removed: u64,
+    /// With the evicted pages between those.
+    reported: u64,
+    values: [u64; 64],
+}
+
 pub struct World {
     pub job: Job,
     pub processes: BTreeMap<SpaceId, Memory>,
@@ -20,7 +29,7 @@ pub struct World {
     /// Reads in flight. They take their content when they complete, so a reused sector shows.
     pub loads: Vec<Load>,
     /// A removal whose result the pager has not seen yet, with the content that the agent has taken.
-    removal: Option<(SpaceId, Removal, u64, [u64; 64])>,
+    removal: Option<(SpaceId, Removal, Vec<Taken>)>,
     lender: BTreeMap<Sector, u64>,
     pub faults: u64,
     pub fetched: u64,
@@ -154,29 +163,44 @@ impl World {
         true
     }
 
-    /// Removes the next victim by copying, except for `pinned` pages.
+    /// Removes the next batch by copying, except for `pinned` pages.
     pub fn begin_removal(&mut self, pinned: u64) -> bool {
         self.end_removal();
         let Some(id) = self.job.choose_space(self.processes.keys().copied()) else { return false };
-        let Some(victim) = self.job.next_victim(id) else { return true };
-        let (mut removal, mut content) = (Removal::new(victim), [0; 64]);
-        for index in victim.and(!pinned).indices() {
-            assert_eq!(removal.filter(Event::Remove(victim.page(index)..victim.page(index) + 1)), []);
-            content[index] = self.memory(id).present.remove(&victim.page(index)).unwrap();
+        let size = 1 + self.faults as usize % 3;
+        let victims = batch_of(std::iter::from_fn(|| self.job.next_victim(id)).take(size));
+        let joined =
+            |job: &Job, pages: Pages| pages.with(bridged(pages.bits, job.space(id).block(pages.block).evicted()));
+        let (mut removal, mut batch) = (Removal::new(victims.iter().map(|it| joined(&self.job, *it))), Vec::new());
+        for victim in victims {
+            let (removed, reported, mut values) =
+                (victim.and(!pinned), joined(&self.job, victim.and(!pinned)), [0; 64]);
+            for page in reported.indices().map(|index| victim.page(index)) {
+                assert_eq!(removal.filter(Event::Remove(page..page + 1)), []);
+            }
+            for index in removed.indices() {
+                values[index] = self.memory(id).present.remove(&victim.page(index)).unwrap();
+            }
+            batch.push(Taken { victim, removed: removed.bits, reported: reported.bits, values });
         }
-        self.removal = Some((id, removal, victim.bits & !pinned, content));
+        self.removal = (!batch.is_empty()).then_some((id, removal, batch));
         true
     }
 
     /// The first page of the removal in progress.
     pub fn victim(&self) -> Option<(SpaceId, u64)> {
-        self.removal.as_ref().map(|(id, removal, ..)| (*id, removal.pages().page(0)))
+        self.removal.as_ref().map(|(id, _, batch)| (*id, batch[0].victim.page(0)))
     }
 
     pub fn end_removal(&mut self) {
-        let Some((id, removal, removed, values)) = self.removal.take() else { return };
-        let victim = removal.pages();
-        let filled = victim.with(victim.indices().filter(|index| values[*index] != 0).map(|index| 1 << index).sum());
+        let Some((id, removal, batch)) = self.removal.take() else { return };
+        batch.iter().for_each(|taken| self.store(id, taken));
+        removal.finish(|position| batch[position].reported).for_each(|event| self.job.apply(id, event));
+        self.reclaim();
+    }
+
+    fn store(&mut self, id: SpaceId, &Taken { victim, removed, values, .. }: &Taken) {
+        let filled = victim.filter(|index| values[index] != 0);
         let (mut content, before) = (self.job.find_copies(id, filled, &values), self.written);
         for index in filled.indices() {
             content[index].get_or_insert_with(|| {
@@ -187,11 +211,10 @@ impl World {
             });
         }
         self.job.evicted_from(id, victim, removed, &content, self.written > before);
-        removal.finish(removed).for_each(|event| self.job.apply(id, event));
-        self.reclaim();
     }
 
-    fn reclaim(&mut self) {
+    pub fn reclaim(&mut self) {
+        self.job.slots.sweep();
         while let Some(sector) = self.job.slots.reclaim().map(sector_of) {
             self.lender.remove(&sector).unwrap();
             self.sectors.release(sector);

@@ -86,7 +86,8 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
     loop {
         match link.connection.receive()?.0 {
             Order::StartPaging => STATE.process(&STATE.barrier.enter()).start_paging(),
-            Order::Lock => {
+            Order::Lock { evictors } => {
+                remover.add_threads(evictors);
                 purger.get_or_insert_with(|| Purger::start(purger_stack));
                 guard = STATE.barrier.try_close(LOCK_PATIENCE);
                 if let Some(mut process) =
@@ -97,10 +98,10 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
                 }
                 link.connection.send(if guard.is_some() { Report::Locked } else { Report::Busy }, &[])?;
             }
-            Order::Prepare { base, pages } => link.connection.send(remover.prepare(base, pages), &[])?,
-            Order::Remove { pages } => link.connection.send(remover.remove(pages)?, &[])?,
+            Order::Prepare(batch) => link.connection.send(remover.prepare(&batch), &[])?,
+            Order::Remove(batch) => link.connection.send(remover.remove(&batch)?, &[])?,
             Order::Unlock => {
-                remover.end_batch()?;
+                remover.end_round()?;
                 guard.take();
             }
             Order::Poison { address } => {

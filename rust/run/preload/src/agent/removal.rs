@@ -1,12 +1,14 @@
 //! Takes pages out of this process, into the mailbox, without losing a write.
 
 use std::io;
+use std::sync::atomic::Ordering;
 
 use weft_pager::Copier;
 use weft_pager::removal::{Pages, Remover as _, Source, Taken};
 use weft_paging::page_bits::{runs_of, where_possible};
-use weft_run_protocol::{Events, Method, Order, Report};
+use weft_run_protocol::{Events, Method, Outcome, Report};
 use weft_sys::call_pins::Eviction;
+use weft_sys::fork_join::ForkJoin;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 use weft_sys::pagemap::Pagemap;
 use weft_sys::uffd::{Halt, Why};
@@ -14,67 +16,99 @@ use weft_sys::uffd::{Halt, Why};
 use super::joining::Link;
 use crate::job::state::job;
 use crate::runtime::own_mappings;
+use crate::runtime::threads::{Stack, Thread};
 
 /// How often a move is repeated while an event is pending. If that is still unread, it stays so until the move is given up.
 const TRIES: u32 = 8;
 
+/// Removes batches of blocks, and divides each among its threads.
 pub struct Remover<'a> {
     link: &'a Link,
-    /// Without these files, no page is removed.
+    /// Without these files, no page is removed. Each position in a batch has its own copier.
     pagemap: Option<Pagemap>,
-    copier: Option<Copier>,
-    /// The prepared pages that are present.
-    present: Pages,
-    absent: u64,
+    copiers: Vec<Copier>,
+    /// For each block of the batch, the pages that are ready and those that are absent.
+    prepared: Vec<(Pages, u64)>,
     /// How many blocks of the staging memory are in use.
     staged: usize,
+    evictors: ForkJoin,
+    /// Those besides the agent's own; `None` for one that could not be started.
+    threads: Vec<Option<Thread>>,
+}
+
+impl Drop for Remover<'_> {
+    fn drop(&mut self) {
+        self.evictors = ForkJoin::default();
+        self.threads.drain(..).flatten().for_each(Thread::join);
+    }
 }
 
 impl<'a> Remover<'a> {
     pub fn new(link: &'a Link) -> Self {
-        let copier = (link.method != Method::Move).then(Copier::new).and_then(Result::ok);
-        Self { link, pagemap: Pagemap::open().ok(), copier, present: Pages::default(), absent: 0, staged: 0 }
+        let copiers = (link.method != Method::Move).then(Copier::new).into_iter().flatten().collect();
+        let (prepared, evictors, threads) = Default::default();
+        Self { link, pagemap: Pagemap::open().ok(), copiers, prepared, staged: 0, evictors, threads }
     }
 
-    pub fn prepare(&mut self, base: u64, bits: u64) -> Report {
-        let present = self.pagemap.as_ref().and_then(|pagemap| pagemap.resident_bits(base).ok());
-        self.present = Pages { base, bits: bits & present.unwrap_or(0) };
-        self.absent = bits & !present.unwrap_or(u64::MAX);
-        match self.copier.as_ref().zip(self.pagemap.as_ref()) {
-            Some((copier, pagemap)) => copier.prepare(self.present, pagemap),
-            // The kernel moves no page that was ever shared by a fork, until it is written.
-            None => {
-                self.present.bits =
-                    where_possible(self.present.bits, |at, count| self.present.span(at, count).unshare().is_ok())
+    /// Tries to have `count` threads in all.
+    pub fn add_threads(&mut self, count: usize) {
+        while self.threads.len() + 1 < count {
+            let start = |body| Thread::start(c"weft-evictor", Stack::new(job().thread_local_bytes)?, body);
+            self.threads.push(self.evictors.add(start).ok());
+        }
+    }
+
+    /// This stays in the agent's own thread, whose faults never wait for an eviction.
+    pub fn prepare(&mut self, batch: &[(u64, u64)]) -> Report {
+        while (1..batch.len()).contains(&self.copiers.len()) {
+            self.copiers.push(self.copiers[0].sibling());
+        }
+        self.prepared.clear();
+        for (position, &(base, bits)) in batch.iter().enumerate() {
+            let present = self.pagemap.as_ref().and_then(|pagemap| pagemap.resident_bits(base).ok());
+            let mut pages = Pages { base, bits: bits & present.unwrap_or(0) };
+            match self.copiers.get(position).zip(self.pagemap.as_ref()) {
+                Some((copier, pagemap)) => copier.prepare(pages, pagemap),
+                // The kernel moves no page that was ever shared by a fork, until it is written.
+                None => pages.bits = where_possible(pages.bits, |at, count| pages.span(at, count).unshare().is_ok()),
             }
+            self.prepared.push((pages, bits & !present.unwrap_or(u64::MAX)));
         }
         Report::Prepared
     }
 
     /// After an error, content may be lost.
-    pub fn remove(&mut self, bits: u64) -> io::Result<Report> {
-        let (_eviction, pinned) = Eviction::begin(self.present.base);
-        let pages = self.present.with(self.present.bits & bits & !pinned);
-        let taken = match (&self.pagemap, &self.copier) {
-            (Some(pagemap), Some(copier)) => self.copy(pages, copier, pagemap),
-            (Some(pagemap), None) if self.link.method == Method::Move && pages.bits != 0 => {
-                self.staged += 1;
-                self.shift(pages, pagemap)?
-            }
+    pub fn remove(&mut self, batch: &[(u64, u64)]) -> io::Result<Report> {
+        let mut outcomes: Vec<_> = (0..batch.len()).map(|position| (position, Ok(Outcome::default()))).collect();
+        let mut evictors = std::mem::take(&mut self.evictors);
+        evictors
+            .for_each(&mut outcomes, |(position, outcome)| *outcome = self.remove_block(*position, batch[*position]));
+        self.evictors = evictors;
+        self.staged += if self.link.method == Method::Move { batch.len() } else { 0 };
+        outcomes.into_iter().map(|(_, outcome)| outcome).collect::<io::Result<_>>().map(Report::Removed)
+    }
+
+    fn remove_block(&self, position: usize, (bits, gaps): (u64, u64)) -> io::Result<Outcome> {
+        let (ready, absent) = self.prepared[position];
+        let (_eviction, pinned) = Eviction::begin(ready.base);
+        let pages = ready.with(ready.bits & bits & !pinned);
+        let taken = match &self.pagemap {
+            Some(pagemap) if !self.copiers.is_empty() => self.copy(position, pages, gaps, pagemap),
+            Some(pagemap) if self.link.method == Method::Move => self.shift(position, pages, pagemap)?,
             _ => Taken::default(),
         };
-        Ok(Report::Removed { removed: taken.pages, caused: taken.reported, absent: self.absent })
+        Ok(Outcome { removed: taken.pages, caused: taken.reported, absent })
     }
 
     /// Frees the moved pages. That is an event, for which the pager must be listening.
-    pub fn end_batch(&mut self) -> io::Result<()> {
+    pub fn end_round(&mut self) -> io::Result<()> {
         let used = job().control_area.staging(0)..job().control_area.staging(std::mem::take(&mut self.staged));
         if used.is_empty() { Ok(()) } else { own_mappings::span(&used).unlock_and_discard() }
     }
 
     /// The staging memory has the same userfaultfd, so the kernel refuses the move if a raw system call has replaced the mapping.
-    fn shift(&self, pages: Pages, pagemap: &Pagemap) -> io::Result<Taken> {
-        let (staging, mut tries) = (job().control_area.staging(self.staged - 1), 0);
+    fn shift(&self, position: usize, pages: Pages, pagemap: &Pagemap) -> io::Result<Taken> {
+        let (staging, mut tries) = (job().control_area.staging(self.staged + position), 0);
         for (index, count) in runs_of(pages.bits) {
             let (mut at, end, mut step) = (index as usize * PAGE, (index + count) as usize * PAGE, usize::MAX);
             while at < end && tries < TRIES {
@@ -93,25 +127,24 @@ impl<'a> Remover<'a> {
         }
         // Linux 6.18 may move more pages than it reports.
         let moved = Pages { base: staging, bits: pages.bits & pagemap.resident_bits(staging)? };
-        let shared = Pages { base: job().mailbox().block().base() as u64, ..moved };
+        let shared = Pages { base: job().mailbox().block(position).base() as u64, ..moved };
         moved.spans().zip(shared.spans()).for_each(|(from, to)| from.copy_span_to(to));
         Ok(Taken { pages: moved.bits, reported: 0 })
     }
 
-    fn copy(&self, pages: Pages, copier: &Copier, pagemap: &Pagemap) -> Taken {
-        let (Link { connection, uffd, .. }, mailbox) = (self.link, job().mailbox());
-        let repeated = &|marked: Pages| match connection.send(Report::Marked, &[]).and_then(|()| connection.receive()) {
-            Ok((Order::Spare { pages }, _)) => pages,
-            _ => marked.bits,
+    fn copy(&self, position: usize, pages: Pages, gaps: u64, pagemap: &Pagemap) -> Taken {
+        let (uffd, mailbox) = (&self.link.uffd, job().mailbox());
+        let repeated = &|_| {
+            mailbox.await_events();
+            mailbox.repeated[position].load(Ordering::SeqCst)
         };
         let has_moved = &|| {
-            while matches!(uffd.probe(job().control_area.mailbox()), Why::Changing)
-                || mailbox.events() == Events::Reading
-            {
+            while matches!(uffd.probe(job().control_area.mailbox()), Why::Changing) {
                 std::thread::yield_now();
             }
-            mailbox.events() == Events::Moved
+            mailbox.await_events() == Events::Moved
         };
-        copier.take(pages, mailbox.block(), Source { uffd, pagemap, has_moved, repeated }).unwrap_or_default()
+        let source = Source { uffd, pagemap, has_moved, repeated, gaps };
+        self.copiers[position].take(pages, mailbox.block(position), source).unwrap_or_default()
     }
 }

@@ -33,9 +33,7 @@ impl Pager {
             read => _ = read?,
         }
         messages.into_iter().try_for_each(|message| self.handle(id, message))?;
-        let process = &self.processes[&id];
-        let events = if process.removal().is_some_and(|it| it.has_moved()) { Events::Moved } else { Events::Quiet };
-        process.mailbox.iter().for_each(|mailbox| mailbox.set_events(events));
+        self.processes[&id].publish_events();
         Ok(())
     }
 
@@ -62,9 +60,9 @@ impl Pager {
     pub(super) fn note_event(&mut self, id: SpaceId, event: Event) {
         self.check_length(id, &event);
         let events = match &mut self.process(id).step {
-            Step::Removing(removal, _) => removal.filter(event),
-            Step::Preparing(pages, _) => {
-                pages.bits &= !event.affected(*pages);
+            Step::Removing(removal, ..) => removal.filter(event),
+            Step::Preparing(victims, _) => {
+                victims.iter_mut().for_each(|pages| pages.bits &= !event.affected(*pages));
                 vec![event]
             }
             Step::Idle | Step::Locking => vec![event],

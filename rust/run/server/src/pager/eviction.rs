@@ -1,13 +1,17 @@
-//! Directs the agents, and stores the pages that they remove.
+//! Directs the agents. In a *round*, one locks its process's mappings, and removes a few *batches* of blocks.
 
-use weft_paging::PAGE_BYTES;
-use weft_run_policy::{Event, Pages, Removal, SpaceId};
-use weft_run_protocol::{BATCH_BLOCKS, Events, Order, Report};
+use weft_paging::page_bits::bridged;
+use weft_run_policy::{Event, Pages, Removal, SpaceId, batch_of};
+use weft_run_protocol::{Method, Order, Outcome, ROUND_BLOCKS, Report};
 use weft_sys::clock;
-use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 
 use super::Pager;
-use crate::process::{OVERDRAFT, Step, Task};
+use crate::process::{OVERDRAFT, Process, Step, Task};
+
+/// A batch has a block for so many resident pages of its process at most, so that all mailboxes take 1/32 of the limit.
+const RESIDENT_PER_BLOCK: u64 = 2048;
+/// How many blocks a thread moves in a batch. It copies only one, because the kernel limits the size of all pipes of a user.
+const MOVED_BLOCKS: usize = 4;
 
 impl Pager {
     pub(super) fn start_evictions(&mut self) {
@@ -25,16 +29,29 @@ impl Pager {
             it.can_evict() && it.task.is_none() && (it.is_idle() || !is_urgent && !self.job.space(**id).is_unresponsive)
         });
         if let Some(id) = self.job.choose_space(candidates.map(|(id, _)| *id)) {
-            self.start_batch(id);
+            self.start_round(id);
         }
     }
 
     /// Does nothing unless the agent is idle.
-    pub(super) fn start_batch(&mut self, id: SpaceId) {
+    pub(super) fn start_round(&mut self, id: SpaceId) {
+        let resident = self.job.space(id).counts().resident;
+        let share = (self.settings.shards as u64 * resident).div_ceil(self.job.resident().max(1)) as usize;
+        let wanted = if self.method == Method::Move { share * MOVED_BLOCKS } else { share };
+        let blocks = wanted.min((resident / RESIDENT_PER_BLOCK) as usize).clamp(1, ROUND_BLOCKS);
         let process = self.process(id);
-        if process.is_idle() && process.can_evict() && process.order(Order::Lock) {
+        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors: share.min(blocks) }) {
+            process.mailbox.iter_mut().for_each(|mailbox| mailbox.resize(blocks));
             process.step = Step::Locking;
             process.silent_since.get_or_insert_with(clock::now);
+        }
+    }
+
+    /// Shrinks the mailbox of an idle agent whose process has freed memory.
+    pub(super) fn trim_mailbox(&mut self, id: SpaceId) {
+        let most = (self.job.space(id).counts().resident / RESIDENT_PER_BLOCK).max(1) as usize;
+        if let Process { step: Step::Idle, mailbox: Some(mailbox), .. } = self.process(id) {
+            mailbox.resize(mailbox.blocks.min(most));
         }
     }
 
@@ -51,8 +68,8 @@ impl Pager {
         while std::mem::take(&mut has_more) {
             match self.processes[&id].connection().map(|connection| connection.receive()) {
                 Some(Ok((report, _))) => {
-                    has_more = matches!(report, Report::Removed { .. });
-                    self.advance_batch(id, report);
+                    has_more = matches!(report, Report::Removed(_));
+                    self.advance_round(id, report);
                 }
                 Some(Err(error)) if error.kind() == std::io::ErrorKind::WouldBlock => {}
                 _ => self.process(id).disconnect(),
@@ -60,49 +77,24 @@ impl Pager {
         }
     }
 
-    fn advance_batch(&mut self, id: SpaceId, report: Report) {
+    fn advance_round(&mut self, id: SpaceId, report: Report) {
         if report != Report::Busy {
             self.job.space_mut(id).is_unresponsive = false;
             self.process(id).silent_since = Some(clock::now());
         }
         let process = self.process(id);
         match (std::mem::replace(&mut process.step, Step::Idle), report) {
-            (Step::Locking, Report::Locked) => self.prepare_next(id, 0, None),
+            (Step::Locking, Report::Locked) => self.prepare_next(id, 0, &[]),
             (Step::Locking, Report::Busy) => {
                 (process.overdraft, process.silent_since) = (OVERDRAFT, None);
                 if let Some(Task::EvictAll(left)) = &mut process.task {
                     left.clear();
                 }
             }
-            (Step::Preparing(pages, count), Report::Prepared) => {
-                process.mailbox.iter().for_each(|mailbox| mailbox.set_events(Events::Quiet));
-                process.order(Order::Remove { pages: pages.bits });
-                process.step = Step::Removing(Removal::new(pages), count);
-            }
-            (Step::Removing(removal, count), Report::Marked) => {
-                process.order(Order::Spare { pages: removal.repeated() });
-                process.step = Step::Removing(removal, count);
-            }
-            (Step::Removing(removal, count), Report::Removed { removed, caused, absent }) => {
+            (Step::Preparing(victims, count), Report::Prepared) => self.order_removal(id, victims, count),
+            (Step::Removing(removal, victims, count), Report::Removed(outcomes)) if outcomes.len() == victims.len() => {
                 process.uffd.set_paused(false);
-                let (victim, has_moved) = (removal.pages(), removal.has_moved());
-                let absent = victim.and(absent & !removed).indices().map(|index| victim.page(index));
-                let events: Vec<_> =
-                    absent.map(|page| Event::Remove(page..page + 1)).chain(removal.finish(caused)).collect();
-                // The agent prepares the next block while this one is stored, unless that depends on the events.
-                let is_quiet = events.is_empty();
-                if is_quiet && !self.storage.is_full() {
-                    self.prepare_next(id, count + 1, Some(victim));
-                    return self.store(id, victim, victim.and(removed), false);
-                }
-                self.store(id, victim, victim.and(removed), is_quiet);
-                events.into_iter().for_each(|event| self.apply(id, event));
-                // The agent then reports pages as removed that may have stayed.
-                if has_moved && let Some(procfs) = &self.processes[&id].procfs {
-                    let present = procfs.pagemap.exclusive(victim.base()).unwrap_or(0);
-                    self.job.adopt(id, victim.and(present & self.job.space(id).block(victim.block).evicted()), 0);
-                }
-                self.prepare_next(id, count + 1, None);
+                self.finish_removal(id, removal, &victims, &outcomes, count + victims.len());
             }
             (step, _) => {
                 process.step = step;
@@ -111,54 +103,58 @@ impl Pager {
         }
     }
 
-    /// Continues a batch that has removed `count` blocks, of which one may be `unrecorded`.
-    fn prepare_next(&mut self, id: SpaceId, count: usize, unrecorded: Option<Pages>) {
+    fn order_removal(&mut self, id: SpaceId, victims: Vec<Pages>, count: usize) {
+        let joined = |pages: &Pages| bridged(pages.bits, self.job.space(id).block(pages.block).evicted());
+        let order = Order::Remove(victims.iter().map(|pages| (pages.bits, joined(pages) & !pages.bits)).collect());
+        let removal = Removal::new(victims.iter().map(|pages| pages.with(joined(pages))));
+        let process = self.process(id);
+        process.step = Step::Removing(removal, victims, count);
+        process.publish_events();
+        process.order(order);
+    }
+
+    fn finish_removal(&mut self, id: SpaceId, removal: Removal, victims: &[Pages], outcomes: &[Outcome], count: usize) {
+        let (has_moved, mut events) = (removal.has_moved(), Vec::new());
+        for (victim, Outcome { removed, absent, .. }) in victims.iter().zip(outcomes) {
+            let absent = victim.and(absent & !removed).indices().map(|index| victim.page(index));
+            events.extend(absent.map(|page| Event::Remove(page..page + 1)));
+        }
+        events.extend(removal.finish(|position| outcomes[position].caused));
+        // The agent prepares the next batch while this one is stored, unless that depends on the events.
+        if events.is_empty() && !self.storage.is_full() {
+            self.prepare_next(id, count, victims);
+            return self.store(id, victims, outcomes, false);
+        }
+        self.store(id, victims, outcomes, events.is_empty());
+        events.into_iter().for_each(|event| self.apply(id, event));
+        // The agent then reports pages as removed that may have stayed.
+        if has_moved && let Some(procfs) = &self.processes[&id].procfs {
+            for victim in victims {
+                let present = procfs.pagemap.exclusive(victim.base()).unwrap_or(0);
+                self.job.adopt(id, victim.and(present & self.job.space(id).block(victim.block).evicted()), 0);
+            }
+        }
+        self.prepare_next(id, count, &[]);
+    }
+
+    /// Continues a round that has removed `count` blocks, of which some may be `unrecorded`.
+    fn prepare_next(&mut self, id: SpaceId, count: usize, unrecorded: &[Pages]) {
         let process = self.processes.get_mut(&id).expect("it has not exited");
-        let victim = match &mut process.task {
-            _ if count == BATCH_BLOCKS || self.storage.is_congested() => None,
+        let blocks = process.mailbox.as_ref().map_or(0, |mailbox| mailbox.blocks).min(ROUND_BLOCKS - count);
+        let next = || match &mut process.task {
+            _ if self.storage.is_congested() => None,
             Some(Task::EvictAll(left)) => left.pop().map(|it| it.and(self.job.space(id).block(it.block).resident)),
             Some(_) => None,
             None => self.job.next_victim(id),
         };
-        let gone = |pages: Pages| unrecorded.filter(|it| it.block == pages.block).map_or(0, |it| it.bits);
-        if let Some(pages) = victim.map(|pages| pages.and(!gone(pages))) {
-            process.order(Order::Prepare { base: pages.base(), pages: pages.bits });
-            process.step = Step::Preparing(pages, count);
-        } else {
+        let gone = |pages: Pages| unrecorded.iter().find(|it| it.block == pages.block).map_or(0, |it| it.bits);
+        let victims = batch_of(std::iter::from_fn(next).take(blocks).map(|pages| pages.and(!gone(pages))));
+        if victims.is_empty() {
             process.order(Order::Unlock);
             process.silent_since = None;
+        } else {
+            process.order(Order::Prepare(victims.iter().map(|pages| (pages.base(), pages.bits)).collect()));
+            process.step = Step::Preparing(victims, count);
         }
-    }
-
-    /// Stores the `removed` pages of a victim. If it `may_put_back`, those for which there is no room return to the process.
-    fn store(&mut self, id: SpaceId, victim: Pages, mut removed: Pages, may_put_back: bool) {
-        let process = self.processes.get_mut(&id).expect("it has not exited");
-        // SAFETY: the agent writes there only after the next order to remove pages.
-        let block = unsafe { process.mailbox.as_ref().expect("it has an agent").block().bytes() };
-        let page = |index: usize| &block[index * PAGE..][..PAGE];
-        let filled =
-            removed.with(removed.indices().filter(|index| page(*index) != [0; PAGE]).map(|index| 1 << index).sum());
-        let mut checksums = [0; 64];
-        filled.indices().for_each(|index| checksums[index] = self.storage.checksum(page(index)));
-        let (mut content, mut is_dirty) = (self.job.find_copies(id, filled, &checksums), false);
-        for index in filled.indices() {
-            let (slot, slots) = (&mut content[index], &mut self.job.slots);
-            if let Some(copy) = *slot {
-                if self.storage.wants_clean_pages() {
-                    self.storage.repack(copy, page(index), slots);
-                }
-                continue;
-            }
-            let put_back =
-                || process.uffd.copy(victim.page(index) * PAGE_BYTES, Span::of_const(page(index)), false).is_ok();
-            (*slot, is_dirty) = (self.storage.compress(page(index), checksums[index], slots), true);
-            if slot.is_none() && may_put_back && put_back() {
-                removed.bits &= !(1 << index);
-            } else {
-                slot.get_or_insert_with(|| self.storage.write(page(index), checksums[index], slots));
-            }
-        }
-        process.evicted_pages += removed.count();
-        self.job.evicted_from(id, victim, removed.bits, &content, is_dirty);
     }
 }

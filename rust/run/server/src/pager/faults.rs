@@ -10,8 +10,10 @@ use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::uffd::{Halt, Why};
 
 use super::Pager;
+use super::installing::{Install, Origin};
 use crate::procfs::Procfs;
-use crate::storage::reads::Purpose;
+use crate::storage::reader::Purpose;
+use crate::supervisor::Counts;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fault {
@@ -27,13 +29,9 @@ struct Fault {
 #[derive(Default)]
 pub struct Faults {
     waiting: Vec<Fault>,
-    /// Never written, so it takes no memory.
-    zeros: Vec<u8>,
     stalled_since: Option<Instant>,
     stalled: Duration,
-    pub local_count: u64,
-    pub remote_count: u64,
-    pub remote_time: Duration,
+    pub counts: Counts,
 }
 
 impl Faults {
@@ -41,6 +39,7 @@ impl Faults {
     pub fn add(&mut self, space: SpaceId, page: u64, thread: u32) {
         self.waiting.retain(|fault| (fault.space, fault.thread) != (space, thread));
         self.waiting.push(Fault { space, page, thread, since: clock::now(), is_remote: false });
+        self.counts.faults += 1;
         self.stalled_since.get_or_insert_with(clock::now);
     }
 
@@ -53,8 +52,8 @@ impl Faults {
         let count = self.waiting.len();
         for fault in self.waiting.extract_if(.., |fault| fault.space == space && pages.contains(&fault.page)) {
             if fault.is_remote {
-                self.remote_count += 1;
-                self.remote_time += clock::since(fault.since);
+                self.counts.remote_faults += 1;
+                self.counts.remote_fault_us += clock::since(fault.since).as_micros() as u64;
             }
         }
         self.stalled += self.stalled_since.take_if(|_| self.waiting.is_empty()).map_or(Duration::ZERO, clock::since);
@@ -79,6 +78,7 @@ impl Faults {
 
 impl Pager {
     pub(super) fn serve_faults(&mut self) {
+        self.install_in_shards(Self::large_fills);
         let mut has_room = true;
         for fault in self.faults.waiting.clone() {
             let process = &self.processes[&fault.space];
@@ -95,6 +95,27 @@ impl Pager {
                 }
             }
         }
+    }
+
+    /// The new memory for waiting scans, block by block, as far as there is room.
+    fn large_fills(&self) -> Vec<Install> {
+        let (mut fills, mut room) = (Vec::<Install>::new(), self.job.room());
+        for &Fault { space, page, .. } in &self.faults.waiting {
+            if room > 0
+                && self.processes[&space].accepts(Pages::one(page).block)
+                && let Some(Plan::Zero(pages)) = self.job.plan(space, page, false).filter(|plan| !plan.is_small())
+                && !fills.iter().any(|it| it.space == space && it.first < pages.end && pages.start < it.pages().end)
+            {
+                room = room.saturating_sub(pages.end - pages.start);
+                let parts = Pages::of(pages.clone()).map(|it| it.page(0).max(pages.start)..it.page(64).min(pages.end));
+                fills.extend(parts.map(|part| self.zeros(space, &part)));
+            }
+        }
+        fills
+    }
+
+    fn zeros(&self, space: SpaceId, pages: &Range<u64>) -> Install {
+        Install { space, first: pages.start, content: self.zeros.span(), origin: Origin::Zeros }.part(pages.clone())
     }
 
     fn serve(&mut self, fault: Fault, plan: Plan) {
@@ -119,7 +140,7 @@ impl Pager {
                 let is_remote = self.is_loading(id, one);
                 match self.faults.waiting.iter_mut().find(|each| **each == fault) {
                     Some(fault) => fault.is_remote |= is_remote,
-                    None => self.faults.local_count += 1,
+                    None => self.faults.counts.compressed_faults += 1,
                 }
             }
         }
@@ -140,14 +161,10 @@ impl Pager {
     /// Installs zeros with one call, which the kernel refuses if it crosses into a mapping with other permissions.
     fn fill(&mut self, id: SpaceId, page: u64, mut pages: Range<u64>) {
         loop {
-            let len = (pages.end - pages.start) as usize * PAGE;
-            if self.faults.zeros.len() < len {
-                self.faults.zeros = vec![0; len];
-            }
-            match self.install(id, pages.start, Span::of_const(&self.faults.zeros[..len]), false) {
+            match self.install(self.zeros(id, &pages)) {
                 Ok(()) => return self.discover_mapping(id, page),
                 Err(Halt { why: Why::Changing, .. }) => return,
-                Err(Halt { why: Why::Unregistered, .. }) if len > PAGE => {
+                Err(Halt { why: Why::Unregistered, .. }) if pages.end - pages.start > 1 => {
                     pages = page - (page - pages.start) / 2..page + (pages.end - page).div_ceil(2);
                 }
                 Err(Halt { done, .. }) if pages.start + ((done / PAGE) as u64) < page => pages = page..page + 1,
@@ -162,28 +179,6 @@ impl Pager {
             let mappings = self.processes[&id].procfs.as_ref().and_then(Procfs::anonymous_mappings);
             let mapping = mappings.into_iter().flatten().find(|mapping| mapping.contains(&page));
             self.job.space_mut(id).registered.insert(mapping.unwrap_or(page..page + 1));
-        }
-    }
-
-    /// Copies content to the pages from `first` on, and records as many as the kernel has taken.
-    pub(super) fn install(&mut self, id: SpaceId, first: u64, content: Span, keeps_slots: bool) -> Result<(), Halt> {
-        let result = self.processes[&id].uffd.copy(first * PAGE_BYTES, content, false);
-        let done = first..first + (result.as_ref().map_or_else(|halt| halt.done, |()| content.len()) / PAGE) as u64;
-        self.must_retry |= matches!(result, Err(Halt { why: Why::Changing, .. }));
-        self.faults.resolve(id, &done);
-        for pages in Pages::of(done) {
-            self.job.installed(id, pages, keeps_slots);
-            for child in self.unborn_of(id) {
-                *child.installed.entry(pages.block).or_default() |= pages.bits;
-            }
-        }
-        result
-    }
-
-    /// Lets the threads that wait in a range try again.
-    pub(super) fn wake(&mut self, id: SpaceId, pages: Range<u64>) {
-        if self.faults.resolve(id, &pages) {
-            let _ = self.processes[&id].uffd.wake(pages.start * PAGE_BYTES, (pages.end - pages.start) as usize * PAGE);
         }
     }
 }

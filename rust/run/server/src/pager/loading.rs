@@ -15,8 +15,10 @@ use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
 use weft_sys::uffd::{Halt, Why};
 
 use super::Pager;
+use super::installing::{Install, Origin};
 use crate::process::Task;
-use crate::storage::reads::{Purpose, Read, Reads};
+use crate::storage::reader::{Purpose, Read};
+use crate::storage::reads::Reads;
 use crate::supervisor::Said;
 
 /// Pages that cannot be installed for this long are read again later. A stopped process must not keep the buffers.
@@ -35,9 +37,9 @@ pub struct Loads {
 }
 
 impl Loads {
-    pub fn new(buffer_bytes: u64) -> io::Result<Self> {
-        let (reads, block) = (Reads::new(buffer_bytes)?, vec![0; BLOCK_BYTES]);
-        Ok(Self { reads, arrived: Vec::new(), block, repacked: (SpaceId(0), 0), losses: BTreeSet::new() })
+    pub fn new(reads: Reads) -> Self {
+        let block = vec![0; BLOCK_BYTES];
+        Self { reads, arrived: Vec::new(), block, repacked: (SpaceId(0), 0), losses: BTreeSet::new() }
     }
 }
 
@@ -56,7 +58,7 @@ impl Pager {
         let block = Span::of_const(&self.loads.block);
         runs_of(local.bits).all(|(index, count)| {
             let content = block.part(index as usize * PAGE, count as usize * PAGE).expect("they are in the block");
-            self.restore(id, pages.page(index as usize), content, false)
+            self.restore(Install { space: id, first: pages.page(index as usize), content, origin: Origin::Local })
         })
     }
 
@@ -65,8 +67,7 @@ impl Pager {
     }
 
     fn stored_at(&self, id: SpaceId, pages: Pages, is_wanted: impl Fn(Location) -> bool) -> Pages {
-        let wanted = pages.indices().filter(|index| is_wanted(self.location(id, pages.block, *index)));
-        pages.with(wanted.map(|index| 1 << index).sum())
+        pages.filter(|index| is_wanted(self.location(id, pages.block, index)))
     }
 
     fn request(&mut self, id: SpaceId, pages: Pages, purpose: Purpose) -> bool {
@@ -81,20 +82,20 @@ impl Pager {
     }
 
     /// Installs content that may span several mappings. Returns `false` if some must wait.
-    fn restore(&mut self, id: SpaceId, first: u64, content: Span, keeps_slots: bool) -> bool {
-        let Err(Halt { done, why }) = self.install(id, first, content, keeps_slots) else { return true };
-        let (next, left) = (first + (done / PAGE) as u64, (content.len() - done) / PAGE);
+    fn restore(&mut self, install: Install) -> bool {
+        let Err(Halt { done, why }) = self.install(install) else { return true };
+        let (id, next, end) = (install.space, install.first + (done / PAGE) as u64, install.pages().end);
         match why {
             Why::Changing => false,
-            Why::Present | Why::Unregistered if left > 1 => [0..left / 2, left / 2..left].into_iter().all(|half| {
-                let part = content.part(done + half.start * PAGE, half.len() * PAGE).expect("it is the rest");
-                self.restore(id, next + half.start as u64, part, keeps_slots)
-            }),
+            Why::Present | Why::Unregistered if end - next > 1 => {
+                let middle = next.midpoint(end);
+                self.restore(install.part(next..middle)) && self.restore(install.part(middle..end))
+            }
             _ => {
                 if matches!(why, Why::Present | Why::Unregistered) && self.is_releasing(id) {
                     self.job.apply(id, Event::Remove(next..next + 1));
                 }
-                self.wake(id, next..next + left as u64);
+                self.wake(id, next..end);
                 true
             }
         }
@@ -106,9 +107,12 @@ impl Pager {
 
     pub(super) fn advance_loads(&mut self) {
         self.repack();
-        let ended = self.loads.reads.advance(&mut self.reactor, &mut self.storage, &self.job.slots);
-        let (parked, now) = (std::mem::take(&mut self.loads.arrived), self.reactor.now());
-        for (read, since) in parked.into_iter().chain(ended.into_iter().map(|read| (read, now))) {
+        let (ended, now) = (self.loads.reads.advance(&mut self.reactor, &mut self.storage), self.reactor.now());
+        self.loads.arrived.extend(ended.into_iter().map(|read| (read, now)));
+        self.install_in_shards(|pager| {
+            pager.loads.arrived.iter().flat_map(|(read, _)| pager.installs_of(read)).collect()
+        });
+        for (read, since) in std::mem::take(&mut self.loads.arrived) {
             if !self.deliver(&read) && clock::since(since) < PARKED_MAX {
                 self.loads.arrived.push((read, since));
                 continue;
@@ -121,22 +125,30 @@ impl Pager {
         }
     }
 
+    /// What can be installed now of a read that has ended.
+    fn installs_of<'a>(&self, read: &'a Read) -> impl Iterator<Item = Install> + use<'a> {
+        let (space, pages) = (read.load.space, self.job.installable(&read.load).and(!read.failed));
+        let is_due = pages.bits != 0 && read.purpose != Purpose::Repack && self.processes[&space].accepts(pages.block);
+        runs_of(if is_due { pages.bits } else { 0 }).map(move |(index, count)| {
+            let (first, content) = (pages.page(index as usize), read.content(index, count));
+            Install { space, first, content, origin: Origin::Remote }
+        })
+    }
+
     /// Returns `false` if it must be tried again.
     fn deliver(&mut self, read: &Read) -> bool {
         let (id, pages) = (read.load.space, self.job.installable(&read.load));
         if read.purpose == Purpose::Repack || pages.bits == 0 {
-            for index in pages.and(!read.failed).indices() {
-                // SAFETY: the read has ended, so nothing writes to its buffer.
-                let content = unsafe { read.content(index as u32, 1).bytes() };
-                self.storage.repack(read.load.slot(index), content, &mut self.job.slots);
+            // SAFETY: the read has ended, so nothing writes to its buffer.
+            let content = |index| (index, unsafe { read.content(index as u32, 1).bytes() });
+            self.compressors[0].compress(pages.and(!read.failed).indices().map(content), self.storage.admission());
+            for (index, bytes) in self.compressors[0].admitted() {
+                self.storage.repack(read.load.slot(index), bytes, &mut self.job.slots);
             }
             return true;
         }
-        let keeps_slots = !self.storage.is_scarce();
         self.processes[&id].accepts(pages.block)
-            && runs_of(pages.bits & !read.failed).all(|(index, count)| {
-                self.restore(id, pages.page(index as usize), read.content(index, count), keeps_slots)
-            })
+            && self.installs_of(read).all(|install| self.restore(install))
             && (read.purpose != Purpose::Demand
                 || read.error.as_ref().is_none_or(|error| self.lose(id, pages.and(read.failed), error)))
     }

@@ -4,10 +4,12 @@ mod events;
 mod eviction;
 mod faults;
 mod forks;
+mod installing;
 mod joining;
 mod loading;
 mod monitor;
 mod requests;
+mod storing;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +20,17 @@ use std::time::{Duration, Instant};
 use rustix::net::{SocketAddrUnix, getsockname};
 use weft_pager::{CpuFollower, Dialing, EvictionMethod, Options, Reactor};
 use weft_paging::PAGE_BYTES;
-use weft_run_policy::{Job, SpaceId};
-use weft_run_protocol::{Method, Token};
+use weft_run_policy::{Job, SpaceId, ZEROED_PAGES_MAX};
+use weft_run_protocol::{Method, ROUND_BLOCKS, Token};
+use weft_sys::fork_join::ForkJoin;
+use weft_sys::memory::Mapping;
 use weft_sys::readiness::Waker;
 use weft_sys::{clock, cpu, reclaim};
 
 use crate::process::Process;
 use crate::storage::Storage;
+use crate::storage::encoding::BlockCompressor;
+use crate::storage::reads::Reads;
 use crate::supervisor::{Heard, Supervisor};
 use crate::watchdog::Watchdog;
 use crate::watched::Watched;
@@ -33,6 +39,9 @@ use crate::watched::Watched;
 /// and then once in a pause.
 const RETRY_SPIN: Duration = Duration::from_micros(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+
+/// Each shard takes at least one block of a batch.
+const SHARDS_MAX: usize = ROUND_BLOCKS;
 
 /// The options of `weft run`.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +54,8 @@ pub struct Settings {
     pub remote_bytes: u64,
     /// `--outage-timeout`.
     pub outage_timeout: Duration,
+    /// From 1 to 8.
+    pub shards: usize,
 }
 
 struct Pager {
@@ -57,7 +68,12 @@ struct Pager {
     processes: BTreeMap<SpaceId, Process>,
     newcomers: Vec<joining::Newcomer>,
     faults: faults::Faults,
+    /// Never written, so it takes no memory.
+    zeros: Mapping,
     follower: CpuFollower,
+    shards: ForkJoin,
+    /// One for each position in a batch.
+    compressors: [BlockCompressor; ROUND_BLOCKS],
     storage: Storage,
     loads: loading::Loads,
     monitor: monitor::Monitor,
@@ -77,6 +93,8 @@ struct Pager {
 /// # Errors
 /// A variable is invalid, or this process has run out of descriptors. The kernel then kills the connected processes.
 pub fn serve(listener: OwnedFd, control: OwnedFd, settings: Settings) -> io::Result<()> {
+    assert!((1..=SHARDS_MAX).contains(&settings.shards));
+    let _ = rustix::thread::set_name(c"weft-pager");
     let mut pager = Pager::new(listener, control, settings)?;
     loop {
         pager.reactor.wait_or_receive(None, None)?;
@@ -102,6 +120,12 @@ impl Pager {
         rustix::io::ioctl_fionbio(&listener, true)?;
         let address = SocketAddrUnix::try_from(getsockname(&listener)?)?;
         let moves = EvictionMethod::of_this_machine() == EvictionMethod::Move;
+        let storage = Storage::new(settings.remote_bytes > 0, settings.shards, &options, reactor.waker())?;
+        let reads = Reads::new(options.buffer_bytes, settings.shards, storage.hasher, reactor.waker())?;
+        let mut shards = ForkJoin::default();
+        while shards.thread_count() < settings.shards {
+            shards.add(|body| weft_pager::spawn("weft-shard", body)).map_err(io::Error::other)?;
+        }
         Ok(Self {
             settings,
             method: if moves { Method::Move } else { Method::Copy { protects: reclaim::protection_keeps_pins() } },
@@ -111,8 +135,11 @@ impl Pager {
             newcomers: Vec::new(),
             faults: faults::Faults::default(),
             follower: CpuFollower::new(cpu::Cpus::allowed().ok()),
-            storage: Storage::new(settings.remote_bytes > 0, &options, reactor.waker())?,
-            loads: loading::Loads::new(options.buffer_bytes)?,
+            zeros: Mapping::anonymous((2 * ZEROED_PAGES_MAX * PAGE_BYTES) as usize, false)?,
+            shards,
+            compressors: Default::default(),
+            storage,
+            loads: loading::Loads::new(reads),
             monitor: monitor::Monitor::new(),
             must_retry: false,
             retrying_since: None,
@@ -141,6 +168,9 @@ impl Pager {
         self.poll_newcomers();
         self.monitor();
         self.storage.advance(&mut self.job);
+        if !self.job.slots.is_swept() {
+            self.reactor.wake_at(self.reactor.now());
+        }
         self.advance_tasks();
         self.serve_faults();
         self.advance_loads();

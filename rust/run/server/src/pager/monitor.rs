@@ -105,8 +105,9 @@ impl Pager {
         self.follower.end();
         self.processes.values_mut().for_each(|process| process.uffd.set_paused(false));
         for id in self.ids(|process| process.task.is_none()) {
+            self.trim_mailbox(id);
             if self.job.retry_unevictable(id) {
-                self.start_batch(id);
+                self.start_round(id);
             }
         }
         if self.storage.is_scarce() {
@@ -159,9 +160,7 @@ impl Pager {
             whole_bytes: (self.job.resident() + self.job.evicted()) * PAGE_BYTES,
             peak_bytes: self.monitor.peak_pages * PAGE_BYTES,
             stalled_us: self.faults.stalled().as_micros() as u64,
-            remote_faults: self.faults.remote_count,
-            remote_fault_us: self.faults.remote_time.as_micros() as u64,
-            compressed_faults: self.faults.local_count,
+            counts: self.faults.counts,
             evicted_pages: self.job.evictions(),
             processes,
         }));

@@ -12,7 +12,7 @@ use weft_sys::memory::PAGE_BYTES as PAGE;
 use super::Pager;
 use crate::process::{Process, Step, Task};
 use crate::procfs::Procfs;
-use crate::storage::reads::Purpose;
+use crate::storage::reader::Purpose;
 
 /// How long an event that should come is waited for, although the kernel shows none. Before Linux 5.15, it may not.
 const EVENT_PATIENCE: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ impl Pager {
                         if self.method != Method::Move {
                             weft_sys::reclaim::collect_new_pages();
                         }
-                        self.start_batch(id);
+                        self.start_round(id);
                     }
                 }
                 Some(Task::Register(pages, since)) => {

@@ -1,5 +1,7 @@
 //! Holds the content of slots: compressed in the [`tier`], or on its way through [`writeback`] to the [`regions`].
 
+pub mod encoding;
+pub mod reader;
 pub mod reads;
 pub mod regions;
 mod tier;
@@ -10,22 +12,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use twox_hash::XxHash3_64;
-use weft_pager::{Compressor, Options, decompress};
+use weft_pager::Options;
 use weft_run_policy::{Job, Location, SlotId, Slots};
 use weft_sys::clock;
 use weft_sys::memory::PAGE_BYTES as PAGE;
 use weft_sys::readiness::Waker;
 
 use crate::supervisor::Excess;
+use encoding::{Admission, Hasher, expand};
 use regions::Regions;
 use tier::Tier;
 use writeback::Writeback;
 
 /// On a fast link, sending a page is cheaper than compressing it, unless it shrinks to this size.
 const SMALL_BYTES: usize = PAGE / 4;
-/// After a page that is not worth compressing, so many are not tried. The period is prime, so that it follows no column.
-const SKIPPED_PAGES: u32 = 30;
 /// The tier takes this part of the budget while lenders have room. More would cause more faults than it saves.
 const TIER_PART: u64 = 8;
 /// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
@@ -35,34 +35,25 @@ const THRASHING_MEMORY: Duration = Duration::from_secs(5);
 pub struct Storage {
     pub regions: Regions,
     pub tier: Tier,
+    pub hasher: Hasher,
     writeback: Writeback,
-    compressor: Compressor,
-    skipped: u32,
     has_remote: bool,
     /// When a process last faulted while it was thrashing, if that is recent.
     thrashed: Option<Instant>,
     options: Options,
-    /// Checksums decide whether pages are equal, so a program's input must not be able to choose collisions.
-    seed: u64,
 }
 
 impl Storage {
-    pub fn new(has_remote: bool, options: &Options, waker: &Arc<Waker>) -> io::Result<Self> {
+    pub fn new(has_remote: bool, shards: usize, options: &Options, waker: &Arc<Waker>) -> io::Result<Self> {
         Ok(Self {
-            regions: Regions::default(),
+            regions: Regions::new(shards),
             tier: Tier::default(),
-            writeback: Writeback::new(options, Arc::clone(waker))?,
-            compressor: Compressor::default(),
-            skipped: 0,
+            writeback: Writeback::new(shards, options, waker)?,
             has_remote,
             thrashed: None,
             options: options.clone(),
-            seed: weft_sys::random::number()?,
+            hasher: Hasher::new()?,
         })
-    }
-
-    pub fn checksum(&self, page: &[u8]) -> u64 {
-        XxHash3_64::oneshot_with_seed(self.seed, page)
     }
 
     /// Whether no more remote memory is to be had than the job has.
@@ -86,24 +77,19 @@ impl Storage {
         self.writeback.is_congested() && !self.is_full()
     }
 
-    /// Stores a page in the tier, if it compresses well enough.
-    pub fn compress(&mut self, page: &[u8], checksum: u64, slots: &mut Slots) -> Option<SlotId> {
-        self.compressed(page, |tier, bytes| slots.insert(checksum, |id| tier.push(id, bytes)))
+    pub fn admission(&self) -> Admission {
+        match self.thrashed {
+            _ if !self.options.compresses => Admission::None,
+            _ if self.is_full() => Admission::All,
+            _ if self.is_scarce() || self.prefers_tier() => Admission::Sampled(PAGE),
+            Some(_) => Admission::Sampled(2 * SMALL_BYTES),
+            None => Admission::Sampled(SMALL_BYTES),
+        }
     }
 
-    fn compressed<T>(&mut self, page: &[u8], store: impl FnOnce(&mut Tier, &[u8]) -> T) -> Option<T> {
-        self.skipped = if self.is_full() { 0 } else { self.skipped.saturating_sub(1) };
-        if self.skipped > 0 || !self.options.compresses {
-            return None;
-        }
-        let bytes_max = match self.thrashed {
-            _ if self.is_scarce() || self.prefers_tier() => PAGE,
-            Some(_) => 2 * SMALL_BYTES,
-            None => SMALL_BYTES,
-        };
-        let compressed = self.compressor.compress(page).filter(|bytes| bytes.len() <= bytes_max);
-        self.skipped = if compressed.is_some() { 0 } else { SKIPPED_PAGES + 1 };
-        compressed.map(|bytes| store(&mut self.tier, bytes))
+    /// Stores a compressed page in the tier.
+    pub fn keep(&mut self, bytes: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
+        slots.insert(checksum, |id| self.tier.push(id, bytes))
     }
 
     pub fn note_thrashing(&mut self, now: Instant) {
@@ -124,12 +110,10 @@ impl Storage {
         slots.insert(checksum, |id| self.writeback.push(id, page))
     }
 
-    /// Moves a remote slot with this content to the tier, if it compresses. It returns to lenders packed with others.
-    pub fn repack(&mut self, id: SlotId, page: &[u8], slots: &mut Slots) {
-        if let Location::Remote { sector, .. } = slots.location(id)
-            && let Some(location) = self.compressed(page, |tier, bytes| tier.push(id, bytes))
-        {
-            slots.relocate(id, location);
+    /// Moves a remote slot to the tier, given its compressed content. It returns to lenders packed with others.
+    pub fn repack(&mut self, id: SlotId, bytes: &[u8], slots: &mut Slots) {
+        if let Location::Remote { sector, .. } = slots.location(id) {
+            slots.relocate(id, self.tier.push(id, bytes));
             self.regions.sectors.release(sector);
         }
     }
@@ -147,6 +131,7 @@ impl Storage {
 
     /// Frees what has no references, moves content on towards the lenders, and charges the rest to the budget.
     pub fn advance(&mut self, job: &mut Job) {
+        job.slots.sweep();
         while let Some(location) = job.slots.reclaim() {
             match location {
                 Location::Tier { index, len } => self.tier.remove(index, len, &mut job.slots),
@@ -165,12 +150,4 @@ impl Storage {
         self.tier.trim(&job.slots);
         job.budget.storage = self.tier.memory_pages() + self.writeback.excess_pages();
     }
-}
-
-/// Turns stored bytes into their page. Returns `false` if they are damaged.
-fn expand(stored: &[u8], page: &mut [u8]) -> bool {
-    if stored.len() == PAGE {
-        page.copy_from_slice(stored);
-    }
-    stored.len() == PAGE || decompress(stored, page)
 }

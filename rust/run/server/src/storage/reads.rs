@@ -1,95 +1,51 @@
-//! Fetches the remote pages of loads, and verifies them.
+//! Turns loads into reads, and gives those their buffers and their readers.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
-use weft_pager::page_source::{PageRead, PageSource};
-use weft_pager::{FetchError, Reactor};
+use weft_pager::Reactor;
+use weft_pager::page_source::PageSource;
 use weft_paging::PAGE_BYTES;
 use weft_paging::holes::Holes;
-use weft_run_policy::{Load, Location, Sector, Slots};
+use weft_run_policy::{Load, Location, Slots};
 use weft_sys::memory::{Mapping, PAGE_BYTES as PAGE, Span};
+use weft_sys::readiness::Waker;
 
-use super::{Storage, expand};
+use super::Storage;
+use super::encoding::Hasher;
+use super::reader::{Purpose, Read, Reader, ReaderThread, Run, Stored};
 
-/// Why pages are read. Only the failure of a demand read loses them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    Demand,
-    Readahead,
-    /// To compress them, because lenders are full.
-    Repack,
-}
-
-/// A load whose pages are all remote.
-pub struct Read {
-    pub load: Load,
-
-    pub purpose: Purpose,
-    /// The pages that did not arrive intact, and the last cause.
-    pub failed: u64,
-    pub error: Option<FetchError>,
-    /// Has one page for each of the load's. Sectors arrive at its start, and are expanded in place.
-    buffer: Span,
-    /// It holds references to these, because a slot may move meanwhile.
-    sectors: Vec<Sector>,
-    /// For each page, its index in the block and its stored bytes in the buffer.
-    stored: Vec<(usize, Range<usize>)>,
-    /// The requests in flight, by their first sector in the buffer, with their lengths.
-    requests: BTreeMap<usize, usize>,
-}
-
-impl Read {
-    /// The content of `count` consecutive pages of the load.
-    pub fn content(&self, index: u32, count: u32) -> Span {
-        let before = (self.load.pages.bits & !(u64::MAX << index)).count_ones() as usize;
-        self.buffer.part(before * PAGE, count as usize * PAGE).expect("they are pages of the load")
-    }
-
-    fn fail(&mut self, sectors: Range<usize>, error: FetchError) {
-        let pages = self.stored.iter().filter(|(_, bytes)| sectors.contains(&(bytes.start / PAGE)));
-        self.failed |= pages.map(|(index, _)| 1 << index).sum::<u64>();
-        self.error = Some(error);
-    }
-
-    fn expand_and_verify(&mut self, storage: &Storage, slots: &Slots) {
-        // SAFETY: all requests have ended, so only this read uses its buffer.
-        let buffer = unsafe { std::slice::from_raw_parts_mut(self.buffer.base(), self.buffer.len()) };
-        let mut room = [0; PAGE];
-        // From the end, so that no page overwrites a sector that is still needed.
-        for (position, (index, bytes)) in self.stored.iter().enumerate().rev() {
-            let page = position * PAGE..(position + 1) * PAGE;
-            if *bytes != page && expand(&buffer[bytes.clone()], &mut room) {
-                buffer[page.clone()].copy_from_slice(&room);
-            }
-            if self.failed >> index & 1 == 0
-                && storage.checksum(&buffer[page]) != slots.checksum(self.load.slot(*index))
-            {
-                let (region, page) = storage.regions.sectors.locate(self.sectors[bytes.start / PAGE]);
-                let node = storage.regions.by_number[&region].source.home(page).to_string();
-                let detail = "it returned different data than was stored".to_owned();
-                self.error = Some(FetchError { node, code: "bad_frame", detail, temporary: false });
-                self.failed |= 1 << index;
-            }
-        }
-    }
-}
+/// Receiving fewer pages takes less time than a handoff to another thread and back.
+const SHARDED_PAGES_MIN: u64 = 16;
 
 /// The reads in flight, and their buffers.
 pub struct Reads {
-    in_flight: BTreeMap<u64, Read>,
-    started: u64,
-    memory: Mapping,
+    own: Reader,
+    /// Empty if there is only one shard.
+    shards: Vec<ReaderThread>,
+    ended: Receiver<Read>,
+    memory: Arc<Mapping>,
     free: Holes,
     free_bytes: usize,
 }
 
 impl Reads {
-    pub fn new(buffer_bytes: u64) -> io::Result<Self> {
-        let (memory, free) = (Mapping::anonymous(buffer_bytes as usize, true)?, Holes::new(buffer_bytes, 0));
-        Ok(Self { in_flight: BTreeMap::new(), started: 0, free_bytes: memory.len(), memory, free })
+    /// With `buffer_bytes` for each shard. Their threads call `waker` when a read has ended.
+    pub fn new(buffer_bytes: u64, shards: usize, hasher: Hasher, waker: &Arc<Waker>) -> io::Result<Self> {
+        let (memory, (done, ended)) = (Arc::new(Mapping::anonymous(shards * buffer_bytes as usize, true)?), channel());
+        let reader = || Reader::new(hasher, Arc::clone(&memory));
+        let start = |_| {
+            let (done, waker) = (done.clone(), Arc::clone(waker));
+            ReaderThread::start(reader(), move |read| {
+                let _ = done.send(read);
+                waker.wake();
+            })
+        };
+        let shards = (0..shards).filter(|_| shards > 1).map(start).collect::<io::Result<_>>()?;
+        let (free, free_bytes) = (Holes::new(memory.len() as u64, 0), memory.len());
+        Ok(Self { own: reader(), shards, ended, memory, free, free_bytes })
     }
 
     /// A buffer for so many pages. A quarter of the memory is kept for demand reads.
@@ -112,7 +68,7 @@ impl Reads {
         storage: &mut Storage,
         slots: &Slots,
     ) {
-        let (mut sectors, mut stored, mut requests) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let (mut sectors, mut stored, mut runs) = (Vec::new(), Vec::new(), Vec::new());
         for index in load.pages.indices() {
             let Location::Remote { sector, offset, len } = slots.location(load.slot(index)) else {
                 unreachable!("local slots are not fetched")
@@ -122,49 +78,31 @@ impl Reads {
                 sectors.push(sector);
             }
             let start = (sectors.len() - 1) * PAGE + usize::from(offset);
-            stored.push((index, start..start + usize::from(len)));
+            let (bytes, checksum) = (start..start + usize::from(len), slots.checksum(load.slot(index)));
+            stored.push(Stored { index, bytes, checksum });
         }
-        self.started += 1;
         let places: Vec<_> = sectors.iter().map(|sector| storage.regions.sectors.locate(*sector)).collect();
         let mut first = 0;
-        while let Some(&(number, page)) = places.get(first) {
-            let region = storage.regions.by_number.get_mut(&number).expect("a region with content is kept");
-            let run = (page..page + u64::from(region.source.run_at(page))).zip(&places[first..]);
-            let count = run.take_while(|(page, place)| (number, *page) == **place).count();
-            let into = buffer.part(first * PAGE, count * PAGE).expect("there are no more sectors than pages");
-            let id = self.started * 64 + first as u64;
-            region.channel.submit(PageRead {
-                id,
-                page,
-                count: count as u32,
-                into,
-                deadline,
-                is_optional: purpose != Purpose::Demand,
-            });
-            requests.insert(first, count);
+        while let Some(&(region, page)) = places.get(first) {
+            let source = Arc::clone(&storage.regions.by_number[&region].source);
+            let run = (page..page + u64::from(source.run_at(page))).zip(&places[first..]);
+            let count = run.take_while(|(page, place)| (region, *page) == **place).count();
+            runs.push(Run { sectors: first..first + count, region, source, page });
             first += count;
         }
-        let read = Read { load, purpose, failed: 0, error: None, buffer, sectors, stored, requests };
-        self.in_flight.insert(self.started, read);
+        let pages = load.pages;
+        let read = Read { load, purpose, failed: 0, error: None, buffer, sectors, stored, runs, deadline };
+        match (pages.block as usize).checked_rem(self.shards.len()) {
+            Some(shard) if pages.count() >= SHARDED_PAGES_MIN => self.shards[shard].submit(read),
+            _ => self.own.submit(read),
+        }
     }
 
     /// Sends and receives. Returns the reads that have ended, each of which must be passed to [`finish`](Self::finish).
-    pub fn advance(&mut self, reactor: &mut Reactor, storage: &mut Storage, slots: &Slots) -> Vec<Read> {
-        let (mut completions, mut ended) = (Vec::new(), Vec::new());
-        storage.regions.by_number.values_mut().for_each(|region| region.channel.advance(reactor, &mut completions));
-        for (id, result) in completions {
-            let (read, first) = (self.in_flight.get_mut(&(id / 64)).expect("it was started"), (id % 64) as usize);
-            let count = read.requests.remove(&first).expect("a request ends once");
-            match result {
-                Ok(reply) => reply.fill_zeros(),
-                Err(error) => read.fail(first..first + count, error),
-            }
-            if read.requests.is_empty() {
-                read.expand_and_verify(storage, slots);
-                read.sectors.drain(..).for_each(|sector| storage.regions.sectors.release(sector));
-                ended.extend(self.in_flight.remove(&(id / 64)));
-            }
-        }
+    pub fn advance(&mut self, reactor: &mut Reactor, storage: &mut Storage) -> Vec<Read> {
+        let mut ended = self.own.advance(reactor);
+        ended.extend(self.ended.try_iter());
+        ended.iter().flat_map(|read| &read.sectors).for_each(|sector| storage.regions.sectors.release(*sector));
         ended
     }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use weft_pager::page_source::{PageChannel, PageSink, PageSource};
+use weft_pager::page_source::PageSink;
 use weft_pager::{FetchError, RefusingLenders};
 use weft_run_policy::Sectors;
 use weft_sys::lock::MutexExt;
@@ -28,12 +28,14 @@ pub struct Regions {
     pub refusal: Option<(Instant, String)>,
     is_requested: bool,
     added: usize,
+    shards: usize,
 }
 
 pub struct Region {
     pub source: Arc<RegionSource>,
-    pub channel: Box<dyn PageChannel>,
-    pub sink: Arc<Sink>,
+    /// One for each shard.
+    pub sinks: Vec<Arc<Sink>>,
+    refusing: Arc<RefusingLenders>,
     grant: Arc<[u8]>,
     encryption: Arc<Encryption>,
     /// How often its layout was replaced.
@@ -41,7 +43,7 @@ pub struct Region {
 }
 
 /// Writes to a region, and notes which lenders refuse.
-pub struct Sink(Mutex<RegionSink>, RefusingLenders);
+pub struct Sink(Mutex<RegionSink>, Arc<RefusingLenders>);
 
 impl Sink {
     pub fn write(&self, writes: &[(u64, Span)], deadline: Instant) -> Result<(), Vec<FetchError>> {
@@ -50,6 +52,10 @@ impl Sink {
 }
 
 impl Regions {
+    pub fn new(shards: usize) -> Self {
+        Self { shards, ..Self::default() }
+    }
+
     /// Requests another region before the free sectors run out.
     pub fn grow(&mut self, supervisor: &mut Supervisor) {
         let may_request =
@@ -74,7 +80,7 @@ impl Regions {
         match heard {
             Heard::Place(info) => {
                 self.sectors.add(self.added, info.size_bytes);
-                self.by_number.insert(self.added, Region::open(*info)?);
+                self.by_number.insert(self.added, Region::open(*info, self.shards)?);
                 (self.added, self.is_requested, self.refusal) = (self.added + 1, false, None);
             }
             Heard::NoPlace { reason } => (self.is_requested, self.refusal) = (false, Some((clock::now(), reason))),
@@ -110,14 +116,14 @@ impl Regions {
                 layouts: region.layouts,
                 is_settled: region.source.is_settled(),
                 is_failing: region.source.take_failing(),
-                refusing: region.sink.1.take(),
+                refusing: region.refusing.take(),
             });
         }
     }
 }
 
 impl Region {
-    fn open(info: PlaceInfo) -> io::Result<Self> {
+    fn open(info: PlaceInfo, shards: usize) -> io::Result<Self> {
         let tls = info.tls.as_ref().map(|tls| {
             Tls::from_pem(tls.authority.as_bytes(), tls.certificate.as_bytes(), tls.key.as_bytes()).map(Arc::new)
         });
@@ -131,8 +137,9 @@ impl Region {
         let grant: Arc<[u8]> = info.grant.as_slice().into();
         let spec = spec_of(info.region, Arc::clone(&grant))?;
         let source = Arc::new(RegionSource::new(spec, Arc::new(identity), ConnectOptions::default()));
-        let sink = Arc::new(Sink(Mutex::new(source.sink()), RefusingLenders::default()));
-        Ok(Self { channel: source.channel(), source, sink, grant, encryption, layouts: 0 })
+        let refusing = Arc::default();
+        let sinks = (0..shards).map(|_| Arc::new(Sink(Mutex::new(source.sink()), Arc::clone(&refusing)))).collect();
+        Ok(Self { source, sinks, refusing, grant, encryption, layouts: 0 })
     }
 }
 

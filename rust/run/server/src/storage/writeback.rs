@@ -13,8 +13,8 @@ use super::regions::Regions;
 use super::writer::{Write, Writer};
 
 const BUFFER_PAGES: usize = 64;
-/// Eviction waits while so many buffers are in use. Half of them make one write, while the others fill.
-const BUFFERS_MAX: usize = 16;
+/// So many buffers make one write. Eviction waits while there are enough for every writer, and as many more.
+const WRITE_BUFFERS: usize = 8;
 /// Below this rate in bytes per second, compressing a page takes less time than sending what that saves.
 const SLOW_RATE: f64 = 150e6;
 /// The link's rate is that of the fastest of so many full writes. The others may have waited for a CPU.
@@ -37,29 +37,40 @@ pub struct Writeback {
     /// The number of the buffer that is being filled.
     open: u32,
     spare: Vec<Vec<u8>>,
-    writing: Vec<u32>,
-    writer: Writer,
+    /// One for each shard, with the buffers that it is writing.
+    writers: Vec<(Writer, Vec<u32>)>,
+    last_shard: usize,
     rates: VecDeque<f64>,
 }
 
 impl Writeback {
-    pub fn new(options: &Options, waker: Arc<Waker>) -> io::Result<Self> {
-        let (buffers, spare, writing, rates) = Default::default();
-        Ok(Self { failure: None, buffers, open: 0, spare, writing, writer: Writer::start(options, waker)?, rates })
+    pub fn new(shards: usize, options: &Options, waker: &Arc<Waker>) -> io::Result<Self> {
+        let (buffers, spare, rates) = Default::default();
+        let start = |_| Ok((Writer::start(options, Arc::clone(waker))?, Vec::new()));
+        let writers = (0..shards).map(start).collect::<io::Result<_>>()?;
+        Ok(Self { failure: None, buffers, open: 0, spare, writers, last_shard: 0, rates })
+    }
+
+    fn buffers_max(&self) -> usize {
+        (self.writers.len() + 1) * WRITE_BUFFERS
+    }
+
+    fn writing_count(&self) -> usize {
+        self.writers.iter().map(|(_, writing)| writing.len()).sum()
     }
 
     pub fn is_congested(&self) -> bool {
-        self.buffers.len() >= BUFFERS_MAX
+        self.buffers.len() >= self.buffers_max()
     }
 
     /// The memory of buffers beyond the usual number.
     pub fn excess_pages(&self) -> u64 {
-        (self.buffers.len().saturating_sub(BUFFERS_MAX) * BUFFER_PAGES) as u64
+        (self.buffers.len().saturating_sub(self.buffers_max()) * BUFFER_PAGES) as u64
     }
 
     /// The sectors that the waiting buffers and one more need.
     pub fn wanted_sectors(&self) -> u64 {
-        ((self.buffers.len() - self.writing.len() + 1) * BUFFER_PAGES) as u64
+        ((self.buffers.len() - self.writing_count() + 1) * BUFFER_PAGES) as u64
     }
 
     pub fn is_link_slow(&self) -> bool {
@@ -103,43 +114,57 @@ impl Writeback {
     fn free_if_unused(&mut self, number: u32) {
         if self.buffers[&number].live == 0 && self.buffers[&number].sectors.is_empty() {
             let bytes = self.buffers.remove(&number).and_then(|buffer| Arc::into_inner(buffer.bytes));
-            self.spare.extend(bytes.filter(|_| self.buffers.len() < BUFFERS_MAX));
+            let spare = bytes.filter(|_| self.buffers.len() < self.buffers_max());
+            self.spare.extend(spare);
         }
     }
 
-    /// Starts a write of full buffers, unless one is in flight.
+    /// Gives full buffers to the idle writers.
     pub fn send(&mut self, regions: &mut Regions) {
-        if !self.writing.is_empty() || self.buffers.len() <= BUFFERS_MAX / 4 {
-            return;
+        for _ in 0..self.writers.len() {
+            if self.buffers.len() - self.writing_count() <= WRITE_BUFFERS / 2 {
+                return;
+            }
+            self.last_shard = (self.last_shard + 1) % self.writers.len();
+            if self.writers[self.last_shard].1.is_empty() {
+                self.start_write(self.last_shard, regions);
+            }
         }
-        let mut write = Write::default();
-        for (&number, buffer) in
-            self.buffers.iter_mut().filter(|(number, _)| **number != self.open).take(BUFFERS_MAX / 2)
-        {
+    }
+
+    fn start_write(&mut self, shard: usize, regions: &mut Regions) {
+        let (mut write, (writer, writing)) = (Write::default(), &mut self.writers[shard]);
+        let waiting = self.buffers.iter_mut().filter(|(number, it)| **number != self.open && it.sectors.is_empty());
+        for (&number, buffer) in waiting.take(WRITE_BUFFERS) {
             let Some(sectors) = regions.sectors.allocate(BUFFER_PAGES) else { break };
-            Arc::get_mut(&mut buffer.bytes).expect("no write is in flight").resize(BUFFER_PAGES * PAGE, 0);
+            Arc::get_mut(&mut buffer.bytes).expect("it is not being written").resize(BUFFER_PAGES * PAGE, 0);
             let places: Vec<_> = sectors.iter().map(|sector| regions.sectors.locate(*sector)).collect();
             let mut rest = &buffer.bytes[..];
             for run in places.chunk_by(|one, next| (one.0, one.1 + 1) == *next) {
                 let ((region, page), content) = (run[0], rest.split_off(..run.len() * PAGE).expect("a page for each"));
-                let new = || (Arc::clone(&regions.by_number[&region].sink), Vec::new());
+                let new = || (Arc::clone(&regions.by_number[&region].sinks[shard]), Vec::new());
                 write.by_region.entry(region).or_insert_with(new).1.push((page * PAGE as u64, Span::of_const(content)));
             }
             write.buffers.push(Arc::clone(&buffer.bytes));
             buffer.sectors = sectors;
-            self.writing.push(number);
+            writing.push(number);
         }
-        if !self.writing.is_empty() {
-            self.writer.submit(write);
+        if !writing.is_empty() {
+            writer.submit(write);
         }
     }
 
-    /// Takes the result of the write, if it has ended. After a failure, its buffers wait for sectors in another region.
+    /// Takes the results of the writes that have ended. After a failure, the buffers wait for sectors in another region.
     pub fn collect(&mut self, slots: &mut Slots, regions: &mut Regions) {
-        let Some(result) = self.writer.take_result() else { return };
+        (0..self.writers.len()).for_each(|shard| self.collect_from(shard, slots, regions));
+    }
+
+    fn collect_from(&mut self, shard: usize, slots: &mut Slots, regions: &mut Regions) {
+        let Some(result) = self.writers[shard].0.take_result() else { return };
         match &result {
             Ok(took) => {
-                self.rates.push_front((self.writing.len() * BUFFER_PAGES * PAGE) as f64 / took.as_secs_f64());
+                // The other writes have shared the link meanwhile.
+                self.rates.push_front((self.writing_count() * BUFFER_PAGES * PAGE) as f64 / took.as_secs_f64());
                 self.rates.truncate(RATES_KEPT);
             }
             Err((region, error)) => {
@@ -147,7 +172,7 @@ impl Writeback {
                 self.failure = Some(error.clone());
             }
         }
-        for number in std::mem::take(&mut self.writing) {
+        for number in std::mem::take(&mut self.writers[shard].1) {
             let written = self.buffers.get_mut(&number).expect("it is kept during its write");
             for &id in written.members.iter().filter(|_| result.is_ok()) {
                 if let Location::Writeback { buffer, page, offset, len } = slots.location(id)

@@ -1,4 +1,4 @@
-//! The thread that writes to lenders.
+//! A thread that writes to lenders.
 
 use std::collections::BTreeMap;
 use std::io;

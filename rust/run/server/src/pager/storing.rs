@@ -1,0 +1,81 @@
+//! Gives slots to the pages that an agent has removed. The shards compute checksums and compress.
+
+use weft_paging::PAGE_BYTES;
+use weft_run_policy::{Pages, SlotId, SpaceId};
+use weft_run_protocol::Outcome;
+use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
+
+use super::Pager;
+use crate::storage::encoding::{BlockCompressor, Hasher};
+
+/// One victim, in the mailbox.
+struct Removed<'a> {
+    content: &'a [[u8; PAGE]],
+    pages: Pages,
+    /// Those that are not zeros.
+    filled: Pages,
+    checksums: [u64; 64],
+    slots: [Option<SlotId>; 64],
+    compressor: &'a mut BlockCompressor,
+}
+
+impl Removed<'_> {
+    fn hash(&mut self, hasher: Hasher) {
+        for index in self.pages.indices().filter(|index| self.content[*index] != [0; PAGE]) {
+            self.filled.bits |= 1 << index;
+            self.checksums[index] = hasher.checksum(&self.content[index]);
+        }
+    }
+
+    /// The pages whose content has no slot yet.
+    fn dirty(&self) -> Pages {
+        self.filled.filter(|index| self.slots[index].is_none())
+    }
+}
+
+impl Pager {
+    /// Stores the removed pages of a batch. If it `may_put_back`, those that do not compress return to the process.
+    pub(super) fn store(&mut self, id: SpaceId, victims: &[Pages], outcomes: &[Outcome], may_put_back: bool) {
+        let Self { job, storage, shards, compressors, processes, .. } = self;
+        let (process, mut blocks) = (processes.get_mut(&id).expect("it has not exited"), Vec::new());
+        for (position, (victim, compressor)) in victims.iter().zip(compressors).enumerate() {
+            // SAFETY: the agent writes there only after the next order to remove pages.
+            let content = unsafe { process.mailbox.as_ref().expect("it has an agent").block(position).bytes() };
+            let (content, pages) = (content.as_chunks().0, victim.and(outcomes[position].removed));
+            blocks.push(Removed {
+                content,
+                pages,
+                filled: pages.with(0),
+                checksums: [0; 64],
+                slots: [None; 64],
+                compressor,
+            });
+        }
+        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.wants_clean_pages());
+        shards.for_each(&mut blocks, |block| block.hash(hasher));
+        blocks.iter_mut().for_each(|block| block.slots = job.find_copies(id, block.filled, &block.checksums));
+        shards.for_each(&mut blocks, |block| {
+            let wanted = if wants_clean { block.filled } else { block.dirty() };
+            block.compressor.compress(wanted.indices().map(|index| (index, &block.content[index][..])), admission);
+        });
+        for (victim, block) in victims.iter().zip(&mut blocks) {
+            let is_dirty = block.dirty().bits != 0;
+            for (index, bytes) in block.compressor.admitted() {
+                match block.slots[index] {
+                    Some(copy) => storage.repack(copy, bytes, &mut job.slots),
+                    None => block.slots[index] = Some(storage.keep(bytes, block.checksums[index], &mut job.slots)),
+                }
+            }
+            for index in block.dirty().indices() {
+                let (page, address) = (&block.content[index], victim.page(index) * PAGE_BYTES);
+                if may_put_back && process.uffd.copy(address, Span::of_const(page), false).is_ok() {
+                    block.pages.bits &= !(1 << index);
+                } else {
+                    block.slots[index] = Some(storage.write(page, block.checksums[index], &mut job.slots));
+                }
+            }
+            process.evicted_pages += block.pages.count();
+            job.evicted_from(id, *victim, block.pages.bits, &block.slots, is_dirty);
+        }
+    }
+}

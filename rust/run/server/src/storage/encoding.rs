@@ -1,0 +1,79 @@
+//! What is computed from a page's content: its checksum, and its compressed form. Any thread can do that.
+
+use std::io;
+use std::ops::Range;
+
+use twox_hash::XxHash3_64;
+use weft_pager::{Compressor, decompress};
+use weft_sys::memory::PAGE_BYTES as PAGE;
+
+/// After a page that is not worth compressing, so many are not tried. The period is prime, so that it follows no column.
+const SKIPPED_PAGES: u32 = 30;
+
+/// Checksums decide whether pages are equal, so they have a random seed: a program's input must not be able to choose collisions.
+#[derive(Clone, Copy)]
+pub struct Hasher(u64);
+
+impl Hasher {
+    pub fn new() -> io::Result<Self> {
+        weft_sys::random::number().map(Self)
+    }
+
+    pub fn checksum(self, page: &[u8]) -> u64 {
+        XxHash3_64::oneshot_with_seed(self.0, page)
+    }
+}
+
+/// Which pages enter the compressed tier.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    None,
+    /// Those that shrink to so many bytes, as far as samples find them.
+    Sampled(usize),
+    /// All that shrink.
+    All,
+}
+
+/// Compresses one block at a time.
+#[derive(Default)]
+pub struct BlockCompressor {
+    compressor: Compressor,
+    skipped: u32,
+    bytes: Vec<u8>,
+    pages: Vec<(usize, Range<usize>)>,
+}
+
+impl BlockCompressor {
+    /// Takes pages with their indices.
+    pub fn compress<'a>(&mut self, pages: impl Iterator<Item = (usize, &'a [u8])>, admission: Admission) {
+        self.bytes.clear();
+        self.pages.clear();
+        for (index, page) in pages {
+            self.skipped = self.skipped.saturating_sub(1);
+            let bytes_max = match admission {
+                Admission::All => PAGE,
+                Admission::Sampled(bytes_max) if self.skipped == 0 => bytes_max,
+                _ => continue,
+            };
+            if let Some(bytes) = self.compressor.compress(page).filter(|bytes| bytes.len() <= bytes_max) {
+                self.pages.push((index, self.bytes.len()..self.bytes.len() + bytes.len()));
+                self.bytes.extend_from_slice(bytes);
+            } else {
+                self.skipped = SKIPPED_PAGES + 1;
+            }
+        }
+    }
+
+    /// Those of them that were admitted.
+    pub fn admitted(&self) -> impl Iterator<Item = (usize, &[u8])> {
+        self.pages.iter().map(|(index, bytes)| (*index, &self.bytes[bytes.clone()]))
+    }
+}
+
+/// Turns stored bytes into their page. Returns `false` if they are damaged.
+pub fn expand(stored: &[u8], page: &mut [u8]) -> bool {
+    if stored.len() == PAGE {
+        page.copy_from_slice(stored);
+    }
+    stored.len() == PAGE || decompress(stored, page)
+}
