@@ -1,4 +1,4 @@
-"""The second table of `make bench-jobs`: what paging cost under `weft run`, in CPU time and in the pager's own counts."""
+"""The second table of `make bench-jobs`: what paging cost under `weft run`, in CPU time and in the pager's counts."""
 
 import re
 import statistics

@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import errno
+import io
 import os
 import resource
 import shutil
@@ -70,15 +71,14 @@ def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
 
 
 def _children(process: int) -> list[int]:
-    try:
-        return [
-            int(child)
-            for thread in Path(f"/proc/{process}/task").iterdir()
-            for child in (thread / "children").read_text().split()
-        ]
-    except OSError:
-        # It has ended, or this kernel does not list children.
-        return []
+    """Several samplers call this for every process, and `pathlib` would triple its cost."""
+    words = list[bytes]()
+    # A process or a thread may have exited, or this kernel does not list children.
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{process}/task"):  # noqa: PTH208
+            with contextlib.suppress(OSError), io.FileIO(f"/proc/{process}/task/{thread}/children") as file:
+                words += file.readall().split()
+    return list(map(int, words))
 
 
 def _await_end(

@@ -24,6 +24,8 @@ class Sizes(Struct, frozen=True, kw_only=True):
     local_bytes: int
     remote_bytes: int
     replicas: int
+    may_grow: bool = False
+    """Whether a job that thrashes may take what its cgroup has beyond `local_bytes`."""
 
     def describe(self) -> str:
         """The sizes, for `weft run -v`."""
@@ -60,12 +62,16 @@ def plan_sizes(cluster: Cluster, local: str | None, remote: str | None, replicas
                 f"{format_size(replicas * REMOTE_BYTES_MIN)} is needed. Lend more with `weft up` on another machine, "
                 "or pass `--remote 0` to only compress"
             )
-    return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas)
+    return Sizes(local_bytes=local_bytes, remote_bytes=remote_bytes, replicas=replicas, may_grow=_may_grow(local))
 
 
 def plan_sizes_alone(local: str | None) -> Sizes:
     """The same for a program that gets no memory of other machines."""
-    return Sizes(local_bytes=plan_local(local), remote_bytes=0, replicas=1)
+    return Sizes(local_bytes=plan_local(local), remote_bytes=0, replicas=1, may_grow=_may_grow(local))
+
+
+def _may_grow(local: str | None) -> bool:
+    return local is None and is_cgroup_limit(measure_memory())
 
 
 def parse_remote(remote: str) -> int:

@@ -53,7 +53,7 @@ class Supervisor:
         self._outage = OutageNotice(timeout_s, lambda line: click.echo(line, err=True), self._kill)
         self._pager = PagerChannel(sizes)
         self._places = Places(cluster, region, sizes, outage=self._outage, send=self._pager.send, job=self._job_use)
-        self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send)
+        self._budget = BudgetKeeper(sizes.local_bytes, self._use, self._pager.send, may_grow=sizes.may_grow)
         self._summary = Summary(Path(command[0]).name, time.monotonic(), self._outage, _warn)
         self._oom_watch = OomWatch(sizes.local_bytes, lambda: self._use().managed_bytes())
         self._heap_limits = HeapLimits()
@@ -181,9 +181,10 @@ class Supervisor:
 
     def _warn_of_unpaged(self, has_ended: threading.Event) -> None:
         """Warn once of memory that is not paged: at once if there is far too much, otherwise if the excess lasts."""
-        local_bytes, was_exceeded = self._sizes.local_bytes, False
+        was_exceeded = False
         while not has_ended.wait(_LOOK_S):
             use, unpaged_bytes = self._use(), self._budget.unpaged_bytes
+            local_bytes = max(self._sizes.local_bytes, use.budget_bytes)
             is_exceeded = is_exceeded_by_unpaged(local_bytes, unpaged_bytes, min(use.here_bytes, use.budget_bytes))
             warning = find_unserved(local_bytes, use.managed_bytes())
             if warning is None and is_exceeded and was_exceeded:

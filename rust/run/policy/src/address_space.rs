@@ -8,6 +8,7 @@ use std::rc::Rc;
 use rangemap::RangeSet;
 
 use crate::pages::Pages;
+use crate::readahead::History;
 use crate::sharing::Sharing;
 use crate::slots::{SlotId, Slots};
 use crate::victims::Victims;
@@ -27,6 +28,8 @@ pub struct Block {
     pub stored: u64,
     /// The job's count of evicted pages when it was evicted; `None` once a page has arrived since.
     pub(crate) evicted_at: Option<NonZeroU64>,
+    /// Whether most of its evicted pages had not returned by then.
+    pub(crate) was_sparse: bool,
     /// Shared between relatives until one changes it. The array holds the references, whoever shares it.
     slots: Option<Rc<[Option<SlotId>; 64]>>,
 }
@@ -115,8 +118,7 @@ pub struct AddressSpace {
     /// How many writable pages it may map while the job is not paged.
     pub(crate) reserved: u64,
     pub(crate) victims: Victims,
-    /// For each of the last 64 blocks that became resident, whether it had just been evicted.
-    pub(crate) refaults: u64,
+    pub(crate) history: History,
     /// The pages with a read in flight. They stay at their addresses, whatever happens to the mapping.
     pub(crate) loading: BTreeMap<u32, u64>,
     blocks: BTreeMap<u32, Block>,

@@ -1,7 +1,7 @@
 //! The job's one limit on local memory, in pages.
 
 /// Eviction keeps this part of the limit free, within these bounds, so that faults rarely wait for it.
-const RESERVE_PART: u64 = 32;
+const RESERVE_PART: u64 = 64;
 const RESERVE_MIN: u64 = 256;
 const RESERVE_MAX: u64 = 16_384;
 /// However much cannot be evicted, this part of the limit remains for other pages. With less, the job would only thrash.

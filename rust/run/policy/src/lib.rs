@@ -18,6 +18,7 @@
 mod address_space;
 mod budget;
 mod job;
+mod locality;
 mod pages;
 mod readahead;
 mod removal;

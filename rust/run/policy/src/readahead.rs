@@ -1,6 +1,6 @@
 //! Decides what one fault brings in.
 //!
-//! The page table is the only history. A sequential scan leaves a run of resident pages behind it, and clustered accesses leave
+//! The page table is most of the history. A sequential scan leaves a run of resident pages behind it, and clustered accesses leave
 //! resident neighbours, because blocks are evicted whole. So any number of threads can scan, over any amount of memory.
 
 use std::ops::Range;
@@ -9,23 +9,36 @@ use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
+use crate::locality::Locality;
 use crate::pages::Pages;
 
 /// 64 KiB take about twice as long to fetch as one page.
 const CLUSTER_PAGES: u64 = 16;
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
-const CLUSTER_HITS: u64 = 2;
+const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
+/// From this [`Locality`] on, one fault brings its cluster, or its block.
+const CLUSTER_PERCENT: u64 = 40;
+const BLOCK_PERCENT: u64 = 85;
+/// A page is touched soon after another if this part of the limit has not arrived in between.
+const SOON_PART: u64 = 16;
+/// An eviction is recent until this part of the limit was evicted after it.
+const RECENT_PART: u64 = 4;
 /// A shorter run is no evidence of a scan.
 const RUN_PAGES_MIN: u64 = 4;
-/// If so many of the last 64 blocks had just been evicted, the working set does not fit. A neighbour then only displaces a page
+/// A scan is expected to continue for this part of its length.
+const RUN_PART: u64 = 3;
+/// If so many of the last 64 blocks were evicted too early, the working set does not fit. A neighbour then only displaces a page
 /// that is as likely to be needed, and short runs occur by chance.
 const THRASHING_REFAULTS: u32 = 48;
-const THRASHING_RUN_PAGES: u64 = 48;
+const THRASHING_RUN_PAGES: u64 = 64;
+/// Below so many pages, a round trip costs more than compressing them. It takes 2,700 single pages to reach half of the maximum.
+const SCATTERED_PAGES: u64 = 4;
+const SCATTER_MAX: u64 = 16_384;
 /// 2 MiB keep a link of 10 Gbit/s busy for 1.7 ms.
 const FETCHED_PAGES_MAX: u64 = 512;
 /// About the most pages of a [`Plan::Zero`], and never twice as many. Larger fills save little, and delay other faults.
-pub const ZEROED_PAGES_MAX: u64 = 128;
+pub const ZEROED_PAGES_MAX: u64 = 256;
 
 /// How to resolve a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,10 +60,53 @@ impl Plan {
     }
 }
 
+/// What the page table does not show.
+#[derive(Debug, Default)]
+pub struct History {
+    /// For each of the last 64 blocks that became resident, whether it was evicted too early: just before, or while sparse.
+    refaults: u64,
+    /// Counts the pages that have arrived.
+    time: u64,
+    /// Rises while evicted pages return in groups of fewer than [`SCATTERED_PAGES`], and falls otherwise.
+    scatter: u64,
+    new: Locality,
+    evicted: Locality,
+}
+
 impl AddressSpace {
-    /// Whether most of its faults are in blocks that were just evicted.
+    /// Called before pages become resident, with the job's count of evicted pages and its limit.
+    pub(crate) fn note_arrival(&mut self, pages: Pages, evictions: u64, limit: u64) {
+        let mut history = std::mem::take(&mut self.history);
+        let block = self.block(pages.block);
+        if block.resident == 0 || block.evicted_at.is_some() {
+            let is_recent = block.evicted_at.is_some_and(|at| evictions - at.get() < limit / RECENT_PART);
+            history.refaults = history.refaults << 1 | u64::from(is_recent || block.was_sparse);
+        }
+        history.time += pages.count();
+        let is_new = block.stored & pages.bits == 0;
+        if !is_new {
+            history.scatter = (history.scatter + SCATTERED_PAGES).saturating_sub(pages.count()).min(SCATTER_MAX);
+        }
+        let locality = if is_new { &mut history.new } else { &mut history.evicted };
+        locality.update(history.time.saturating_sub(limit / SOON_PART), |number| {
+            let Block { resident: resident @ 1.., stored, .. } = *self.block(number) else { return None };
+            let all = if is_new { resident | !stored } else { resident | stored };
+            Some((100 * resident.count_ones() / all.count_ones()).into())
+        });
+        if block.resident == 0 && pages.count() == 1 {
+            locality.watch(pages.block, history.time);
+        }
+        self.history = history;
+    }
+
+    /// Whether its working set does not fit, and readahead has not helped for a while.
     pub fn is_thrashing(&self) -> bool {
-        self.refaults.count_ones() >= THRASHING_REFAULTS
+        self.is_refaulting() && self.history.scatter > SCATTER_MAX / 2
+    }
+
+    /// Whether most of its faults are in blocks that were evicted too early.
+    fn is_refaulting(&self) -> bool {
+        self.history.refaults.count_ones() >= THRASHING_REFAULTS
     }
 
     /// The plan for a fault, with about `window_max` pages at most.
@@ -58,8 +114,7 @@ impl AddressSpace {
         let one = Pages::one(page);
         let block = self.block(one.block);
         if block.evicted() & one.bits != 0 {
-            let is_end = |number, block: &Block| block.evicted() & !self.loading(number);
-            let window = self.window(page, window_max.min(FETCHED_PAGES_MAX), is_end);
+            let window = self.window(page, window_max.min(FETCHED_PAGES_MAX), false);
             let evicted = self.select(window, Block::evicted).map(|pages| pages.and(!self.loading(pages.block)));
             let mut wanted: Vec<_> = evicted.filter(|pages| pages.bits != 0).collect();
             wanted.sort_by_key(|pages| pages.block.abs_diff(one.block));
@@ -70,29 +125,37 @@ impl AddressSpace {
             return Plan::Zero(page..page + 1);
         };
         let used = |block: &Block| block.resident | block.stored;
-        let window = self.window(page, window_max.min(ZEROED_PAGES_MAX), |_, block| !used(block));
+        let window = self.window(page, window_max.min(ZEROED_PAGES_MAX), true);
         let below = self.select(window.start..page, used).last().map(|it| it.page(it.bits.ilog2() as usize) + 1);
         let above = self.select(page..window.end, used).next().map(|it| it.page(it.bits.trailing_zeros() as usize));
         Plan::Zero(below.unwrap_or(window.start).max(mapping.start)..above.unwrap_or(window.end).min(mapping.end))
     }
 
-    /// The pages that are likely to be touched next. `is_end` selects the pages that a scan cannot have passed.
-    fn window(&self, page: u64, window_max: u64, is_end: impl Fn(u32, &Block) -> u64) -> Range<u64> {
+    /// The pages that are likely to be touched after this one, which `is_new` or evicted.
+    fn window(&self, page: u64, window_max: u64, is_new: bool) -> Range<u64> {
+        // The pages that a scan cannot have passed.
+        let is_end =
+            |number, it: &Block| if is_new { !(it.resident | it.stored) } else { it.evicted() & !self.loading(number) };
+        let locality = if is_new { &self.history.new } else { &self.history.evicted };
         let aligned = |unit: u64| page / unit * unit..(page / unit + 1) * unit;
-        let [below, above] = [false, true].map(|upwards| self.run_beside(page, upwards, 2 * window_max, &is_end));
+        let [below, above] = [false, true].map(|upwards| self.run_beside(page, upwards, RUN_PART * window_max, is_end));
         let resident = Pages::one(page).with(self.block(Pages::one(page).block).resident);
-        let len = (below.max(above) / 2).min(window_max);
-        let unit = if len < BLOCK_PAGES { CLUSTER_PAGES } else { BLOCK_PAGES };
+        let (run, percent) = (below.max(above), locality.percent(resident.block));
+        let is_trusted = is_new || !self.is_refaulting() || run >= THRASHING_RUN_PAGES;
+        let is_scan = is_trusted && run >= RUN_PAGES_MIN && below.min(above) < RUN_PAGES_MIN;
+        let len = if is_scan { (run / RUN_PART).min(window_max) } else { 0 };
+        let unit = match () {
+            () if window_max < CLUSTER_PAGES => return aligned(1),
+            () if percent >= BLOCK_PERCENT || len >= BLOCK_PAGES => BLOCK_PAGES,
+            () if is_trusted && resident.count() >= BLOCK_HITS => BLOCK_PAGES,
+            () if percent >= CLUSTER_PERCENT || is_scan => CLUSTER_PAGES,
+            () if is_trusted && resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => CLUSTER_PAGES,
+            () => 1,
+        };
         match () {
-            () if window_max < CLUSTER_PAGES => aligned(1),
-            () if self.is_thrashing() && below.max(above) < THRASHING_RUN_PAGES => aligned(1),
-            () if below.min(above) >= RUN_PAGES_MIN => aligned(CLUSTER_PAGES),
-            () if below >= RUN_PAGES_MIN => page..(page + len).next_multiple_of(unit),
-            () if above >= RUN_PAGES_MIN => (page + 1).saturating_sub(len) / unit * unit..page + 1,
-
-            () if resident.count() >= BLOCK_HITS => aligned(BLOCK_PAGES),
-            () if resident.within(&aligned(CLUSTER_PAGES)).count() >= CLUSTER_HITS => aligned(CLUSTER_PAGES),
-            () => aligned(1),
+            () if !is_scan => aligned(unit),
+            () if below > above => page..(page + len).next_multiple_of(unit),
+            () => (page + 1).saturating_sub(len) / unit * unit..page + 1,
         }
     }
 

@@ -104,6 +104,7 @@ pub enum Excess {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Use {
     pub is_paging: bool,
+    pub is_thrashing: bool,
     pub budget_bytes: u64,
     /// What counts against that.
     pub here_bytes: u64,

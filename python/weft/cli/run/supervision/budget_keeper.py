@@ -25,8 +25,9 @@ _SAMPLE_PART: Final = 125
 class BudgetKeeper:
     """The budget of the processes below this one. `use` returns the pager's current report."""
 
-    def __init__(self, local_bytes: int, use: Callable[[], Use], send: Say) -> None:
-        self._local_bytes = self._budget_bytes = local_bytes
+    def __init__(self, local_bytes: int, use: Callable[[], Use], send: Say, *, may_grow: bool = False) -> None:
+        self._initial_bytes = self._local_bytes = self._budget_bytes = local_bytes
+        self._may_grow = may_grow
         self._use, self._send = use, send
         self._unconnected: dict[int, int] = {}
         self._unconnected_bytes = 0
@@ -40,7 +41,14 @@ class BudgetKeeper:
     def note(self, use: Use) -> None:
         """Adjust the budget to a report that has just arrived, so that it matches the available memory."""
         if use.is_paging:
-            self._adjust(use.here_bytes, measure_memory())
+            memory = measure_memory()
+            # Near the size of its working set, a tenth more memory spares a job most of its faults. Other jobs keep
+            # that tenth for bursts, such as copies on write.
+            if self._may_grow and use.is_thrashing and len(use.processes) == 1:
+                self._local_bytes = memory.total_bytes
+            elif len(use.processes) != 1:
+                self._local_bytes = self._initial_bytes
+            self._adjust(use.here_bytes, memory)
 
     def watch_processes(self, has_ended: threading.Event) -> None:
         """Sample the memory that the pager does not report, until the job `has_ended`."""

@@ -96,6 +96,7 @@ impl Job {
         let evicted_at = NonZeroU64::new(self.evictions);
         self.update(id, victim.block, |block, slots| {
             assert_eq!(removed & !(victim.bits & block.resident), 0, "only resident victims are removed");
+            block.was_sparse = block.evicted().count_ones() > block.resident.count_ones();
             victim.with(removed).indices().for_each(|index| block.set_slot(index, content[index], slots));
             block.resident &= !removed;
             block.evicted_at = evicted_at;

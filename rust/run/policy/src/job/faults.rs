@@ -5,9 +5,6 @@ use crate::pages::Pages;
 use crate::readahead::Plan;
 use crate::slots::SlotId;
 
-/// An eviction is recent until this part of the limit was evicted after it.
-const RECENT_PART: u64 = 4;
-
 /// Evicted pages on their way back. It holds references, so an equal slot means equal content until [`Job::end_load`].
 #[derive(Debug)]
 #[must_use]
@@ -65,12 +62,8 @@ impl Job {
 
     /// Records that pages were installed. If it `keeps_slots`, their next eviction needs no write unless they change.
     pub fn installed(&mut self, id: SpaceId, pages: Pages, keeps_slots: bool) {
-        let block = self.space(id).block(pages.block);
-        if block.resident == 0 || block.evicted_at.is_some() {
-            let is_recent =
-                block.evicted_at.is_some_and(|at| self.evictions - at.get() < self.budget.limit / RECENT_PART);
-            self.space_mut(id).refaults = self.space(id).refaults << 1 | u64::from(is_recent);
-        }
+        let (evictions, limit) = (self.evictions, self.budget.limit);
+        self.space_mut(id).note_arrival(pages, evictions, limit);
         self.adopt(id, pages, 0);
         self.update(id, pages.block, |block, slots| {
             block.evicted_at = None;

@@ -153,8 +153,8 @@ fn random_reads_bring_neighbours_only_if_the_working_set_fits() {
         read(&mut world, 2 * limit);
         world.fetched as f64 / world.faults as f64
     };
-    let (fitting, thrashing) = (pages_per_fault(limit / 2), pages_per_fault(limit * 3 / 2));
-    assert!(fitting > 4.0 && thrashing < 1.3, "{fitting} {thrashing}");
+    let (fitting, thrashing) = (pages_per_fault(limit / 2), [limit * 3 / 2, 4 * limit].map(pages_per_fault));
+    assert!(fitting > 4.0 && thrashing.iter().all(|pages| *pages < 1.5), "{fitting} {thrashing:?}");
 }
 
 #[test]
@@ -194,4 +194,19 @@ fn large_mapping_frees_its_budget_at_once_and_its_storage_in_steps() {
         world.reclaim();
         assert!((1..=2048).contains(&(before - world.job.slots.live_count())));
     }
+}
+
+#[test]
+fn one_fault_brings_its_block_only_while_blocks_are_used_whole() {
+    let (blocks, mut world) = (1024, World::new(1 << 14));
+    let id = world.spawn(0..1 << 30);
+    let mut visit = |pages: u64| {
+        (world.faults, world.fetched) = (0, 0);
+        for block in (0..blocks).map(|step| step * 389 % blocks * 2) {
+            (0..pages).for_each(|step| world.touch(id, block * 64 + (step * 37 + 5) % 64, Some(block + 1)));
+        }
+        (world.faults, world.fetched)
+    };
+    let ((new, _), (evicted, _), (_, fetched)) = (visit(64), visit(64), visit(1));
+    assert!(new < 3 * blocks && evicted < 2 * blocks && fetched < 8 * blocks, "{new} {evicted} {fetched}");
 }

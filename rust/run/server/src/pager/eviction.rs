@@ -8,7 +8,7 @@ use weft_sys::clock;
 use super::Pager;
 use crate::process::{OVERDRAFT, Process, Step, Task};
 
-/// A batch has a block for so many resident pages of its process at most, so that all mailboxes take 1/32 of the limit.
+/// Beyond one for each thread, a batch has a block for so many resident pages. So all mailboxes take about 1/32 of the limit.
 const RESIDENT_PER_BLOCK: u64 = 2048;
 /// How many blocks a thread moves in a batch. It copies only one, because the kernel limits the size of all pipes of a user.
 const MOVED_BLOCKS: usize = 4;
@@ -36,11 +36,12 @@ impl Pager {
     /// Does nothing unless the agent is idle.
     pub(super) fn start_round(&mut self, id: SpaceId) {
         let resident = self.job.space(id).counts().resident;
+        // The processes divide the shards among them by size.
         let share = (self.settings.shards as u64 * resident).div_ceil(self.job.resident().max(1)) as usize;
         let wanted = if self.method == Method::Move { share * MOVED_BLOCKS } else { share };
-        let blocks = wanted.min((resident / RESIDENT_PER_BLOCK) as usize).clamp(1, ROUND_BLOCKS);
+        let blocks = wanted.min((resident / RESIDENT_PER_BLOCK) as usize).max(share).clamp(1, ROUND_BLOCKS);
         let process = self.process(id);
-        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors: share.min(blocks) }) {
+        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors: share }) {
             process.mailbox.iter_mut().for_each(|mailbox| mailbox.resize(blocks));
             process.step = Step::Locking;
             process.silent_since.get_or_insert_with(clock::now);

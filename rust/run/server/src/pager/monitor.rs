@@ -85,7 +85,8 @@ impl Pager {
             self.job.space_mut(id).is_unresponsive = silence.is_some_and(|silence| silence > SILENCE_MAX);
             has_copied |= self.find_copies_on_write(id);
         }
-        let (limit, charged) = (self.settings.local_bytes, self.job.charged() * PAGE_BYTES);
+        let limit = self.settings.local_bytes.max(self.job.budget.limit * PAGE_BYTES);
+        let charged = self.job.charged() * PAGE_BYTES;
         self.monitor.was_full = charged > limit && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
             _ if charged <= limit + limit / EXCESS_PART => None,
@@ -151,6 +152,7 @@ impl Pager {
         self.note_peak();
         self.supervisor.say(&Said::Use(Use {
             is_paging,
+            is_thrashing: self.storage.is_thrashing(),
             budget_bytes: self.job.budget.limit * PAGE_BYTES,
             here_bytes: self.job.charged() * PAGE_BYTES,
             unpaged_bytes: if is_paging { unpaged * PAGE_BYTES } else { 0 },

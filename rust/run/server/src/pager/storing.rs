@@ -51,7 +51,7 @@ impl Pager {
                 compressor,
             });
         }
-        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.wants_clean_pages());
+        let (hasher, admission, wants_clean) = (storage.hasher, storage.admission(), storage.is_thrashing());
         shards.for_each(&mut blocks, |block| block.hash(hasher));
         blocks.iter_mut().for_each(|block| block.slots = job.find_copies(id, block.filled, &block.checksums));
         shards.for_each(&mut blocks, |block| {

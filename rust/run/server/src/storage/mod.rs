@@ -96,8 +96,8 @@ impl Storage {
         self.thrashed = Some(now);
     }
 
-    /// Whether evicted pages should enter the tier even if lenders have their content.
-    pub fn wants_clean_pages(&self) -> bool {
+    /// Whether that was recent. Evicted pages then enter the tier even if lenders have their content.
+    pub fn is_thrashing(&self) -> bool {
         self.thrashed.is_some()
     }
 

@@ -26,6 +26,8 @@ pub struct Regions {
     pub by_number: BTreeMap<usize, Region>,
     /// When the last request was refused, and why.
     pub refusal: Option<(Instant, String)>,
+    /// Whether a recent write was fast. New regions then get no wire compression, which takes a busy CPU for a slow link.
+    pub is_link_fast: bool,
     is_requested: bool,
     added: usize,
     shards: usize,
@@ -80,7 +82,7 @@ impl Regions {
         match heard {
             Heard::Place(info) => {
                 self.sectors.add(self.added, info.size_bytes);
-                self.by_number.insert(self.added, Region::open(*info, self.shards)?);
+                self.by_number.insert(self.added, Region::open(*info, self.shards, self.is_link_fast)?);
                 (self.added, self.is_requested, self.refusal) = (self.added + 1, false, None);
             }
             Heard::NoPlace { reason } => (self.is_requested, self.refusal) = (false, Some((clock::now(), reason))),
@@ -123,14 +125,19 @@ impl Regions {
 }
 
 impl Region {
-    fn open(info: PlaceInfo, shards: usize) -> io::Result<Self> {
+    fn open(info: PlaceInfo, shards: usize, is_link_fast: bool) -> io::Result<Self> {
         let tls = info.tls.as_ref().map(|tls| {
             Tls::from_pem(tls.authority.as_bytes(), tls.certificate.as_bytes(), tls.key.as_bytes()).map(Arc::new)
         });
-        let compression = std::env::var(Compression::VARIABLE).unwrap_or_default();
+        let compression =
+            Compression::parse(&std::env::var(Compression::VARIABLE).unwrap_or_default()).unwrap_or_default();
         let identity = Identity::of_borrower(info.cluster_id, info.hello_key, info.holder, info.incarnation)
             .with_tls(tls.transpose().map_err(io::Error::other)?)
-            .with_compression(Compression::parse(&compression).unwrap_or_default())
+            .with_compression(if is_link_fast && compression == Compression::Auto {
+                Compression::Off
+            } else {
+                compression
+            })
             .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"));
         let encryption = Arc::clone(identity.encryption());
         encryption.set_required(info.is_encrypted);

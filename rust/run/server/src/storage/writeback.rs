@@ -166,6 +166,7 @@ impl Writeback {
                 // The other writes have shared the link meanwhile.
                 self.rates.push_front((self.writing_count() * BUFFER_PAGES * PAGE) as f64 / took.as_secs_f64());
                 self.rates.truncate(RATES_KEPT);
+                regions.is_link_fast = self.rates.iter().any(|rate| *rate >= SLOW_RATE);
             }
             Err((region, error)) => {
                 regions.sectors.retire(*region);
