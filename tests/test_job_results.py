@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from benches.jobs.catalogue import ANALYTICS
+from benches.jobs.costs import cost_lines
 from benches.jobs.results import OVER_BUDGET, WRONG_OUTPUT, Result, mean_lines
 from benches.jobs.sampled_run import KILLED, TIMED_OUT, Launch, Outcome, run_sampled
 
@@ -49,6 +50,15 @@ def test_mean_needs_every_job_to_finish() -> None:
     finished = [result("loopback", job=job) for job in ANALYTICS]
     assert [line.split()[-1] for line in mean_lines(finished)] == ["2.00"]
     assert mean_lines([*finished[1:], result("loopback", job=ANALYTICS[0], failure="killed")]) == []
+
+
+def test_overhead_counts_lenders_and_omits_the_ordinary_run():
+    def runs(cpu_s, lenders_cpu_s):
+        return [Outcome(1.0, MIB, "right", "", "weft: 2,500 faults took 4,000 install calls", cpu_s, lenders_cpu_s)]
+
+    results = [Result(job, "link", 50, MIB, runs(10, 0), runs(12, 1), baseline=runs(15, 5)) for job in ANALYTICS]
+    *_, last, total = map(str.split, cost_lines(results))
+    assert (last[3:8], last[-2:], total[-1]) == (["10.0", "12.0", "1.0", "2.5", "4.0"], ["0.80", "0.30"], "0.30")
 
 
 @pytest.mark.process

@@ -1,7 +1,8 @@
 """The suite `orders`: which pages leave, and what is fetched ahead, for recorded traces of unchanged programs.
 
 Each program runs once in qemu's user mode, where a plugin writes down every page that it touches. The replay feeds
-these traces to the policies of `rust/paging`, beside the least recently used order and the best possible one.
+these traces to the policies of `rust/paging`, beside the least recently used order and the best possible one,
+and to the policy of `weft run`.
 """
 
 import shutil
@@ -35,7 +36,10 @@ def run() -> list[Row]:
         folder = Path(name)
         prepare(folder)
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", str(PLUGIN), "-o", "touched.so"], cwd=folder, check=True)
-        replay = [cargo, "run", "--quiet", "--release", "--package", "weft-paging", "--example", "replay_pages", "--"]
+        example = [cargo, "run", "--quiet", "--release", "--package"]
+        replay = [*example, "weft-paging", "--example", "replay_pages", "--"]
+        replay_job = [*example, "weft-run-policy", "--example", "replay_job", "--"]
+        subprocess.run(replay_job, check=True)
         pages = folder / "pages"
         for program, command in PROGRAMS.items():
             binary = shutil.which(command[0]) or command[0]
@@ -48,4 +52,5 @@ def run() -> list[Row]:
                 check=True,
             )
             subprocess.run([*replay, f"{program}={pages}"], check=True)
+            subprocess.run([*replay_job, f"{program}={pages}"], check=True)
     return []

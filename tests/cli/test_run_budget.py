@@ -3,6 +3,9 @@
 import pytest
 
 from weft.cli.run.supervision.budget import plan_budget, with_hysteresis
+from weft.cli.run.supervision.budget_keeper import BudgetKeeper
+from weft.cli.run.supervision.pager_channel import count_shards
+from weft.cli.run.supervision.use import ConnectedProcess, Use
 from weft.dataplane import MachineMemory
 
 MIB = 1 << 20
@@ -33,3 +36,21 @@ def test_budget_follows_the_cgroup_and_is_stable_during_eviction() -> None:
 )
 def test_small_changes_are_ignored(current: int, planned: int, result: int) -> None:
     assert with_hysteresis(current * MIB, planned * MIB, 800 * MIB) == result * MIB
+
+
+@pytest.mark.parametrize(("may_grow", "expected"), [(True, [[], [952], [], [800]]), (False, [[], [], [], []])])
+def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may_grow, expected):
+    memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=200 * MIB)
+    monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
+    sent = []
+    keeper = BudgetKeeper(800 * MIB, Use, lambda _, it: sent[-1].append(it["size_bytes"] // MIB), may_grow=may_grow)
+    for is_thrashing, count in (False, 1), (True, 1), (False, 1), (True, 2):
+        sent.append([])
+        processes = (ConnectedProcess(1, MIB),) * count
+        keeper.note(Use(is_paging=True, is_thrashing=is_thrashing, here_bytes=800 * MIB, processes=processes))
+    assert sent == expected
+
+
+def test_shards_follow_the_cpus_and_the_limit():
+    machines = (2, 65536), (16, 65536), (256, 65536), (256, 1024)
+    assert [count_shards({}, cpus, mib * MIB) for cpus, mib in machines] == [1, 4, 8, 2]

@@ -23,7 +23,8 @@ def test_released_place_frees_remote_memory_but_not_its_number() -> None:
 def test_paged_job_gets_its_budget_warnings_and_one_summary() -> None:
     job = play("paging")
     assert 46 * MIB < json.loads(job.stdout)["local"]["size_bytes"] <= 48 * MIB
-    warning, summary, advice = job.stderr.splitlines()
+    warning, summary, installs, advice = job.stderr.splitlines()
+    assert "faults took 0 install calls" in installs
     assert warning.startswith("weft: the local memory limit is exceeded: all {are} full. If this machine")
     assert "1.0 MiB remote; 10 pages were evicted" in summary
     assert summary.endswith("; 2 processes were paged")

@@ -52,11 +52,15 @@ pub enum Plan {
 impl Plan {
     /// Whether it brings so few pages that waking threads costs more than they do.
     pub fn is_small(&self) -> bool {
-        CLUSTER_PAGES
-            >= match self {
-                Self::Zero(pages) => pages.end - pages.start,
-                Self::Fetch(wanted) => wanted.iter().map(|pages| pages.count()).sum(),
-            }
+        self.count() <= CLUSTER_PAGES
+    }
+
+    /// How many pages it brings.
+    pub fn count(&self) -> u64 {
+        match self {
+            Self::Zero(pages) => pages.end - pages.start,
+            Self::Fetch(wanted) => wanted.iter().map(|pages| pages.count()).sum(),
+        }
     }
 }
 

@@ -40,7 +40,6 @@ pub fn batch_of(victims: impl Iterator<Item = Pages>) -> Vec<Pages> {
 #[derive(Debug)]
 pub struct Removal {
     parts: Vec<Part>,
-    has_moved: bool,
     /// In order: the events for these pages, and all after a move. Each has the position of its part, and the bit of its page if
     /// it may be the agent's own.
     deferred: Vec<(Event, usize, u64)>,
@@ -52,30 +51,32 @@ struct Part {
     pages: Pages,
     reported: u64,
     repeated: u64,
+    has_moved: bool,
 }
 
 impl Removal {
     /// The agent may cause a remove event for each of these pages. Their blocks are in ascending order.
     pub fn new(pages: impl IntoIterator<Item = Pages>) -> Self {
-        let parts: Vec<_> = pages.into_iter().map(|pages| Part { pages, reported: 0, repeated: 0 }).collect();
+        let parts: Vec<_> =
+            pages.into_iter().map(|pages| Part { pages, reported: 0, repeated: 0, has_moved: false }).collect();
         assert!(parts.is_sorted_by(|one, next| one.pages.block < next.pages.block));
-        Self { parts, has_moved: false, deferred: Vec::new() }
+        Self { parts, deferred: Vec::new() }
     }
 
-    /// For each block, those that the program is dropping. The agent must leave them, because the program may write to them after
-    /// `MADV_FREE`.
-    pub fn repeated(&self) -> impl Iterator<Item = u64> {
-        self.parts.iter().map(|part| part.repeated)
+    /// For each block, those that the program is dropping, and whether it has moved or unmapped any. The agent must leave the
+    /// former, because the program may write to them after `MADV_FREE`.
+    pub fn changes(&self) -> impl Iterator<Item = (u64, bool)> {
+        self.parts.iter().map(|part| (part.repeated, part.has_moved))
     }
 
     /// Whether the program has moved or unmapped some of them.
     pub fn has_moved(&self) -> bool {
-        self.has_moved
+        self.parts.iter().any(|part| part.has_moved)
     }
 
     /// Whether the page table may be out of date for a block, so that nothing may be installed there.
     pub fn blocks(&self, block: u32) -> bool {
-        self.has_moved || self.parts.iter().any(|part| part.pages.block == block)
+        self.has_moved() || self.parts.iter().any(|part| part.pages.block == block)
     }
 
     /// Takes an event, and returns the parts of it that can be applied now.
@@ -83,10 +84,10 @@ impl Removal {
         let mut rest = if let Event::Remove(range) = event {
             self.defer_removal(range)
         } else {
-            self.has_moved |= self.parts.iter().any(|part| event.affected(part.pages) != 0);
+            self.parts.iter_mut().for_each(|part| part.has_moved |= event.affected(part.pages) != 0);
             vec![event]
         };
-        if self.has_moved {
+        if self.has_moved() {
             self.deferred.extend(rest.drain(..).map(|event| (event, 0, 0)));
         }
         rest

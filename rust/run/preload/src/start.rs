@@ -52,5 +52,14 @@ fn read_job(setting: &str) -> Option<Job> {
     loaded_objects::for_each(|object| thread_local_bytes += object.thread_local_bytes.next_multiple_of(PAGE_BYTES));
     // SAFETY: the page has zeros, and is never unmapped.
     let (owner, exit_key) = (unsafe { &*owner.cast() }, thread_calls::create_exit_key()?);
-    Some(Job { socket, token: token.try_into().ok()?, local_bytes, control_area, owner, thread_local_bytes, exit_key })
+    Some(Job {
+        socket,
+        token: token.try_into().ok()?,
+        local_bytes,
+        control_area,
+        evictor_stacks: Default::default(),
+        owner,
+        thread_local_bytes,
+        exit_key,
+    })
 }

@@ -14,5 +14,5 @@ mod mailbox;
 mod messages;
 
 pub use connection::Connection;
-pub use mailbox::{BLOCK_BYTES, ControlArea, Events, Mailbox, ROUND_BLOCKS};
+pub use mailbox::{BLOCK_BYTES, ControlArea, Mailbox, ROUND_BLOCKS};
 pub use messages::{Method, Order, Outcome, Report, Request, Token};

@@ -24,8 +24,11 @@ const WRITING: u32 = 1;
 const POSTED: u32 = 2;
 const TAKEN: u32 = 3;
 const ANSWERED: u32 = 4;
-/// [`Events::Reading`], with a thread that waits for its end.
-const AWAITED: u32 = u32::MAX;
+
+// Whether the pager is reading events, and whether an agent waits for that to end.
+const QUIET: u32 = 0;
+const READING: u32 = 1;
+const AWAITED: u32 = 2;
 
 /// The library's addresses in a process: a doorbell page, the staging memory for moved pages, and the mailbox.
 #[derive(Clone, Copy, Debug)]
@@ -57,23 +60,11 @@ impl ControlArea {
     }
 }
 
-/// What the kernel has reported during a removal by copying.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Events {
-    /// Nothing that concerns the pages' mapping.
-    Quiet,
-    /// The pager is reading. That wakes the calling thread before the pager knows the event.
-    Reading,
-    /// The pages were moved or unmapped.
-    Moved,
-}
-
 /// All zeros is a valid value. The pager trusts none of it.
 #[repr(C, align(4096))]
 pub struct Mailbox {
     blocks: [UnsafeCell<[u8; BLOCK_BYTES]>; ROUND_BLOCKS],
-    /// For each of them, the pages that the program is dropping during their removal. It is current unless events are being read.
-    pub repeated: [AtomicU64; ROUND_BLOCKS],
+    changes: [(AtomicU64, AtomicBool); ROUND_BLOCKS],
     state: AtomicU32,
     request: [AtomicU8; REQUEST_BYTES_MAX],
     response: AtomicU64,
@@ -131,20 +122,28 @@ impl Mailbox {
         let _ = futex::wake(&self.state, Flags::empty(), i32::MAX.cast_unsigned());
     }
 
-    /// Called by the pager.
-    pub fn set_events(&self, events: Events) {
-        if self.events.swap(events as u32, SeqCst) == AWAITED {
+    /// Called before the pager reads events. That wakes their threads before it knows them.
+    pub fn begin_reading(&self) {
+        self.events.store(READING, SeqCst);
+    }
+
+    /// Called afterwards, with what the program has done to each block that is being removed: the pages that it is dropping, and
+    /// whether it has moved or unmapped any.
+    pub fn end_reading(&self, changes: impl Iterator<Item = (u64, bool)>) {
+        for (shared, (dropped, has_moved)) in self.changes.iter().zip(changes) {
+            shared.0.store(dropped, SeqCst);
+            shared.1.store(has_moved, SeqCst);
+        }
+        if self.events.swap(QUIET, SeqCst) == AWAITED {
             let _ = futex::wake(&self.events, Flags::empty(), i32::MAX.cast_unsigned());
         }
     }
 
-    /// Called by the agent, which the kernel kills if the pager dies. Waits while that is reading.
-    pub fn await_events(&self) -> Events {
-        loop {
-            match self.events.compare_exchange(Events::Reading as u32, AWAITED, SeqCst, SeqCst) {
-                Ok(_) | Err(AWAITED) => _ = futex::wait(&self.events, Flags::empty(), AWAITED, Some(&CHECKED)),
-                Err(state) => return if state == Events::Quiet as u32 { Events::Quiet } else { Events::Moved },
-            }
+    /// The same for one block, once the pager is not reading. If that dies, the kernel kills the calling agent.
+    pub fn changes(&self, position: usize) -> (u64, bool) {
+        while let Ok(_) | Err(AWAITED) = self.events.compare_exchange(READING, AWAITED, SeqCst, SeqCst) {
+            let _ = futex::wait(&self.events, Flags::empty(), AWAITED, Some(&CHECKED));
         }
+        (self.changes[position].0.load(SeqCst), self.changes[position].1.load(SeqCst))
     }
 }

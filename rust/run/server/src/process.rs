@@ -3,13 +3,12 @@
 use std::io::{self, Write};
 use std::ops::{Deref, Range};
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Pid, Signal, kill_process};
 use weft_run_policy::{Pages, Removal, SpaceId};
-use weft_run_protocol::{BLOCK_BYTES, Connection, ControlArea, Events, Mailbox, Order};
+use weft_run_protocol::{BLOCK_BYTES, Connection, ControlArea, Mailbox, Order};
 use weft_sys::clock;
 use weft_sys::memory::Mapping;
 use weft_sys::uffd::{Uffd, Why};
@@ -31,6 +30,8 @@ pub struct Process {
     pub procfs: Option<Procfs>,
     pub agent: Option<Agent>,
     pub step: Step,
+    /// The most threads that its agent was told to have.
+    pub evictors: usize,
     /// Since when its agent has owed a response, or has been absent.
     pub silent_since: Option<Instant>,
     /// The request for which one of its threads waits.
@@ -87,6 +88,7 @@ impl Process {
             procfs: None,
             agent: None,
             step: Step::Idle,
+            evictors: 1,
             silent_since: Some(clock::now()),
             task: None,
             overdraft: OVERDRAFT,
@@ -137,11 +139,9 @@ impl Process {
 
     /// Tells its agent what the kernel has reported during the current removal.
     pub fn publish_events(&self) {
-        let Some(mailbox) = &self.mailbox else { return };
-        for (shared, bits) in mailbox.repeated.iter().zip(self.removal().into_iter().flat_map(Removal::repeated)) {
-            shared.store(bits, Ordering::SeqCst);
-        }
-        mailbox.set_events(if self.removal().is_some_and(Removal::has_moved) { Events::Moved } else { Events::Quiet });
+        self.mailbox
+            .iter()
+            .for_each(|mailbox| mailbox.end_reading(self.removal().into_iter().flat_map(Removal::changes)));
     }
 
     pub fn has_pending_event(&self) -> bool {

@@ -87,7 +87,7 @@ fn obey(link: &Link, mut remover: Remover<'_>, purger_stack: Stack) -> io::Resul
         match link.connection.receive()?.0 {
             Order::StartPaging => STATE.process(&STATE.barrier.enter()).start_paging(),
             Order::Lock { evictors } => {
-                remover.add_threads(evictors);
+                remover.resize(evictors);
                 purger.get_or_insert_with(|| Purger::start(purger_stack));
                 guard = STATE.barrier.try_close(LOCK_PATIENCE);
                 if let Some(mut process) =

@@ -1,12 +1,11 @@
 //! Takes pages out of this process, into the mailbox, without losing a write.
 
 use std::io;
-use std::sync::atomic::Ordering;
 
 use weft_pager::Copier;
 use weft_pager::removal::{Pages, Remover as _, Source, Taken};
 use weft_paging::page_bits::{runs_of, where_possible};
-use weft_run_protocol::{Events, Method, Outcome, Report};
+use weft_run_protocol::{Method, Outcome, Report};
 use weft_sys::call_pins::Eviction;
 use weft_sys::fork_join::ForkJoin;
 use weft_sys::memory::PAGE_BYTES as PAGE;
@@ -50,10 +49,12 @@ impl<'a> Remover<'a> {
         Self { link, pagemap: Pagemap::open().ok(), copiers, prepared, staged: 0, evictors, threads }
     }
 
-    /// Tries to have `count` threads in all.
-    pub fn add_threads(&mut self, count: usize) {
+    /// Tries to have `count` threads in all, and closes the pipes of any others.
+    pub fn resize(&mut self, count: usize) {
+        self.copiers.truncate(count);
         while self.threads.len() + 1 < count {
-            let start = |body| Thread::start(c"weft-evictor", Stack::new(job().thread_local_bytes)?, body);
+            let stack = Stack::kept_in(&job().evictor_stacks[self.threads.len()], job().thread_local_bytes);
+            let start = |body| Thread::start(c"weft-evictor", stack?, body);
             self.threads.push(self.evictors.add(start).ok());
         }
     }
@@ -134,15 +135,12 @@ impl<'a> Remover<'a> {
 
     fn copy(&self, position: usize, pages: Pages, gaps: u64, pagemap: &Pagemap) -> Taken {
         let (uffd, mailbox) = (&self.link.uffd, job().mailbox());
-        let repeated = &|_| {
-            mailbox.await_events();
-            mailbox.repeated[position].load(Ordering::SeqCst)
-        };
+        let repeated = &|_| mailbox.changes(position).0;
         let has_moved = &|| {
             while matches!(uffd.probe(job().control_area.mailbox()), Why::Changing) {
                 std::thread::yield_now();
             }
-            mailbox.await_events() == Events::Moved
+            mailbox.changes(position).1
         };
         let source = Source { uffd, pagemap, has_moved, repeated, gaps };
         self.copiers[position].take(pages, mailbox.block(position), source).unwrap_or_default()

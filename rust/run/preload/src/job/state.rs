@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::ffi::c_int;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
-use weft_run_protocol::{ControlArea, Mailbox, Request, Token};
+use weft_run_protocol::{ControlArea, Mailbox, ROUND_BLOCKS, Request, Token};
 use weft_sys::call_pins;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::PAGE_BYTES;
@@ -52,6 +52,8 @@ pub struct Job {
     pub token: Token,
     pub local_bytes: u64,
     pub control_area: ControlArea,
+    /// The addresses of the stacks of an agent's further threads, for the next agent and for children.
+    pub evictor_stacks: [AtomicUsize; ROUND_BLOCKS - 1],
     /// The process whose state this is. The kernel wipes it in a child, so it stays 0 if no fork handler runs.
     pub owner: &'static AtomicI32,
     /// The size of the program's thread-local data, which the C library puts on each stack.

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
 use std::io;
 use std::ptr::null_mut;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -78,6 +79,14 @@ impl Stack {
         let base = own_mappings::reserve(PAGE_BYTES + len).map(|guard| guard.wrapping_add(PAGE_BYTES));
         let base = base.filter(|base| own_mappings::open(*base, len)).ok_or(rustix::io::Errno::NOMEM)?;
         Ok(Self { base: base as usize, len })
+    }
+
+    /// The stack whose address is in `place`, or a new one if that is 0. It takes no lock, so the program may fork meanwhile.
+    pub fn kept_in(place: &AtomicUsize, thread_local_bytes: usize) -> io::Result<Self> {
+        match place.load(Ordering::Relaxed) {
+            0 => Self::new(thread_local_bytes).inspect(|stack| place.store(stack.base, Ordering::Relaxed)),
+            base => Ok(Self { base, len: STACK_BYTES + thread_local_bytes }),
+        }
     }
 }
 

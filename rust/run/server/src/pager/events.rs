@@ -6,7 +6,7 @@ use std::ops::Range;
 use rustix::io::Errno;
 use weft_paging::PAGE_BYTES;
 use weft_run_policy::{Block, Event, SpaceId};
-use weft_run_protocol::{Events, Method};
+use weft_run_protocol::Method;
 use weft_sys::uffd::{Message, Uffd};
 
 use super::Pager;
@@ -26,7 +26,7 @@ impl Pager {
             return Ok(());
         }
         let mut messages = Vec::new();
-        process.mailbox.iter().for_each(|mailbox| mailbox.set_events(Events::Reading));
+        process.mailbox.iter().for_each(|mailbox| mailbox.begin_reading());
         match process.uffd.read::<MESSAGES_MAX>(|message| messages.push(message)) {
             // A raw `clone` waits until the pager has a descriptor for its child.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => process.uffd.set_paused(true),

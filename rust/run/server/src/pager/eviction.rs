@@ -6,7 +6,7 @@ use weft_run_protocol::{Method, Order, Outcome, ROUND_BLOCKS, Report};
 use weft_sys::clock;
 
 use super::Pager;
-use crate::process::{OVERDRAFT, Process, Step, Task};
+use crate::process::{OVERDRAFT, Step, Task};
 
 /// Beyond one for each thread, a batch has a block for so many resident pages. So all mailboxes take about 1/32 of the limit.
 const RESIDENT_PER_BLOCK: u64 = 2048;
@@ -33,26 +33,38 @@ impl Pager {
         }
     }
 
-    /// Does nothing unless the agent is idle.
-    pub(super) fn start_round(&mut self, id: SpaceId) {
+    /// How many threads evict from a process, and how many blocks are in a batch.
+    fn batch_shape(&self, id: SpaceId) -> (usize, usize) {
         let resident = self.job.space(id).counts().resident;
         // The processes divide the shards among them by size.
-        let share = (self.settings.shards as u64 * resident).div_ceil(self.job.resident().max(1)) as usize;
-        let wanted = if self.method == Method::Move { share * MOVED_BLOCKS } else { share };
-        let blocks = wanted.min((resident / RESIDENT_PER_BLOCK) as usize).max(share).clamp(1, ROUND_BLOCKS);
-        let process = self.process(id);
-        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors: share }) {
-            process.mailbox.iter_mut().for_each(|mailbox| mailbox.resize(blocks));
-            process.step = Step::Locking;
-            process.silent_since.get_or_insert_with(clock::now);
+        let share =
+            (self.settings.shards as u64 * resident).div_ceil(self.job.resident().max(resident).max(1)).max(1) as usize;
+        match self.method {
+            // Before Linux 5.15, the end of one thread's event hides that the program has another pending.
+            Method::Copy { protects: false } => (1, 1),
+            Method::Copy { protects: true } => (share, share),
+            Method::Move => {
+                (share, ((resident / RESIDENT_PER_BLOCK) as usize).clamp(share, ROUND_BLOCKS.min(share * MOVED_BLOCKS)))
+            }
         }
     }
 
-    /// Shrinks the mailbox of an idle agent whose process has freed memory.
-    pub(super) fn trim_mailbox(&mut self, id: SpaceId) {
-        let most = (self.job.space(id).counts().resident / RESIDENT_PER_BLOCK).max(1) as usize;
-        if let Process { step: Step::Idle, mailbox: Some(mailbox), .. } = self.process(id) {
-            mailbox.resize(mailbox.blocks.min(most));
+    /// Whether a process has shrunk since its last round. Another one then frees part of its mailbox and its pipes.
+    pub(super) fn has_oversized_batch(&self, id: SpaceId) -> bool {
+        self.processes[&id].mailbox.as_ref().is_some_and(|mailbox| mailbox.blocks > self.batch_shape(id).1)
+    }
+
+    /// Does nothing unless the agent is idle.
+    pub(super) fn start_round(&mut self, id: SpaceId) {
+        let ((evictors, blocks), process) = (self.batch_shape(id), self.process(id));
+        if process.is_idle() && process.can_evict() && process.order(Order::Lock { evictors }) {
+            // Starting a thread takes a lock of the loader, whose holder may wait for a page.
+            if evictors > process.evictors {
+                (process.evictors, process.overdraft) = (evictors, OVERDRAFT);
+            }
+            process.mailbox.iter_mut().for_each(|mailbox| mailbox.resize(blocks));
+            process.step = Step::Locking;
+            process.silent_since.get_or_insert_with(clock::now);
         }
     }
 

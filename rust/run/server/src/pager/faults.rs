@@ -97,18 +97,18 @@ impl Pager {
         }
     }
 
-    /// The new memory for waiting scans, block by block, as far as there is room.
+    /// The new memory for waiting scans, as far as older faults leave room.
     fn large_fills(&self) -> Vec<Install> {
         let (mut fills, mut room) = (Vec::<Install>::new(), self.job.room());
         for &Fault { space, page, .. } in &self.faults.waiting {
-            if room > 0
+            let Some(plan) = self.job.plan(space, page, false).filter(|plan| plan.count() <= room) else { break };
+            room -= plan.count();
+            if let Plan::Zero(pages) = &plan
+                && !plan.is_small()
                 && self.processes[&space].accepts(Pages::one(page).block)
-                && let Some(Plan::Zero(pages)) = self.job.plan(space, page, false).filter(|plan| !plan.is_small())
                 && !fills.iter().any(|it| it.space == space && it.first < pages.end && pages.start < it.pages().end)
             {
-                room = room.saturating_sub(pages.end - pages.start);
-                let parts = Pages::of(pages.clone()).map(|it| it.page(0).max(pages.start)..it.page(64).min(pages.end));
-                fills.extend(parts.map(|part| self.zeros(space, &part)));
+                fills.push(self.zeros(space, pages));
             }
         }
         fills

@@ -106,8 +106,7 @@ impl Pager {
         self.follower.end();
         self.processes.values_mut().for_each(|process| process.uffd.set_paused(false));
         for id in self.ids(|process| process.task.is_none()) {
-            self.trim_mailbox(id);
-            if self.job.retry_unevictable(id) {
+            if self.job.retry_unevictable(id) || self.has_oversized_batch(id) {
                 self.start_round(id);
             }
         }
