@@ -51,7 +51,7 @@ def measure(job: str, folder: Path, options: argparse.Namespace) -> list[Result]
                     result.add_run(partial(run_sampled, command, folder, launch, options.timeout))
                 has_failed = any(run.failure for run in result.baseline)
                 if options.baseline and result.mode in WEFT_MODES and result.runs and not has_failed:
-                    with MODES[result.mode](replace(setup, weft=options.baseline)) as launch:
+                    with MODES[result.mode](replace(setup, weft=options.baseline, flags=())) as launch:
                         result.baseline.append(run_sampled(command, folder, launch, options.timeout))
     return [Result(job, "ordinary", 100, peak_bytes, ordinary, ordinary), *(one for one in results if one.runs)]
 

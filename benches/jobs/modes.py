@@ -34,6 +34,8 @@ class Setup:
     weft: Sequence[str]
     local_bytes: int
     peak_bytes: int
+    flags: Sequence[str] = ("-v",)
+    """A baseline gets none, because `-v` costs older versions CPU time."""
 
     @property
     def remote_mib(self) -> int:
@@ -41,7 +43,8 @@ class Setup:
         return self.peak_bytes * 3 // 2 // MIB + 64
 
     def supervisor(self, remote: str) -> list[str]:
-        return [*self.weft, "run", "-v", "--library", "--local", str(self.local_bytes), "--remote", remote, "--"]
+        sizes = ("--local", str(self.local_bytes), "--remote", remote)
+        return [*self.weft, "run", *self.flags, "--library", *sizes, "--"]
 
 
 def allowed_bytes(local_bytes: int) -> int:
