@@ -7,8 +7,8 @@ use std::rc::Rc;
 
 use rangemap::RangeSet;
 
+use crate::history::History;
 use crate::pages::Pages;
-use crate::readahead::History;
 use crate::sharing::Sharing;
 use crate::slots::{SlotId, Slots};
 use crate::victims::Victims;

@@ -17,8 +17,8 @@
 
 mod address_space;
 mod budget;
+mod history;
 mod job;
-mod locality;
 mod pages;
 mod readahead;
 mod removal;

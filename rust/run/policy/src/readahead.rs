@@ -9,7 +9,6 @@ use weft_paging::page_bits::bits_between;
 use weft_paging::residency::BLOCK_PAGES;
 
 use crate::address_space::{AddressSpace, Block};
-use crate::locality::Locality;
 use crate::pages::Pages;
 
 /// 64 KiB take about twice as long to fetch as one page.
@@ -17,7 +16,7 @@ const CLUSTER_PAGES: u64 = 16;
 /// With this many resident pages in a cluster or a block, the rest of it is brought in.
 const CLUSTER_HITS: u64 = 1;
 const BLOCK_HITS: u64 = 32;
-/// From this [`Locality`] on, one fault brings its cluster, or its block.
+/// From this [locality](crate::history::Locality) on, one fault brings its cluster, or its block.
 const CLUSTER_PERCENT: u64 = 40;
 const BLOCK_PERCENT: u64 = 85;
 /// A page is touched soon after another if this part of the limit has not arrived in between.
@@ -62,19 +61,6 @@ impl Plan {
             Self::Fetch(wanted) => wanted.iter().map(|pages| pages.count()).sum(),
         }
     }
-}
-
-/// What the page table does not show.
-#[derive(Debug, Default)]
-pub struct History {
-    /// For each of the last 64 blocks that became resident, whether it was evicted too early: just before, or while sparse.
-    refaults: u64,
-    /// Counts the pages that have arrived.
-    time: u64,
-    /// Rises while evicted pages return in groups of fewer than [`SCATTERED_PAGES`], and falls otherwise.
-    scatter: u64,
-    new: Locality,
-    evicted: Locality,
 }
 
 impl AddressSpace {

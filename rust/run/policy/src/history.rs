@@ -1,7 +1,4 @@
-//! Measures whether a process that touches one page of a block soon touches the others.
-//!
-//! The pager cannot see whether a page that it has brought in is used. So some blocks are *samples*, which get only what their own
-//! faults justify. How full they are a little later decides what one fault brings into all other blocks.
+//! What readahead must know of a process's past, and the page table does not show.
 
 use std::collections::VecDeque;
 
@@ -12,6 +9,22 @@ const WATCHED_MAX: usize = 32;
 /// The newest sample has this part of the weight.
 const NEWEST_PART: u64 = 8;
 
+#[derive(Debug, Default)]
+pub struct History {
+    /// For each of the last 64 blocks that became resident, whether it was evicted too early: just before, or while sparse.
+    pub refaults: u64,
+    /// Counts the pages that have arrived.
+    pub time: u64,
+    /// Rises while evicted pages return in small groups, and falls otherwise.
+    pub scatter: u64,
+    pub new: Locality,
+    pub evicted: Locality,
+}
+
+/// Measures whether a process that touches one page of a block soon touches the others.
+///
+/// The pager cannot see whether a page that it has brought in is used. So some blocks are *samples*, which get only what their own
+/// faults justify. How full they are a little later decides what one fault brings into all other blocks.
 #[derive(Debug, Default)]
 pub struct Locality {
     /// Blocks, each with the time at which its first page arrived.
