@@ -71,7 +71,7 @@ def descendants(process: int, without: Set[int] = frozenset()) -> Iterator[int]:
 
 
 def _children(process: int) -> list[int]:
-    """Several samplers call this for every process, and `pathlib` would triple its cost."""
+    """Several samplers call this for every process, so it avoids `pathlib` and text decoding."""
     words = list[bytes]()
     # A process or a thread may have exited, or this kernel does not list children.
     with contextlib.suppress(OSError):

@@ -42,7 +42,7 @@ class BudgetKeeper:
         """Adjust the budget to a report that has just arrived, so that it matches the available memory."""
         if use.is_paging:
             memory = measure_memory()
-            # Near the size of its working set, a tenth more memory spares a job most of its faults. Other jobs keep
+            # Near the size of its working set, a tenth more memory spares a job many faults. Other jobs keep
             # that tenth for bursts, such as copies on write.
             if self._may_grow and use.is_thrashing and len(use.processes) == 1:
                 self._local_bytes = memory.total_bytes

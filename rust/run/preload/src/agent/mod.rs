@@ -1,4 +1,4 @@
-//! The agent: one thread in each paged process, which removes the pages that the pager names. It decides nothing.
+//! The agent: a thread in each paged process, which removes the pages that the pager names. It decides nothing.
 //!
 //! It has its own table of descriptors, which the program can neither close nor inherit. That table keeps the userfaultfd open,
 //! so evicted pages never read as zeros, and the lifeline, so the kernel kills the process if the pager dies.
