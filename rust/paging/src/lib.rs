@@ -20,6 +20,7 @@ pub mod inflight;
 pub mod mapped_addresses;
 pub mod page_bits;
 pub mod readahead;
+mod recent_blocks;
 pub mod residency;
 pub mod statistics;
 pub mod stripes_and_bands;

@@ -1,4 +1,4 @@
-//! Block readahead and eviction together, on random reads of 256 MiB.
+//! Block readahead and eviction together, on random reads.
 
 use std::ops::Range;
 
@@ -34,11 +34,11 @@ impl Window {
 }
 
 /// The faults and the fetched pages of `trace`, after all pages were filled in order.
-fn replay(local_percent: u64, trace: impl Iterator<Item = u64>) -> (u64, u64) {
-    let room = PAGES * local_percent / 100;
+fn replay(pages: u64, local_percent: u64, trace: impl Iterator<Item = u64>) -> (u64, u64) {
+    let room = pages * local_percent / 100;
     let mut window =
-        Window { resident: Residency::new(PAGES), count: 0, room, policy: FarthestFirst::new(PAGES / BLOCK_PAGES) };
-    for first in (0..PAGES).step_by(BLOCK_PAGES as usize) {
+        Window { resident: Residency::new(pages), count: 0, room, policy: FarthestFirst::new(pages / BLOCK_PAGES) };
+    for first in (0..pages).step_by(BLOCK_PAGES as usize) {
         window.install(first..first + BLOCK_PAGES);
     }
     let (mut prefetcher, mut faults, mut fetched) = (DenseReadahead::new(room), 0, 0);
@@ -55,7 +55,7 @@ fn replay(local_percent: u64, trace: impl Iterator<Item = u64>) -> (u64, u64) {
             is_thrashing: &|| window.policy.is_thrashing(),
         });
         faults += 1;
-        for run in advice.ahead.runs().chain([Run { first: page, count: advice.now }]).filter(|run| run.first < PAGES) {
+        for run in advice.ahead.runs().chain([Run { first: page, count: advice.now }]).filter(|run| run.first < pages) {
             fetched += window.install(run.pages());
         }
     }
@@ -72,8 +72,10 @@ fn random(step: u64) -> u64 {
 
 #[test]
 fn uniform_reads_fetch_little_more_than_they_touch() {
-    for local_percent in [50, 60, 70, 75] {
-        let (faults, fetched) = replay(local_percent, (0..PAGES / 2).map(|step| random(step) % PAGES));
+    for (pages, local_percent) in
+        [PAGES, 16 * PAGES].into_iter().flat_map(|pages| [50, 60, 70, 75].map(|it| (pages, it)))
+    {
+        let (faults, fetched) = replay(pages, local_percent, (0..pages / 2).map(|step| random(step) % pages));
         assert!(fetched < faults * 3 / 2, "{faults} faults fetched {fetched} pages at {local_percent}%");
     }
 }
@@ -87,7 +89,15 @@ fn moving_hot_set_is_fetched_in_blocks() {
         _ => step / reads * (PAGES - hot) / 7 + random(step) % hot,
     };
     for local_percent in [50, 60, 75] {
-        let (faults, fetched) = replay(local_percent, (0..8 * reads).map(page));
+        let (faults, fetched) = replay(PAGES, local_percent, (0..8 * reads).map(page));
         assert!(fetched > faults * 6, "{faults} faults fetched {fetched} pages at {local_percent}%");
+    }
+}
+
+#[test]
+fn column_that_fits_is_fetched_in_blocks_at_any_size() {
+    for column in [32, 512, 8192].map(|mib| mib * 256) {
+        let (faults, fetched) = replay(4 * column, 50, (0..column).map(|step| random(step) % column));
+        assert!(fetched > column / 2 && faults < fetched / 4, "{faults} faults fetched {fetched} of {column} pages");
     }
 }

@@ -15,44 +15,35 @@
 
 use super::per_thread::PerThread;
 use super::{Advice, Ahead, Prefetcher, Run, Touch, WINDOW_PAGES_MAX};
+use crate::recent_blocks::RecentBlocks;
 
-/// Recent faults that count. Spread evenly over 256 MiB, one of them lies in each block.
-const RECENT_MAX: usize = 1024;
-/// Recent faults in one block after which it is fetched. Evenly spread ones reach this once in 1 700 times.
-const DENSE_FAULTS: usize = 6;
+/// The faults of the short history, which finds a small working set at once.
+const SHORT_FAULTS: u64 = 1024;
+/// The long history has so many for each block of the room, and so finds any working set that fits, up to about 256 GiB.
+const LONG_FAULTS_PER_BLOCK: u64 = 2;
+const LONG_FAULTS_MAX: u64 = 1 << 21;
+/// Recent faults in one block after which it is fetched.
+const DENSE_FAULTS: u32 = 6;
 /// The credit in blocks, at first and at most.
 const CREDIT_INITIAL: i32 = 32;
 const CREDIT_MAX: i32 = 256;
-/// What it costs to fetch one of the last [`FETCHED_MAX`] blocks again.
+/// What it costs to fetch a block again soon: within this part of the long history's length, in blocks.
 const REFETCH_COST: i32 = 16;
-const FETCHED_MAX: usize = 256;
+const FETCHED_PART: u64 = 4;
 /// So many faults earn a block too, so that block readahead is tried again.
 const FAULTS_PER_CREDIT: u64 = 256;
-
-/// Groups of blocks whose recent faults are counted, so that most faults need no look at all recent ones.
-const GROUPS: usize = 4096;
-
-/// Stands for no block.
-const NONE: u64 = u64::MAX;
 
 /// Read-ahead for walks, and for blocks with many faults.
 #[derive(Clone, Debug)]
 pub struct DenseReadahead {
     scans: PerThread,
-    /// The blocks of the last faults that continued no walk, in a ring.
-    recent: [u64; RECENT_MAX],
-    /// How many of them lie in each group.
-    in_group: Box<[u16; GROUPS]>,
-    /// How many of them there are, and in how many pairs of them both lie in one group.
-    recent_count: u64,
-    pairs: u64,
+    /// The short and the long history of the faults that continued no walk.
+    recent: [RecentBlocks; 2],
     /// How many blocks may be in local memory.
     room: u64,
-    /// The blocks fetched last, in a ring.
-    fetched: [u64; FETCHED_MAX],
-    /// Faults and fetched blocks so far.
+    /// The faults that fetched a block.
+    fetched: RecentBlocks,
     faults: u64,
-    fetches: usize,
     /// Blocks are fetched only while this is positive.
     credit: i32,
 }
@@ -60,47 +51,17 @@ pub struct DenseReadahead {
 impl DenseReadahead {
     /// For a window of which `room_pages` may be in local memory.
     pub fn new(room_pages: u64) -> Self {
+        let room = room_pages / u64::from(WINDOW_PAGES_MAX);
+        let lengths = [SHORT_FAULTS, (room * LONG_FAULTS_PER_BLOCK).clamp(SHORT_FAULTS, LONG_FAULTS_MAX)];
         Self {
             scans: PerThread::default(),
-            recent: [NONE; RECENT_MAX],
-            in_group: Box::new([0; GROUPS]),
-            recent_count: 0,
-            pairs: 0,
-            room: room_pages / u64::from(WINDOW_PAGES_MAX),
-            fetched: [NONE; FETCHED_MAX],
+            recent: lengths.map(|length| RecentBlocks::new(length as usize)),
+            room,
+            fetched: RecentBlocks::new((lengths[1] / FETCHED_PART) as usize),
             faults: 0,
-            fetches: 0,
             credit: CREDIT_INITIAL,
         }
     }
-
-    fn remember(&mut self, block: u64) {
-        let oldest = std::mem::replace(&mut self.recent[self.faults as usize % RECENT_MAX], block);
-        if oldest != NONE {
-            self.forget_one(oldest);
-        }
-        let others = &mut self.in_group[group_of(block)];
-        self.pairs += u64::from(*others);
-        *others += 1;
-        self.recent_count += 1;
-    }
-
-    fn forget_one(&mut self, block: u64) {
-        let others = &mut self.in_group[group_of(block)];
-        *others -= 1;
-        self.pairs -= u64::from(*others);
-        self.recent_count -= 1;
-    }
-
-    /// Whether there is room for all blocks with recent faults. Of n faults spread evenly over b blocks, n² / 2b pairs lie
-    /// in one block. Few faults elsewhere hardly change that.
-    fn fits(&self) -> bool {
-        self.recent_count.pow(2) <= (2 * self.pairs).saturating_mul(self.room)
-    }
-}
-
-fn group_of(block: u64) -> usize {
-    block as usize % GROUPS
 }
 
 impl Prefetcher for DenseReadahead {
@@ -123,24 +84,15 @@ impl Prefetcher for DenseReadahead {
         }
         let block = page / u64::from(WINDOW_PAGES_MAX);
         self.faults += 1;
-        self.remember(block);
+        let is_dense = self.recent.each_mut().map(|recent| recent.add(block) >= DENSE_FAULTS && recent.fit(self.room));
         if self.faults.is_multiple_of(FAULTS_PER_CREDIT) {
             self.credit = CREDIT_MAX.min(self.credit + 1);
         }
-        if self.credit <= 0
-            || usize::from(self.in_group[group_of(block)]) < DENSE_FAULTS
-            || !self.fits()
-            || self.recent.iter().filter(|&&other| other == block).count() < DENSE_FAULTS
-        {
+        if self.credit <= 0 || !is_dense.contains(&true) {
             return advice;
         }
-        for index in 0..RECENT_MAX {
-            if self.recent[index] == block {
-                self.recent[index] = NONE;
-                self.forget_one(block);
-            }
-        }
-        let cost = if self.fetched.contains(&block) {
+        self.recent.iter_mut().for_each(|recent| recent.forget(block));
+        let cost = if self.fetched.has(block) {
             REFETCH_COST
         } else if (touch.is_thrashing)() {
             1
@@ -152,8 +104,7 @@ impl Prefetcher for DenseReadahead {
             // This refetch costs more than is left. The debt pauses block readahead.
             return advice;
         }
-        self.fetches += 1;
-        self.fetched[self.fetches % FETCHED_MAX] = block;
+        self.fetched.add(block);
         let first = block * u64::from(WINDOW_PAGES_MAX);
         Advice { now: 1, ahead: Ahead::one(Run { first, count: limit(first) }) }
     }
