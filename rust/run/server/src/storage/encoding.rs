@@ -7,7 +7,7 @@ use twox_hash::XxHash3_64;
 use weft_pager::{Compressor, decompress};
 use weft_sys::memory::PAGE_BYTES as PAGE;
 
-/// After a page that is not worth compressing, so many are not tried. The period is prime, so that it follows no column.
+/// After a page on which LZ4 does not pay, it is not tried on so many. The period is prime, so that it follows no column.
 const SKIPPED_PAGES: u32 = 30;
 
 /// Checksums decide whether pages are equal, so they have a random seed: a program's input must not be able to choose collisions.
@@ -24,11 +24,11 @@ impl Hasher {
     }
 }
 
-/// Which pages enter the compressed tier.
+/// Which pages are compressed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
     None,
-    /// Those that shrink to so many bytes, as far as samples find them.
+    /// Those that can be bit-packed, and those that LZ4 shrinks to so many bytes, as far as samples find them.
     Sampled(usize),
     /// All that shrink.
     All,
@@ -50,16 +50,21 @@ impl BlockCompressor {
         self.pages.clear();
         for (index, page) in pages {
             self.skipped = self.skipped.saturating_sub(1);
-            let bytes_max = match admission {
-                Admission::All => PAGE,
-                Admission::Sampled(bytes_max) if self.skipped == 0 => bytes_max,
-                _ => continue,
+            let compressed = match admission {
+                Admission::None => None,
+                Admission::All => self.compressor.compress(page),
+                Admission::Sampled(_) if self.skipped > 0 => self.compressor.pack(page),
+                Admission::Sampled(bytes_max) => match self.compressor.compress(page) {
+                    Some(bytes) if bytes.len() <= bytes_max => Some(bytes),
+                    _ => {
+                        self.skipped = SKIPPED_PAGES + 1;
+                        self.compressor.pack(page)
+                    }
+                },
             };
-            if let Some(bytes) = self.compressor.compress(page).filter(|bytes| bytes.len() <= bytes_max) {
+            if let Some(bytes) = compressed {
                 self.pages.push((index, self.bytes.len()..self.bytes.len() + bytes.len()));
                 self.bytes.extend_from_slice(bytes);
-            } else {
-                self.skipped = SKIPPED_PAGES + 1;
             }
         }
     }

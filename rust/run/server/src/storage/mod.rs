@@ -27,7 +27,7 @@ use writeback::Writeback;
 /// On a fast link, sending a page is cheaper than compressing it, unless it shrinks to this size.
 const SMALL_BYTES: usize = PAGE / 4;
 /// The tier takes this part of the budget while lenders have room. More would cause more faults than it saves.
-const TIER_PART: u64 = 8;
+const TIER_PART: u64 = 16;
 /// It takes this part on a slow link, and for a while after thrashing, where each remote page costs a round trip.
 const LARGE_TIER_PART: u64 = 2;
 const THRASHING_MEMORY: Duration = Duration::from_secs(5);
@@ -87,9 +87,12 @@ impl Storage {
         }
     }
 
-    /// Stores a compressed page in the tier.
+    /// Stores a compressed page: in the tier, unless it is worth less than its room there.
     pub fn keep(&mut self, bytes: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
-        slots.insert(checksum, |id| self.tier.push(id, bytes))
+        match self.admission() {
+            Admission::Sampled(bytes_max) if bytes.len() > bytes_max => self.write(bytes, checksum, slots),
+            _ => slots.insert(checksum, |id| self.tier.push(id, bytes)),
+        }
     }
 
     pub fn note_thrashing(&mut self, now: Instant) {
@@ -105,7 +108,7 @@ impl Storage {
         self.options.always_compresses || self.writeback.is_link_slow()
     }
 
-    /// Stores a page uncompressed.
+    /// Stores a page on lenders.
     pub fn write(&mut self, page: &[u8], checksum: u64, slots: &mut Slots) -> SlotId {
         slots.insert(checksum, |id| self.writeback.push(id, page))
     }

@@ -1,0 +1,67 @@
+//! Packs a page of integers into the bits that they use, as columnar formats do. On such a page, LZ4 is slow and saves less.
+//!
+//! The low and the high halves of 128 words are one *frame* each: the smallest as 4 bytes, a width in bits, and the differences from
+//! the smallest in that width. So the same code serves integers of 32 and of 64 bits.
+
+use bitpacking::{BitPacker, BitPacker4x};
+use weft_sys::memory::PAGE_BYTES as PAGE;
+
+/// The first byte of a packed page. In LZ4 it would mean a match, with which no block can begin.
+pub(super) const MARK: u8 = 0;
+/// With more, LZ4 is often better, and no two would share a page on a lender.
+pub(super) const PACKED_BYTES_MAX: usize = PAGE / 2;
+const FRAME_WORDS: usize = BitPacker4x::BLOCK_LEN;
+const HEAD_BYTES: usize = 5;
+
+type Frame = [u32; FRAME_WORDS];
+
+/// Returns the packed length. It gives up as soon as the start of the page has not halved.
+pub(super) fn pack(page: &[u8], into: &mut [u8]) -> Option<usize> {
+    let (packer, mut len) = (BitPacker4x::new(), 1);
+    into[0] = MARK;
+    for (index, words) in page.as_chunks::<8>().0.as_chunks::<FRAME_WORDS>().0.iter().enumerate() {
+        let (mut low, mut high) = ([0; FRAME_WORDS], [0; FRAME_WORDS]);
+        for ((low, high), word) in low.iter_mut().zip(&mut high).zip(words) {
+            (*low, *high) = (u64::from_le_bytes(*word) as u32, (u64::from_le_bytes(*word) >> 32) as u32);
+        }
+        for frame in [&mut low, &mut high] {
+            let (smallest, width) = (subtract_smallest(frame), packer.num_bits(frame));
+            let end = len + HEAD_BYTES + BitPacker4x::compressed_block_size(width);
+            let room = into[..(index + 1) * size_of_val(words) / 2].get_mut(len..end)?;
+            room[..4].copy_from_slice(&smallest.to_le_bytes());
+            room[4] = width;
+            packer.compress(frame, &mut room[HEAD_BYTES..], width);
+            len = end;
+        }
+    }
+    Some(len)
+}
+
+/// Numbers count as signed, because -1 is a common mark for a missing one.
+fn subtract_smallest(frame: &mut Frame) -> u32 {
+    let smallest = frame.iter().fold(i32::MAX, |smallest, half| smallest.min(half.cast_signed())).cast_unsigned();
+    frame.iter_mut().for_each(|half| *half = half.wrapping_sub(smallest));
+    smallest
+}
+
+/// Takes the bytes after the mark. Returns `None` if they are not a packed page.
+pub(super) fn unpack(mut packed: &[u8], page: &mut [u8]) -> Option<()> {
+    let (mut low, mut high) = ([0; FRAME_WORDS], [0; FRAME_WORDS]);
+    for words in page.as_chunks_mut::<8>().0.as_chunks_mut::<FRAME_WORDS>().0 {
+        let smallest = (read_frame(&mut packed, &mut low)?, read_frame(&mut packed, &mut high)?);
+        for ((low, high), word) in low.iter().zip(&high).zip(words) {
+            word[..4].copy_from_slice(&low.wrapping_add(smallest.0).to_le_bytes());
+            word[4..].copy_from_slice(&high.wrapping_add(smallest.1).to_le_bytes());
+        }
+    }
+    packed.is_empty().then_some(())
+}
+
+/// Returns the smallest number.
+fn read_frame(packed: &mut &[u8], differences: &mut Frame) -> Option<u32> {
+    let (&[smallest @ .., width @ ..=32], rest) = packed.split_first_chunk::<HEAD_BYTES>()? else { return None };
+    let (bits, rest) = rest.split_at_checked(BitPacker4x::compressed_block_size(width))?;
+    BitPacker4x::new().decompress(bits, differences, width);
+    *packed = rest;
+    Some(u32::from_le_bytes(smallest))
+}
