@@ -23,7 +23,7 @@ class Launch:
     """How to start a job."""
 
     supervisor: Sequence[str] = ()
-    """The command that starts it, such as `weft run`. Its own process is not sampled."""
+    """The command that starts it, such as `weft run`."""
     environment: Mapping[str, str] = field(default_factory=dict)
     groups: Sequence[Path] = ()
     """The cgroups that it runs in."""
@@ -66,7 +66,8 @@ def run_sampled(command: Sequence[str], folder: Path, launch: Launch, timeout_s:
         try:
             while not has_exited and time.monotonic() - began_s < timeout_s:
                 sampled = _process_tree(process.pid)[1 if launch.supervisor else 0 :]
-                peak_bytes = max(peak_bytes, _anonymous_bytes(sampled))
+                supervisor_bytes = _anonymous_bytes([process.pid]) if launch.supervisor else 0
+                peak_bytes = max(peak_bytes, supervisor_bytes + _anonymous_bytes(sampled))
                 has_exited = bool(select.select([exited], [], [], SAMPLE_S)[0])
             seconds = time.monotonic() - began_s
         finally:
