@@ -2,6 +2,7 @@
 
 import pytest
 
+from weft.cli.run.sizes import Sizes
 from weft.cli.run.supervision.budget import plan_budget, with_hysteresis
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
 from weft.cli.run.supervision.pager_channel import count_shards
@@ -51,6 +52,21 @@ def test_lone_process_that_thrashes_gets_the_rest_of_its_cgroup(monkeypatch, may
     assert sent == expected
 
 
+@pytest.mark.parametrize(("available", "expected"), [(900, [850, 950, 1150, 900, 800]), (128, [850, 880, 800])])
+def test_job_without_remote_memory_gets_room_as_its_pages_return(monkeypatch, available, expected):
+    memory = MachineMemory(total_bytes=1024 * MIB, available_bytes=available * MIB)
+    monkeypatch.setattr("weft.cli.run.supervision.budget_keeper.measure_memory", lambda: memory)
+    sent = []
+    keeper = BudgetKeeper(800 * MIB, Use, lambda _, it: sent.append(it["size_bytes"] // MIB))
+    for stranded, restored in (700, 900), (750, 900), (750, 1000), (750, 2000), (500, 2000), (400, 2000), (700, 3000):
+        keeper.note(
+            Use(is_paging=True, here_bytes=800 * MIB, stranded_bytes=stranded * MIB, restored_pages=restored * 256)
+        )
+    assert sent == expected
+
+
 def test_shards_follow_the_cpus_and_the_limit():
     machines = (2, 65536), (16, 65536), (256, 65536), (256, 1024)
-    assert [count_shards({}, cpus, mib * MIB) for cpus, mib in machines] == [1, 4, 8, 2]
+    for remote, expected in ((MIB, [1, 4, 8, 2]), (0, [2, 4, 8, 2])):
+        sizes = [(cpus, Sizes(local_bytes=mib * MIB, remote_bytes=remote, replicas=1)) for cpus, mib in machines]
+        assert [count_shards({}, *machine) for machine in sizes] == expected

@@ -7,8 +7,6 @@ const RESERVE_MAX: u64 = 16_384;
 /// However much cannot be evicted, this part of the limit remains for other pages. With less, the job would only thrash.
 const WORKING_PART: u64 = 8;
 const WORKING_MIN: u64 = 1024;
-/// A job's cgroup has room for this part of the limit beyond it.
-const TOLERATED_PART: u64 = 10;
 /// One fault brings at most this part of the limit.
 const WINDOW_PART: u64 = 64;
 
@@ -33,10 +31,7 @@ pub struct Budget {
 impl Budget {
     /// The limit that is enforced while so many resident pages cannot be evicted.
     pub(crate) fn enforced(self, unevictable: u64) -> u64 {
-        let needed = self.storage + unevictable + (self.limit / WORKING_PART).max(WORKING_MIN);
-        // If compression cannot keep the limit anyway, thrashing to stay near it is not worth its time.
-        let excess = needed.saturating_sub(self.limit + self.limit / TOLERATED_PART);
-        self.limit.max(needed) + (2 * excess).min(self.storage.min(self.limit) / 2)
+        self.limit.max(self.storage + unevictable + (self.limit / WORKING_PART).max(WORKING_MIN))
     }
 
     pub(crate) fn reserve(self) -> u64 {
@@ -45,17 +40,5 @@ impl Budget {
 
     pub(crate) fn window(self) -> u64 {
         self.limit / WINDOW_PART
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn job_gets_more_room_only_once_compression_has_missed_its_limit() {
-        let enforced = |storage, unevictable| Budget { limit: 80_000, storage }.enforced(unevictable);
-        assert_eq!([70_000, 78_000, 80_000, 200_000].map(|it| enforced(it, 0)), [80_000, 88_000, 94_000, 250_000]);
-        assert_eq!(enforced(0, 200_000), 210_000);
     }
 }

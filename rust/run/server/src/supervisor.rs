@@ -108,6 +108,8 @@ pub struct Use {
     pub budget_bytes: u64,
     /// What counts against that.
     pub here_bytes: u64,
+    /// The part of that which must stay because remote memory is full; otherwise 0.
+    pub stranded_bytes: u64,
     /// Anonymous resident memory that the pager does not manage.
     pub unpaged_bytes: u64,
     /// The content of the compressed tier, and the part of `here_bytes` that it takes.

@@ -2,8 +2,9 @@
 
 from typing import Final
 
+from weft.cli.run.supervision.use import Use
 from weft.dataplane import MachineMemory
-from weft.model.constants import MIB
+from weft.model.constants import MIB, PAGE_BYTES
 
 UNPAGED_ALLOWANCE_BYTES: Final = 32 * MIB
 """So much unpaged memory of the whole job does not count against --local."""
@@ -37,3 +38,27 @@ def with_hysteresis(current_bytes: int, planned_bytes: int, local_bytes: int) ->
     step_bytes = min(max(MIB, current_bytes // _STEP_PART), _STEP_BYTES_MAX)
     is_small = -step_bytes < planned_bytes - current_bytes < _RAISING_STEPS * step_bytes
     return current_bytes if is_small and planned_bytes != local_bytes else planned_bytes
+
+
+class Overflow:
+    """The limit of a job that cannot keep --local because remote memory is full.
+
+    Thrashing to stay near it is not worth its time. So each page that returns enlarges the room for the pages in use,
+    from an eighth of --local up to a half.
+    """
+
+    def __init__(self, local_bytes: int) -> None:
+        self._local_bytes = local_bytes
+        self._working_bytes = local_bytes // _FLOOR_PART
+        self._restored_pages = 0
+        self.limit_bytes = local_bytes
+
+    def note(self, use: Use) -> None:
+        """Take the pager's next report."""
+        restored_bytes = (use.restored_pages - self._restored_pages) * PAGE_BYTES
+        if use.stranded_bytes + self._working_bytes > self._local_bytes:
+            self._working_bytes = min(self._working_bytes + restored_bytes, self._local_bytes // 2)
+        else:
+            self._working_bytes = self._local_bytes // _FLOOR_PART
+        self._restored_pages = use.restored_pages
+        self.limit_bytes = max(self._local_bytes, use.stranded_bytes + self._working_bytes)

@@ -8,7 +8,7 @@ from typing import Final
 
 from weft.cli.run.process_memory import measure_process, proportional_bytes
 from weft.cli.run.program import descendants
-from weft.cli.run.supervision.budget import UNPAGED_ALLOWANCE_BYTES, plan_budget, spare_bytes, with_hysteresis
+from weft.cli.run.supervision.budget import UNPAGED_ALLOWANCE_BYTES, Overflow, plan_budget, spare_bytes, with_hysteresis
 from weft.cli.run.supervision.use import Use
 from weft.client.regions.region_of_other_process import Say
 from weft.dataplane import MachineMemory, measure_memory
@@ -28,6 +28,7 @@ class BudgetKeeper:
     def __init__(self, local_bytes: int, use: Callable[[], Use], send: Say, *, may_grow: bool = False) -> None:
         self._initial_bytes = self._local_bytes = self._budget_bytes = local_bytes
         self._may_grow = may_grow
+        self._overflow = Overflow(local_bytes)
         self._use, self._send = use, send
         self._unconnected: dict[int, int] = {}
         self._unconnected_bytes = 0
@@ -48,6 +49,7 @@ class BudgetKeeper:
                 self._local_bytes = memory.total_bytes
             elif len(use.processes) != 1:
                 self._local_bytes = self._initial_bytes
+            self._overflow.note(use)
             self._adjust(use.here_bytes, memory)
 
     def watch_processes(self, has_ended: threading.Event) -> None:
@@ -86,7 +88,8 @@ class BudgetKeeper:
 
     def _adjust(self, held_bytes: int, memory: MachineMemory, *, may_raise: bool = True) -> None:
         with self._lock:
-            planned_bytes = plan_budget(self._local_bytes, self.unpaged_bytes, held_bytes, memory)
+            local_bytes = max(self._local_bytes, self._overflow.limit_bytes)
+            planned_bytes = plan_budget(local_bytes, self.unpaged_bytes, held_bytes, memory)
             next_bytes = with_hysteresis(self._budget_bytes, planned_bytes, self._local_bytes)
             if next_bytes < self._budget_bytes or (may_raise and next_bytes > self._budget_bytes):
                 self._budget_bytes = next_bytes

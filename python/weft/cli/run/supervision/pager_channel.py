@@ -21,17 +21,19 @@ _LOCAL_BYTES_PER_SHARD: Final = 512 << 20
 """A shard's buffers are outside the budget, so they must be small beside it."""
 
 
-def count_shards(env: Mapping[str, str], cpu_count: int, local_bytes: int) -> int:
+def count_shards(env: Mapping[str, str], cpu_count: int, sizes: Sizes) -> int:
     """How many shards the pager has. Raises `Misconfigured`."""
-    default = min(cpu_count // _CPUS_PER_SHARD, local_bytes // _LOCAL_BYTES_PER_SHARD, _SHARDS_MAX)
-    return config.count_of(env, "WEFT_RUN_SHARDS", max(1, default), highest=_SHARDS_MAX)
+    default = min(cpu_count // _CPUS_PER_SHARD, sizes.local_bytes // _LOCAL_BYTES_PER_SHARD, _SHARDS_MAX)
+    # Without lenders, every evicted page is compressed while the program waits.
+    least = 1 if sizes.remote_bytes else min(cpu_count, 2)
+    return config.count_of(env, "WEFT_RUN_SHARDS", max(least, default), highest=_SHARDS_MAX)
 
 
 class PagerChannel:
     """The sockets of one pager. Processes may connect before it runs."""
 
     def __init__(self, sizes: Sizes) -> None:
-        self._sizes, self._shards = sizes, count_shards(os.environ, len(os.sched_getaffinity(0)), sizes.local_bytes)
+        self._sizes, self._shards = sizes, count_shards(os.environ, len(os.sched_getaffinity(0)), sizes)
         self.socket_name = f"weft-run-{os.getpid()}-{secrets.token_hex(8)}"
         self.token = secrets.token_hex(16)
         """Authenticates the job's processes, because every user can list the socket's name."""

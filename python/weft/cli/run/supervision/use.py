@@ -18,6 +18,8 @@ class Use(Struct, frozen=True, kw_only=True):
     budget_bytes: int = 0
     here_bytes: int = 0
     """Managed resident pages and the compressed tier."""
+    stranded_bytes: int = 0
+    """The part of those that must stay because remote memory is full."""
     unpaged_bytes: int = 0
     """Anonymous resident memory of connected processes that the pager does not manage."""
     compressed_bytes: int = 0

@@ -78,6 +78,11 @@ impl Job {
         copies
     }
 
+    /// Records that nothing can store these pages of a victim, so they get no second turn.
+    pub fn refused(&mut self, id: SpaceId, pages: Pages) {
+        self.update(id, pages.block, |block, _| block.spared |= pages.bits);
+    }
+
     /// Records that the `removed` pages of a victim have these slots, whose references it takes over. A page without one was zeros.
     /// The victim's other pages have stayed. If it `is_dirty`, some content had to be stored.
     pub fn evicted_from(

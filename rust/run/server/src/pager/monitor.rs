@@ -85,7 +85,9 @@ impl Pager {
             self.job.space_mut(id).is_unresponsive = silence.is_some_and(|silence| silence > SILENCE_MAX);
             has_copied |= self.find_copies_on_write(id);
         }
-        let limit = self.settings.local_bytes.max(self.job.budget.limit * PAGE_BYTES);
+        // A budget that was raised for lack of remote memory is itself an excess.
+        let raised = if self.storage.is_full() { 0 } else { self.job.budget.limit * PAGE_BYTES };
+        let limit = self.settings.local_bytes.max(raised);
         let charged = self.job.charged() * PAGE_BYTES;
         self.monitor.was_full = charged > limit && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
@@ -149,11 +151,13 @@ impl Pager {
         let is_paging = self.job.phase() == Phase::Paging;
         self.start_paging_if_due(unpaged);
         self.note_peak();
+        let stranded = self.job.budget.storage + self.job.unevictable();
         self.supervisor.say(&Said::Use(Use {
             is_paging,
             is_thrashing: self.storage.is_thrashing(),
             budget_bytes: self.job.budget.limit * PAGE_BYTES,
             here_bytes: self.job.charged() * PAGE_BYTES,
+            stranded_bytes: if self.storage.is_full() { stranded * PAGE_BYTES } else { 0 },
             unpaged_bytes: if is_paging { unpaged * PAGE_BYTES } else { 0 },
             compressed_bytes: self.storage.tier.count() * PAGE_BYTES,
             compressed_memory_bytes: self.storage.tier.memory_pages() * PAGE_BYTES,

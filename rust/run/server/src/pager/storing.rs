@@ -1,9 +1,11 @@
 //! Gives slots to the pages that an agent has removed. The shards compute checksums and compress.
 
 use weft_paging::PAGE_BYTES;
+use weft_paging::page_bits::runs_of;
 use weft_run_policy::{Pages, SlotId, SpaceId};
 use weft_run_protocol::Outcome;
 use weft_sys::memory::{PAGE_BYTES as PAGE, Span};
+use weft_sys::uffd::Uffd;
 
 use super::Pager;
 use crate::storage::encoding::{BlockCompressor, Hasher};
@@ -29,7 +31,19 @@ impl Removed<'_> {
 
     /// The pages whose content has no slot yet.
     fn dirty(&self) -> Pages {
-        self.filled.filter(|index| self.slots[index].is_none())
+        self.filled.and(self.pages.bits).filter(|index| self.slots[index].is_none())
+    }
+
+    /// Installs those again. Returns the ones that the kernel has taken.
+    fn put_back(&mut self, uffd: &Uffd) -> Pages {
+        let dirty = self.dirty();
+        for (index, count) in runs_of(dirty.bits) {
+            let (first, content) = (dirty.page(index as usize), &self.content[index as usize..][..count as usize]);
+            let result = uffd.copy(first * PAGE_BYTES, Span::of_const(content.as_flattened()), false);
+            let done = result.map_or_else(|halt| halt.done / PAGE, |()| content.len());
+            self.pages.bits &= !dirty.within(&(first..first + done as u64)).bits;
+        }
+        dirty.and(!self.pages.bits)
     }
 }
 
@@ -66,13 +80,11 @@ impl Pager {
                     None => block.slots[index] = Some(storage.keep(bytes, block.checksums[index], &mut job.slots)),
                 }
             }
+            if may_put_back {
+                job.refused(id, block.put_back(&process.uffd));
+            }
             for index in block.dirty().indices() {
-                let (page, address) = (&block.content[index], victim.page(index) * PAGE_BYTES);
-                if may_put_back && process.uffd.copy(address, Span::of_const(page), false).is_ok() {
-                    block.pages.bits &= !(1 << index);
-                } else {
-                    block.slots[index] = Some(storage.write(page, block.checksums[index], &mut job.slots));
-                }
+                block.slots[index] = Some(storage.write(&block.content[index], block.checksums[index], &mut job.slots));
             }
             process.evicted_pages += block.pages.count();
             job.evicted_from(id, *victim, block.pages.bits, &block.slots, is_dirty);
