@@ -70,6 +70,21 @@ static void *touch_at_random(void *thread) {
   return NULL;
 }
 
+// The kernel refuses installs while one of these calls is pending, and four threads make them without a pause.
+static void *discard_or_scan(void *thread) {
+  enum { DISCARDING = 4 };
+  long number = (long)thread, flags = MAP_PRIVATE | MAP_ANONYMOUS;
+  for (long page = number * SHARE; page < (number + 1) * SHARE; page++) check(page);
+  running--;
+  if (number >= DISCARDING) return NULL;
+  char *own = mmap(NULL, 16 * PAGE, PROT_READ | PROT_WRITE, flags, -1, 0);
+  for (long turn = 1; running > 0; turn++) {
+    require(!madvise(own, 16 * PAGE, MADV_DONTNEED), "madvise", 0);
+    if (turn % 4096 == 0) require(mmap(own, 16 * PAGE, PROT_READ | PROT_WRITE, flags | MAP_FIXED, -1, 0) == own, "mmap", 0);
+  }
+  return NULL;
+}
+
 static void ignore(int signal) { (void)signal; }
 
 static void start(void *(*body)(void *)) {
@@ -105,6 +120,7 @@ int main(int count, char **races) {
     if (!strcmp(race, "scan")) start(scan_together), join();
     else if (!strcmp(race, "write")) start(write_together), join();
     else if (!strcmp(race, "change")) start(change_ahead), join();
+    else if (!strcmp(race, "discard")) start(discard_or_scan), join();
     else if (!strcmp(race, "fork")) fork_meanwhile(1), fork_meanwhile(0);
     else if (!strcmp(race, "signal")) {
       start(touch_at_random);

@@ -10,7 +10,7 @@ from tests.process.run.test_preload import WHOLE_S, start
 from tests.process.run.test_preload import pytestmark as pytestmark
 
 
-@pytest.mark.parametrize("races", ["scan write", "change signal", "fork"])
+@pytest.mark.parametrize("races", ["scan write", "change signal", "discard", "fork"])
 def test_every_word_survives(pool: Pool, tmp_path: Path, races: str) -> None:
     subprocess.run(["cc", "-O1", "-pthread", PROGRAMS / "racing_threads.c", "-o", tmp_path / "races"], check=True)
     child = start(pool, str(tmp_path / "races"), *races.split(), before=("--remote", "96MiB"))

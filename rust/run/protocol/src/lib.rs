@@ -10,6 +10,7 @@
 //! ```
 
 mod connection;
+mod latch;
 mod mailbox;
 mod messages;
 

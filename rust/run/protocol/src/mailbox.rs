@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use rustix::thread::futex::{self, Flags, Timespec};
 use weft_sys::memory::{PAGE_BYTES, Span};
 
+use crate::latch::Latch;
 use crate::messages::Request;
 
 /// The unit of eviction.
@@ -17,6 +18,8 @@ pub const ROUND_BLOCKS: usize = 8;
 const REQUEST_BYTES_MAX: usize = 32;
 /// How often a waiting thread checks that the pager exists.
 const CHECKED: Timespec = Timespec { tv_sec: 1, tv_nsec: 0 };
+/// The longest that a change of mappings yields to faults.
+const YIELDED: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
 // The states of a request.
 const FREE: u32 = 0;
@@ -24,11 +27,6 @@ const WRITING: u32 = 1;
 const POSTED: u32 = 2;
 const TAKEN: u32 = 3;
 const ANSWERED: u32 = 4;
-
-// Whether the pager is reading events, and whether an agent waits for that to end.
-const QUIET: u32 = 0;
-const READING: u32 = 1;
-const AWAITED: u32 = 2;
 
 /// The library's addresses in a process: a doorbell page, the staging memory for moved pages, and the mailbox.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +66,10 @@ pub struct Mailbox {
     state: AtomicU32,
     request: [AtomicU8; REQUEST_BYTES_MAX],
     response: AtomicU64,
-    events: AtomicU32,
+    /// Closed while the pager reads events.
+    events: Latch,
+    /// Closed while the kernel refuses its installs.
+    installs: Latch,
     /// Whether a page of this process raises SIGBUS because it is lost.
     pub has_lost_page: AtomicBool,
 }
@@ -124,7 +125,7 @@ impl Mailbox {
 
     /// Called before the pager reads events. That wakes their threads before it knows them.
     pub fn begin_reading(&self) {
-        self.events.store(READING, SeqCst);
+        self.events.close();
     }
 
     /// Called afterwards, with what the program has done to each block that is being removed: the pages that it is dropping, and
@@ -134,16 +135,22 @@ impl Mailbox {
             shared.0.store(dropped, SeqCst);
             shared.1.store(has_moved, SeqCst);
         }
-        if self.events.swap(QUIET, SeqCst) == AWAITED {
-            let _ = futex::wake(&self.events, Flags::empty(), i32::MAX.cast_unsigned());
-        }
+        self.events.open();
     }
 
     /// The same for one block, once the pager is not reading. If that dies, the kernel kills the calling agent.
     pub fn changes(&self, position: usize) -> (u64, bool) {
-        while let Ok(_) | Err(AWAITED) = self.events.compare_exchange(READING, AWAITED, SeqCst, SeqCst) {
-            let _ = futex::wait(&self.events, Flags::empty(), AWAITED, Some(&CHECKED));
-        }
+        while self.events.wait(&CHECKED) {}
         (self.changes[position].0.load(SeqCst), self.changes[position].1.load(SeqCst))
+    }
+
+    /// The kernel refuses installs while any event is pending, so two threads that keep calling `madvise` would starve all faults.
+    pub fn set_refused(&self, is_refused: bool) {
+        if is_refused { self.installs.close() } else { self.installs.open() }
+    }
+
+    /// Called before a change of mappings: waits briefly while installs are refused.
+    pub fn yield_to_faults(&self) {
+        self.installs.wait(&YIELDED);
     }
 }

@@ -38,6 +38,8 @@ pub struct Process {
     pub task: Option<Task>,
     /// How many of its faults may exceed the budget, because the faulting thread may be what its agent waits for.
     pub overdraft: u32,
+    /// Whether the kernel has refused an install in this turn.
+    pub must_retry: bool,
     /// Its mappings, during a series of requests to adopt them.
     pub mappings: Option<Vec<Range<u64>>>,
     /// The source of its last move, until that is unmapped or the library has registered the target.
@@ -92,6 +94,7 @@ impl Process {
             silent_since: Some(clock::now()),
             task: None,
             overdraft: OVERDRAFT,
+            must_retry: false,
             mappings: None,
             moved: None,
             checked_faults: 0,
@@ -187,6 +190,13 @@ impl SharedMailbox {
 
     pub fn file(&self) -> BorrowedFd<'_> {
         self.mapping.lent().expect("it is made for sharing")
+    }
+}
+
+impl Drop for SharedMailbox {
+    /// A child that has not joined may still map it.
+    fn drop(&mut self) {
+        self.set_refused(false);
     }
 }
 

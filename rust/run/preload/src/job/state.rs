@@ -117,6 +117,9 @@ impl Access {
 
     fn with(acquire: fn(&'static Barrier) -> Guard<'static>) -> Option<Self> {
         let _signals = STATE.job.get().is_none_or(Job::is_owned).then(threads::BlockedSignals::new)?;
+        if let Some(job) = STATE.job.get().filter(|_| !Barrier::is_held()) {
+            job.mailbox().yield_to_faults();
+        }
         Some(Self { _guard: keeping_errno(|| acquire(&STATE.barrier)), _signals })
     }
 

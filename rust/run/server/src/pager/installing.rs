@@ -72,7 +72,7 @@ impl Pager {
         let counts = &mut self.faults.counts;
         counts.install_calls += 1;
         *if origin == Origin::Zeros { &mut counts.new_pages } else { &mut counts.restored_pages } += count;
-        self.must_retry |= matches!(result, Err(Halt { why: Why::Changing, .. }));
+        self.process(space).must_retry |= matches!(result, Err(Halt { why: Why::Changing, .. }));
         self.faults.resolve(space, &(first..first + count));
         for pages in Pages::of(first..first + count) {
             self.job.installed(space, pages, origin == Origin::Remote && !self.storage.is_scarce());

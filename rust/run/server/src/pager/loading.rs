@@ -163,7 +163,7 @@ impl Pager {
             process.mailbox.iter().for_each(|mailbox| mailbox.has_lost_page.store(true, Ordering::SeqCst));
             match process.uffd.poison(address, PAGE).map_err(|halt| halt.why) {
                 Err(Why::Changing) => {
-                    self.must_retry = true;
+                    self.process(id).must_retry = true;
                     return false;
                 }
                 // It may be waiting for another order.

@@ -77,8 +77,7 @@ struct Pager {
     storage: Storage,
     loads: loading::Loads,
     monitor: monitor::Monitor,
-    /// Whether the kernel has refused an install in this turn, and since when it has done so in every turn.
-    must_retry: bool,
+    /// Since when the kernel has refused an install in every turn.
     retrying_since: Option<Instant>,
     supervisor: Supervisor,
     watchdog: Option<Watchdog>,
@@ -141,7 +140,6 @@ impl Pager {
             storage,
             loads: loading::Loads::new(reads),
             monitor: monitor::Monitor::new(),
-            must_retry: false,
             retrying_since: None,
             supervisor: Supervisor::new(control, &mut reactor)?,
             watchdog: None,
@@ -180,8 +178,12 @@ impl Pager {
     }
 
     fn schedule_retry(&mut self) {
-        self.retrying_since =
-            std::mem::take(&mut self.must_retry).then(|| self.retrying_since.unwrap_or_else(clock::now));
+        let mut must_retry = false;
+        for process in self.processes.values_mut() {
+            process.mailbox.iter().for_each(|mailbox| mailbox.set_refused(process.must_retry));
+            must_retry |= std::mem::take(&mut process.must_retry);
+        }
+        self.retrying_since = must_retry.then(|| self.retrying_since.unwrap_or_else(clock::now));
         match self.retrying_since {
             Some(since) if clock::since(since) < RETRY_SPIN => {
                 std::thread::yield_now();

@@ -97,7 +97,7 @@ impl Pager {
                     self.storage.regions.grow(&mut self.supervisor);
                     // The kernel moves no page until the requesting thread has resumed, and reclaims none in another CPU's list.
                     if process.has_pending_event() {
-                        self.must_retry = true;
+                        process.must_retry = true;
                     } else if !self.storage.is_congested() {
                         if self.method != Method::Move {
                             weft_sys::reclaim::collect_new_pages();
