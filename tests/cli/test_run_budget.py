@@ -3,7 +3,7 @@
 import pytest
 
 from weft.cli.run.sizes import Sizes
-from weft.cli.run.supervision.budget import plan_budget, with_hysteresis
+from weft.cli.run.supervision.budget import Overflow, plan_budget, with_hysteresis
 from weft.cli.run.supervision.budget_keeper import BudgetKeeper
 from weft.cli.run.supervision.pager_channel import count_shards
 from weft.cli.run.supervision.use import ConnectedProcess, Use
@@ -63,6 +63,13 @@ def test_job_without_remote_memory_gets_room_as_its_pages_return(monkeypatch, av
             Use(is_paging=True, here_bytes=800 * MIB, stranded_bytes=stranded * MIB, restored_pages=restored * 256)
         )
     assert sent == expected
+
+
+@pytest.mark.parametrize(("stranded", "unpaged", "expected"), [(600, 232, 900), (0, 900, 800), (9000, 0, 2400)])
+def test_overflow_counts_unpaged_memory_and_is_bounded(stranded, unpaged, expected):
+    overflow = Overflow(800 * MIB)
+    overflow.note(Use(stranded_bytes=stranded * MIB, unpaged_bytes=unpaged * MIB))
+    assert overflow.limit_bytes == expected * MIB
 
 
 def test_shards_follow_the_cpus_and_the_limit():

@@ -19,6 +19,8 @@ _MARGIN_PART: Final = 32
 _STEP_PART: Final = 128
 _STEP_BYTES_MAX: Final = 64 * MIB
 _RAISING_STEPS: Final = 3
+# The pager leaves an eighth of its budget to the pages in use even if memory is short, so that must stay small.
+_OVERFLOW_TIMES_MAX: Final = 3
 
 
 def spare_bytes(memory: MachineMemory) -> int:
@@ -56,9 +58,13 @@ class Overflow:
     def note(self, use: Use) -> None:
         """Take the pager's next report."""
         restored_bytes = (use.restored_pages - self._restored_pages) * PAGE_BYTES
-        if use.stranded_bytes + self._working_bytes > self._local_bytes:
+        held_bytes = (
+            use.stranded_bytes + max(0, use.unpaged_bytes - UNPAGED_ALLOWANCE_BYTES) if use.stranded_bytes else 0
+        )
+        if held_bytes + self._working_bytes > self._local_bytes:
             self._working_bytes = min(self._working_bytes + restored_bytes, self._local_bytes // 2)
         else:
             self._working_bytes = self._local_bytes // _FLOOR_PART
         self._restored_pages = use.restored_pages
-        self.limit_bytes = max(self._local_bytes, use.stranded_bytes + self._working_bytes)
+        wanted_bytes = max(self._local_bytes, held_bytes + self._working_bytes)
+        self.limit_bytes = min(wanted_bytes, _OVERFLOW_TIMES_MAX * self._local_bytes)

@@ -27,7 +27,7 @@ const COPIED_BYTES_MIN: u64 = 48 << 20;
 const FLUSH_PATIENCE: Duration = Duration::from_secs(5);
 
 pub struct Monitor {
-    /// Whether pages have stayed resident because nothing could store them, since the job was last within its limit.
+    /// Whether pages have stayed resident because nothing could store them, since the job was last within `--local`.
     was_full: bool,
     peak_pages: u64,
     next_check: Instant,
@@ -89,7 +89,8 @@ impl Pager {
         let raised = if self.storage.is_full() { 0 } else { self.job.budget.limit * PAGE_BYTES };
         let limit = self.settings.local_bytes.max(raised);
         let charged = self.job.charged() * PAGE_BYTES;
-        self.monitor.was_full = charged > limit && (self.monitor.was_full || self.storage.shortage().is_some());
+        self.monitor.was_full =
+            charged > self.settings.local_bytes && (self.monitor.was_full || self.storage.shortage().is_some());
         let excess = match self.storage.shortage() {
             _ if charged <= limit + limit / EXCESS_PART => None,
             shortage @ Some(_) if self.job.room() > 0 => shortage,
