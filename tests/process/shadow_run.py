@@ -73,7 +73,7 @@ def compare(seed: int, evictions: int, region_mib: int, seconds: float, *, uncha
         for lender in lenders.values():
             lender.child.kill()  # There is nothing left to move.
         status = program.wait(60.0)
-        said = "; ".join(program.lines[-3:]) if unchanged else program.last_line
+        said = "; ".join(program.lines) if unchanged else program.last_line
         print(f"{said}; {changes} lenders killed or drained", flush=True)
         return status == 0 and re.search(r"\b0 wrong words", said) is not None
 
