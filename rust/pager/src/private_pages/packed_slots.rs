@@ -3,10 +3,10 @@
 //! A lender knows nothing of this: it stores 4 KiB as for any page. Only the process that wrote a slot reads it.
 //!
 //! ```text
-//! page << 16 | length  u64   checksum u32   that many bytes of LZ4   page << 16 | length  u64   ...   zeros
+//! page << 16 | length  u64   checksum u32   that many compressed bytes   page << 16 | length  u64   ...   zeros
 //! ```
 //!
-//! LZ4 has no checksum of its own. This one also covers the page's number, and the time in the lender's memory.
+//! The codecs have no checksum of their own. This one also covers the page's number, and the time in the lender's memory.
 
 use crate::compressed::codec::decompress;
 use crate::page_hash::checksum;
