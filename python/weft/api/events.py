@@ -26,8 +26,11 @@ class EventsQuery(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fiel
     follow: bool = True
 
 
-class EventInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """One event with its position and its cause. `last` is true on the last event of its batch."""
+class EventInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One event with its position and its cause. `last` is true on the last event of its batch.
+
+    `actor` is the `USER@HOST` whose request caused it, as the client reported it.
+    """
 
     position: int
     index: int
@@ -37,6 +40,7 @@ class EventInfo(msgspec.Struct, frozen=True, kw_only=True):
     cause: str
     kind: str
     event: Event
+    actor: str | None = None
 
 
 _INCARNATION: Final = "incarnation"

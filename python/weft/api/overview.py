@@ -121,6 +121,18 @@ class RegionOverview(msgspec.Struct, frozen=True, kw_only=True):
         return "unreachable" if is_unreachable else self.state
 
 
+class UserOverview(msgspec.Struct, frozen=True, kw_only=True):
+    """The memory of the regions, arrays and jobs that a user created, with replicas, and the hosts with most of it.
+
+    Clients report these names themselves. `user` is null for those that report none.
+    """
+
+    user: str | None
+    hosts: list[str]
+    regions: int
+    held_bytes: int
+
+
 class JobOverview(JobUse, frozen=True, kw_only=True):
     """A program under `weft run` that has remote memory. `holder` is the host and process id of `weft run`."""
 
@@ -191,6 +203,7 @@ class OverviewPart(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     jobs: list[JobOverview] | None = None
     failed_jobs: list[FailedJob] | None = None
     regions: list[RegionOverview] | None = None
+    users: list[UserOverview] | None = None
     caches: list[CacheSummary] | None = None
     engines: list[EngineOverview] | None = None
     log: list[LogLine] | None = None

@@ -218,7 +218,7 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A region. `size_bytes` is the requested size, `reserved_bytes` the memory that lenders reserve.
 
     `silent` are lenders that are unresponsive. Their part of the region cannot be read until they do. `alias` is the
-    name of a shared value, by which its region is found too.
+    name of a shared value, by which its region is found too. `created_by` is `USER@HOST`, as the client reported it.
     """
 
     name: str
@@ -238,6 +238,7 @@ class RegionInfo(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     silent: list[str] = []
     array: ArrayDescription | None = None
     alias: str | None = None
+    created_by: str | None = None
 
     @property
     def is_unreachable(self) -> bool:

@@ -61,7 +61,7 @@ def _line(event: EventInfo, names: dict[str, str]) -> str:
         facts = {"first": run["first"], "count": run["count"], "epoch": run["epoch"], **facts}
     fields = " ".join(
         f"{name}={value}"
-        for name, value in facts.items()
-        if name not in ("type", "at_ms") and value is not None and isinstance(value, str | int | float)
+        for name, value in (facts | {"by": event.actor}).items()
+        if name not in ("type", "at_ms", "created_by") and value is not None and isinstance(value, str | int | float)
     )
     return f"{event.position}.{event.index}  {event.kind}  {fields}".rstrip()

@@ -72,6 +72,8 @@ def show_region(name: str, cluster: Cluster, as_json: bool) -> None:
         print_json(info)
         return
     console().print(region_table([info]))
+    if info.created_by is not None:
+        click.echo(f"created by {info.created_by}, as reported by the client")
     table = new_table(">extent", ">size", "on", ">reads/s", "heat", ">read latency")
     rates = {extent.index: extent.heat.reads_per_s for extent in _extents(info) if extent.heat is not None}
     hottest = max(rates.values(), default=0.0)

@@ -32,6 +32,7 @@ from weft.client import (
     PeerInfo,
     RegionInfo,
     RegionList,
+    UserOverview,
 )
 from weft.config import join_address
 from weft.dataplane.transport_selection import spell
@@ -50,6 +51,7 @@ class Status(Struct, frozen=True, kw_only=True):
     suspect: list[str] = []
     failed_jobs: list[FailedJob] = []
     engines: list[EngineOverview] = []
+    users: list[UserOverview] = []
 
 
 @click.command()
@@ -57,7 +59,7 @@ class Status(Struct, frozen=True, kw_only=True):
 @with_cluster
 @json_option
 def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
-    """Show nodes, regions, caches and inference engines."""
+    """Show nodes, regions, memory by user, caches and inference engines."""
     with nullcontext() if as_json else end_without_nodes(cluster):
         caches = []
         # A coordinator of an earlier version has no such route.
@@ -82,6 +84,7 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
             suspect=[node.id for node in overview.nodes or () if node.status == "suspect"],
             failed_jobs=overview.failed_jobs or [],
             engines=overview.engines or [],
+            users=overview.users or [],
         )
     if as_json:
         print_json(shown)
@@ -102,6 +105,8 @@ def status(peers: bool, cluster: Cluster, as_json: bool) -> None:
         out.print(failed_job_words(job), style="red", soft_wrap=True)
     if shown.regions.regions:
         out.print(_region_table(shown.regions.regions))
+    if shown.users:
+        out.print(_user_table(shown.users))
     if shown.caches:
         out.print(cache_table(shown.caches))
     if shown.engines:
@@ -140,6 +145,13 @@ def _region_table(regions: Sequence[RegionInfo]) -> Table:
             str(len(lenders)),
             ", ".join(f"{count} {mode}" for mode, count in sorted(modes.items())) or "-",
         )
+    return table
+
+
+def _user_table(users: Sequence[UserOverview]) -> Table:
+    table = new_table("user (self-reported)", ">memory", ">regions", "hosts")
+    for one in users:
+        table.add_row(one.user or "-", format_size(one.held_bytes), str(one.regions), ", ".join(one.hosts) or "-")
     return table
 
 

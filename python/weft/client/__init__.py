@@ -21,6 +21,7 @@ from weft.api.overview import (
     OverviewPart,
     ReceiptsOverview,
     RegionOverview,
+    UserOverview,
 )
 from weft.api.receipts import CommitteeInfo
 from weft.api.regions import (
@@ -78,6 +79,7 @@ __all__ = [
     "RegionInfo",
     "RegionList",
     "RegionOverview",
+    "UserOverview",
     "connect",
     "encode_event",
     "start_pager",

@@ -19,6 +19,8 @@ from weft.config import advice_for_second_user, is_loopback, read_authorities
 from weft.coordinator_client.encryption import PROBE, CoordinatorEncryption
 from weft.coordinator_client.failover import Failover
 from weft.coordinator_client.interfaces import AsyncStreamed, Request, Response, Streamed
+from weft.coordinator_client.own_actor import own_actor
+from weft.model.actor import ACTOR_HEADER
 from weft.model.errors import BadToken, Disconnected, Failed, TimedOut, Unreachable, WeftError
 from weft.model.url_redaction import redact
 from weft.runtime.http_pool import HttpPool
@@ -275,7 +277,7 @@ def _call(url: str, request: Request, timeout_s: float, security: _Security, fai
         "method": request.method,
         "url": _as_https(url) + request.target if security == "cluster" else address,
         "auth": login,
-        "headers": dict(request.headers),
+        "headers": dict(request.headers) | ({} if request.method == "GET" else {ACTOR_HEADER: own_actor()}),
         "content": request.body,
         # A running coordinator accepts at once; a longer wait for the connection would only hide that it is gone.
         "timeout": httpx.Timeout(timeout_s, connect=min(timeout_s, 1.0 if failover.has_others else 2.0)),

@@ -15,11 +15,12 @@ CHANCE_BYTES = 16
 
 
 class DecisionContext(msgspec.Struct, frozen=True, kw_only=True):
-    """The time, fresh random bytes for this command alone, and the nodes that have been silent for too long."""
+    """The time, fresh random bytes for this command alone, the unresponsive nodes, and who sent the command."""
 
     now_ms: int
     chance: bytes
     silent: frozenset[NodeId] = frozenset()
+    actor: str | None = None
 
     def cluster_id(self) -> ClusterId:
         """A new cluster id."""

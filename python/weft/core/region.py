@@ -127,6 +127,7 @@ def decide_plan_region(view: View, command: PlanRegion, context: DecisionContext
             replicas_wanted=command.replicas,
             temporary=command.temporary,
             array=command.array,
+            created_by=context.actor,
         ),
     )
 
@@ -285,6 +286,7 @@ def apply_region_planned(draft: Draft, event: RegionPlanned) -> None:
         lost_extents=(),
         error=None,
         created_at_ms=event.at_ms,
+        created_by=event.created_by,
         replicas_wanted=event.replicas_wanted,
         temporary=event.temporary,
         array=event.array,

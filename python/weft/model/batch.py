@@ -1,6 +1,6 @@
 """A batch: the events that are appended to the log together. It applies as a whole or not at all.
 
-    Batch{format, cluster_id, term, publisher, position, parent, at_ms, entries[{sequence, cause, event}]}
+    Batch{format, cluster_id, term, publisher, position, parent, at_ms, entries[{sequence, cause, event, actor}]}
 
 `parent` is the digest of the previous batch, so if a batch is dropped, changed or moved, the next one shows it.
 `sequence` is counted by the publisher, so that repeated events and gaps are recognised. `cause` is the request that led
@@ -20,12 +20,13 @@ from weft.model.ids import ClusterId, Position, Term
 FORMAT: Final = 1
 
 
-class Entry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """One event, with its sequence number and its cause."""
+class Entry(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=True):
+    """One event, with its sequence number, its cause, and the user and host that the request named."""
 
     sequence: int
     cause: str
     event: Event
+    actor: str | None = None
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True, gc=False):

@@ -146,6 +146,7 @@ class RegionPlanned(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fals
     replicas_wanted: int = 1
     temporary: bool = False
     array: ArrayDescription | None = None
+    created_by: str | None = None
 
 
 class RegionReady(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):

@@ -39,6 +39,7 @@ class Cause(NamedTuple):
 
     request_id: RequestId
     named: bool = False
+    actor: str | None = None
 
 
 def parse_node_id(value: str | int, field: str = "node_id") -> NodeId:

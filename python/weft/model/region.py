@@ -145,6 +145,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True, gc=False, omit_defaults=
     temporary: bool = False
     array: ArrayDescription | None = None
     alias: RegionName | None = None
+    created_by: str | None = None
 
     def holders(self) -> list[Replica]:
         """Every (node, incarnation) that holds a part or is making a copy of one, once."""

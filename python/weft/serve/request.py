@@ -10,6 +10,7 @@ import msgspec
 
 from weft.api.errors import NO_SUCH_FIELD
 from weft.api.fields import words_for
+from weft.model.actor import ACTOR_HEADER, parse_actor
 from weft.model.constants import COUNT_MAX
 from weft.model.errors import BodyTooLarge, Disconnected, InvalidField, MalformedJson, TimedOut
 from weft.model.ids import Cause, RequestId
@@ -53,7 +54,7 @@ class Call:
     @property
     def cause(self) -> Cause:
         """The cause that this call's command has in the log."""
-        return Cause(self.request_id, self.request_id_given)
+        return Cause(self.request_id, self.request_id_given, parse_actor(self.header(ACTOR_HEADER.encode())))
 
     def header(self, name: bytes) -> bytes | None:
         """A header by its lower-case name."""

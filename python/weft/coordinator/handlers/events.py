@@ -173,6 +173,7 @@ class EventHandlers:
                 cause=entry.cause,
                 kind=kind,
                 event=entry.event,
+                actor=entry.actor,
             )
             parts.append(
                 b"event: %b\nid: %d.%d\ndata: %b\n\n" % (kind.encode(), batch.position, index, encode_event(info))

@@ -33,6 +33,7 @@ from weft.coordinator.handlers.overview_rows import (
     region_traffic,
 )
 from weft.coordinator.handlers.overview_troubles import machine_troubles, other_troubles
+from weft.coordinator.handlers.overview_users import UserRows
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -103,6 +104,7 @@ class OverviewHandlers:
         self.history = Recorder(self._read_rates)
         self._draining = False
         self._regions = RegionRows(faults)
+        self._users = UserRows()
         self._newest: NewestEvents | None = None
         self._clock = clock
         self._encode = msgspec.json.Encoder().encode
@@ -211,6 +213,7 @@ class OverviewHandlers:
             "jobs": jobs,
             "failed_jobs": failed,
             "regions": regions,
+            "users": self._users.describe(state),
             "caches": self._caches.summaries(),
             "engines": engines[:OVERVIEW_ROWS_MAX],
             "log": [] if self._newest is None else self._newest.describe(),

@@ -31,9 +31,17 @@ PUBLISHER: Final = "coordinator"
 class Pending:
     """A command that waits for its batch."""
 
-    __slots__ = ("cause", "command", "future", "named")
+    __slots__ = ("actor", "cause", "command", "future", "named")
 
-    def __init__(self, command: Command, cause: str, named: bool, future: "asyncio.Future[CommandResult]") -> None:
+    def __init__(
+        self,
+        command: Command,
+        cause: str,
+        named: bool,
+        future: "asyncio.Future[CommandResult]",
+        actor: str | None = None,
+    ) -> None:
+        self.actor = actor
         self.command = command
         self.cause = cause
         self.named = named
@@ -88,7 +96,9 @@ class BatchDecider:
             if pending.named and (answer := self._repeats.find(pending.cause)) is not None:
                 pending.answer(answer)
                 continue
-            moment = DecisionContext(now_ms=now_ms, chance=self._random.draw(CHANCE_BYTES), silent=silent)
+            moment = DecisionContext(
+                now_ms=now_ms, chance=self._random.draw(CHANCE_BYTES), silent=silent, actor=pending.actor
+            )
             try:
                 events = decide(draft, pending.command, moment)
             except WeftError as error:
@@ -104,7 +114,7 @@ class BatchDecider:
             for event in events:
                 apply(draft, event)
                 sequence += 1
-                drafted.entries.append(Entry(sequence=sequence, cause=pending.cause, event=event))
+                drafted.entries.append(Entry(sequence=sequence, cause=pending.cause, event=event, actor=pending.actor))
             drafted.outcomes.append((pending, events))
         return drafted
 

@@ -292,7 +292,7 @@ class Writer:
         if len(self._queue) >= self._queue_max:
             raise Unavailable(f"{len(self._queue)} commands are already queued; try again", reason="busy")
         future: asyncio.Future[CommandResult] = asyncio.get_running_loop().create_future()
-        self._queue.append(Pending(command, spelled, cause.named, future))
+        self._queue.append(Pending(command, spelled, cause.named, future, cause.actor))
         self._wake.set()
         self._group_commit.see(len(self._queue))
         if not cause.named:

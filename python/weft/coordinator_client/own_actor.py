@@ -1,0 +1,23 @@
+"""The user and host that this process reports with its requests."""
+
+import os
+import pwd
+import socket
+from functools import cache
+
+from weft.model.actor import spell_actor
+
+
+def own_actor() -> str:
+    """`USER@HOST`. Under `sudo`, that is the user who typed it."""
+    return spell_actor(_user_name(os.getuid()), socket.gethostname())
+
+
+@cache
+def _user_name(uid: int) -> str:
+    if uid == 0 and (name := os.environ.get("SUDO_USER")):
+        return name
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:  # Containers often run with an id that has no name.
+        return os.environ.get("USER") or str(uid)
