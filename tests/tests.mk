@@ -316,3 +316,4 @@ chaos: build $(BUILD)/tools $(BUILD)/engines  ## coordinators, NATS servers, val
 	@$(PYTHON) -m tests.process.cache_run $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.array_run --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 	@$(PYTHON) -m tests.process.outage_run --seeds $(or $(SEEDS),1) $(if $(SEED),--seed $(SEED))
+	@$(PYTHON) -m tests.process.rotation_run $(if $(SEED),--seed $(SEED))

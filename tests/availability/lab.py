@@ -22,7 +22,8 @@ from weft.model.availability import AvailabilityPolicy, LayerStanding, Reconcile
 from weft.model.batch import SealedBatch
 from weft.model.commands import Command, FoundCluster
 from weft.model.ids import Cause, ClusterId, Position, RequestId
-from weft.receipts import Domain, SigningKey
+from weft.model.keyring import Keyring
+from weft.receipts.publisher_key import PublisherKey
 from weft.telemetry import Log, Metrics
 from weft.testing.clock import ProcessClock
 from weft.testing.loop import SimulatedLoop
@@ -31,7 +32,7 @@ INTERVAL_MS = 1_000
 POLICY = AvailabilityPolicy(interval_ms=INTERVAL_MS, thresholds=Thresholds(), reconcile=ReconcilePolicy())
 MANUAL = POLICY.__class__(interval_ms=10**9)
 """A policy under which only the test checks the layers."""
-KEY = SigningKey.from_secret(SECRET, Domain.PUBLISHER)
+KEY = PublisherKey(Keyring((SECRET,)))
 CLUSTER = ClusterId(bytes(16))
 ALL = (Role.PRIMARY, Role.SECONDARY, Role.EMERGENCY)
 

@@ -13,6 +13,7 @@ from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.interfaces import Request
 from weft.dataplane.encryption import require_encryption, requires_encryption
 from weft.model.grant import http_token
+from weft.model.keyring import Keyring
 
 URL = "http://192.0.2.1:8080"
 ON, OFF = {"weft-encryption": "on"}, {"weft-encryption": "off"}
@@ -59,11 +60,13 @@ def test_all_clients_of_a_process_follow_the_first_that_learns(secret: bytes) ->
 
 @pytest.mark.parametrize("is_member", [False, True])
 def test_data_plane_follows_whatever_the_token(secret: bytes, is_member: bool) -> None:
-    client = CoordinatorEncryption(URL, is_member=is_member)
+    client = CoordinatorEncryption(URL, keyring=(lambda: Keyring((secret,))) if is_member else None)
     client.needs_probe(request_with(secrets.token_hex(32)))
     client.learn(ON, is_verified=False)
     assert requires_encryption(secret)
-    assert client.context().verify_mode == (ssl.CERT_REQUIRED if is_member else ssl.CERT_NONE)
+    assert client.context(client.authorize(request_with("own"))[1]).verify_mode == (
+        ssl.CERT_REQUIRED if is_member else ssl.CERT_NONE
+    )
 
 
 def test_stored_setting_applies_to_its_own_secret_only(secret: bytes, tmp_path: Path) -> None:

@@ -20,8 +20,9 @@ import weft.coordinator.__main__
 from pathlib import Path
 from weft.config import read_layer_settings
 from weft.availability.layers_from_settings import open_layers
-from weft.receipts import Domain, SigningKey
-key = SigningKey.from_secret(b"s" * 32, Domain.PUBLISHER)
+from weft.model.keyring import Keyring
+from weft.receipts.publisher_key import PublisherKey
+key = PublisherKey(Keyring((b"s" * 32,)))
 layers = open_layers(read_layer_settings(dict(pair.split("=") for pair in sys.argv[1:])), None, None, key, Path("."))
 print(len(layers), "httpx" in sys.modules)
 from weft.runtime.http import HttpxHttp

@@ -33,7 +33,7 @@ from weft.coordinator.writer.writer import REPLAY_BATCHES_MAX
 from weft.journal import open_shared_journal
 from weft.model.availability import Role
 from weft.model.ids import Position
-from weft.receipts import Domain, SigningKey
+from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.system_clock import SystemClock, SystemRandom
 
 SECONDS: Final = 120.0
@@ -141,7 +141,7 @@ async def _judge(crew: Crew, history: History) -> list[str]:
     directory = crew.directory / "judge"
     directory.mkdir()
     settings = read_coordinator_settings({**crew.settings, "WEFT_DATA_DIR": str(directory)})
-    key = SigningKey.from_secret(settings.secret, Domain.PUBLISHER)
+    key = PublisherKey(settings.keyring)
     layers = open_layers(read_layer_settings(crew.settings), SystemClock(), SystemRandom(), key, directory)
     async with asyncio.timeout(_READ_S_MAX):
         journal = await open_shared_journal(settings.journal)

@@ -134,6 +134,7 @@ class SharedPool:
             for name in pool.nodes.keys() - self._nodes.keys():
                 pool.nodes[name].child.end()
                 pool.command("node", "remove", name, "--force")
+                pool.command("node", "resume", name)
             listed = pool.cluster.capacity()
             members = pool.cluster.describe().members
         except WeftError:

@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -194,21 +194,31 @@ class Scenario:
         steps += [partial(self.cut_network, outage_s), *(partial(self.restart_lender, one) for one in self.lenders)]
         for step in self.chance.sample(steps, len(steps)):
             step()
+        self.finish()
+        said = (self.user.home / f"job{JOB_MIB}.log").read_text()
+        assert "the job waits" in said
+        assert "exceed" not in said
+
+    def finish(self):
         for name, load in self.loads.items():
             load.stdin.close()
             assert load.wait(DEADLINE_S) == 0, f"{name} has failed"
         self.python(CHECK_FILLER)
         assert [one["incarnation"] for one in self.members()] == self.incarnations
-        said = (self.user.home / f"job{JOB_MIB}.log").read_text()
-        assert "the job waits" in said
-        assert "exceed" not in said
         self.say("no program failed, and no byte was wrong")
 
 
 def run(seed, outage_s=120, kills=3):
+    with staged(Scenario, seed) as scenario:
+        scenario.play(outage_s, kills)
+
+
+@contextmanager
+def staged(kind, seed):
+    """A scenario whose logs are printed if it fails."""
     with tempfile.TemporaryDirectory(prefix="weft-outage-") as folder, ExitStack() as stack:
         try:
-            Scenario(stack, Path(folder), seed).play(outage_s, kills)
+            yield kind(stack, Path(folder), seed)
         except (AssertionError, OSError, subprocess.SubprocessError):
             for log in sorted([*Path(folder).glob("*/*.log"), *Path(folder).glob("*/.local/share/weft/up.log")]):
                 print(f"--- {log.relative_to(folder)}", *log.read_text().splitlines()[-15:], sep="\n")

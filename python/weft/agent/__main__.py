@@ -25,6 +25,7 @@ from weft.agent.load import LoadMeter
 from weft.agent.memory_watch import MachineMeter
 from weft.agent.native_servers import NativeServers
 from weft.agent.node import Agent
+from weft.agent.node_keyring import NodeKeyring
 from weft.agent.objects.worker import SCRUB_EVERY_MS
 from weft.agent.restart import Restart
 from weft.agent.settings import NodeSettings, read_settings
@@ -34,6 +35,7 @@ from weft.client.announced_address import find_host
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.regions.holder_lock import all_abandoned
 from weft.client.security import configure_encryption, configure_tls
+from weft.coordinator_client.encryption import CoordinatorEncryption
 from weft.coordinator_client.http import AsyncHttpxHttp
 from weft.coordinator_client.system_clock import AsyncSystemClock
 from weft.dataplane import measure_memory
@@ -127,10 +129,13 @@ async def _run(
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
+    keyring = NodeKeyring(os.environ, settings.name, _remark)
     http = FollowingHttp(
         settings.url,
         _remembered_url if is_remembered else lambda: settings.url,
-        lambda url: AsyncHttpxHttp(url, *settings.other_urls, is_member=True),
+        lambda url: AsyncHttpxHttp(
+            url, *settings.other_urls, encryption=CoordinatorEncryption(url, keyring=keyring.find)
+        ),
     )
     watch = functools.partial(watch_encryption, os.environ, _remark, is_remembered=is_remembered)
     encrypting = start_background("watching the cluster's encryption", watch)
@@ -141,6 +146,7 @@ async def _run(
         await Agent(
             settings,
             token=config.client_token(os.environ),
+            keyring=keyring,
             http=http,
             listen=servers.listen,
             restart=Restart(settings, servers, _remark, replaces=replaces),

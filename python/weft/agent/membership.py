@@ -16,7 +16,7 @@ from weft.api.nodes import NodeBody
 from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.coordinator_client.flow import Flow
 from weft.dataplane import RdmaRecord
-from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists
+from weft.model.errors import ClusterExists, ClusterNotFound, NodeExists, NotFound
 from weft.model.ids import Incarnation, spell_incarnation
 
 
@@ -61,6 +61,12 @@ def leave(coordinator: CoordinatorApi, settings: NodeSettings, patience_s: float
         yield from coordinator.deregister_pools(settings.name, patience_s)
     else:
         yield from coordinator.leave(settings.name, patience_s)
+
+
+def check_admitted(coordinator: CoordinatorApi, name: str) -> Flow[None]:
+    """Raise NodeBanned while this machine must stay out."""
+    with contextlib.suppress(NotFound):
+        yield from coordinator.admission(name)
 
 
 def _begin_incarnation(

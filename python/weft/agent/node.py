@@ -2,8 +2,8 @@
 
 An *incarnation* is one run of the memory server, with the extents that it holds and the heartbeats that report them. It
 goes on while the coordinator is away, and if the node was removed from the cluster, it joins again. It ends with the
-process, unless a new process takes it over (`weft.agent.restart`). A new one begins if the URL leads to another
-cluster, whose nodes would not accept this server.
+process, unless a new process takes it over (`weft.agent.restart`), and when an operator bans the machine. A new one
+begins if the URL leads to another cluster, whose nodes would not accept this server.
 """
 
 import asyncio
@@ -21,9 +21,10 @@ from weft.agent.extent_worker import ReservationWorker
 from weft.agent.gpu_meter import GpuReading
 from weft.agent.heartbeats import FlowRunner, HeartbeatSender
 from weft.agent.load import Load
-from weft.agent.membership import find_or_found, join, leave
+from weft.agent.membership import check_admitted, find_or_found, join, leave
 from weft.agent.memory_server import Listen, Memory
 from weft.agent.memory_watch import MemoryWatch, ReadMemory
+from weft.agent.node_keyring import NodeKeyring
 from weft.agent.objects.worker import ObjectWorker
 from weft.agent.restart import Restart, Running
 from weft.agent.rtt_probe import RttProbe
@@ -38,7 +39,7 @@ from weft.coordinator_client.interfaces import AsyncClock, AsyncHttp, Chance
 from weft.dataplane import RdmaRecord
 from weft.dataplane.transport_selection import TRANSPORT_CHECK_MS
 from weft.model.constants import DRAIN_MS_MAX, WAIT_MS_MAX
-from weft.model.errors import ClusterNotFound, Misconfigured, NodeNotFound, Unauthorized, WeftError
+from weft.model.errors import ClusterNotFound, Misconfigured, NodeBanned, NodeNotFound, Unauthorized, WeftError
 from weft.model.ids import Incarnation, NodeId
 from weft.model.sizes import format_size
 from weft.runtime.local_channel import LocalChannel
@@ -59,6 +60,8 @@ _PAUSE_FIRST_S = 0.1
 _PAUSE_LONGEST_S = 5.0
 # A new process takes over only if it reaches the coordinator within this time, which covers a failover.
 _REPLACE_S = 15.0
+# How soon a removed machine notices that it may join again.
+_BANNED_S = 2.0
 _HEARTBEATS = "sending heartbeats"
 
 
@@ -89,6 +92,7 @@ class Agent:
         power: PowerState | None = None,
         now_ms: Callable[[], int] = lambda: 0,
         restart: Restart | None = None,
+        keyring: NodeKeyring | None = None,
     ) -> None:
         """`find_host` returns the address at which others reach this machine now. Without it, that never changes.
 
@@ -97,6 +101,7 @@ class Agent:
         `now_ms` is the wall clock, for people.
         """
         self._restart = restart
+        self._keyring = keyring
         self._power = power
         self._now_ms = now_ms
         self._read_memory = read_memory
@@ -130,8 +135,22 @@ class Agent:
                     self._status_log.remark(
                         "the coordinator now runs a different cluster; joining it with a new incarnation"
                     )
+                except NodeBanned as error:
+                    await wait_for_first(self._await_admission(error), stop.wait())
         finally:
             stopped.cancel()
+
+    async def _await_admission(self, ban: NodeBanned) -> None:
+        """Stay out of the cluster. Exiting would only make a supervisor start this process again."""
+        await self._leave(Holdings())  # A node that lends nothing is refused only after it has registered.
+        self._status_log.remark(ban.message)
+        self._announced = False
+        while True:
+            await self._clock.sleep(_BANNED_S)
+            with contextlib.suppress(WeftError):
+                if self._keyring is not None:
+                    await self._keyring.reload()
+                return await self._runner.ask(check_admitted(self._coordinator, self._settings.name))
 
     async def _run_incarnation(self, stopped: "asyncio.Future[Any]") -> None:
         """Run one incarnation, from listening to leaving."""
@@ -207,6 +226,10 @@ class Agent:
             "copying extents": reservation_worker.run_copies,
             "probing peers": rtt_probe.run,
         }
+        if self._keyring is not None:
+            tasks["following the secret"] = partial(
+                self._keyring.run, lambda report: self._runner.ask(self._coordinator.report_keyring(report))
+            )
         ready_to_go = asyncio.ensure_future(self._drained(stopped, holdings, heartbeats, engines))
         successor = asyncio.Future[LocalChannel]()
         if self._restart is not None:
@@ -379,6 +402,8 @@ class Agent:
                     continue
                 if reply.cluster_id != cluster_id:
                     raise _AnotherClusterError
+                if self._keyring is not None:
+                    self._keyring.notice(reply.keyring_version)
                 self._recovered()
                 self._announce(port)
 

@@ -184,4 +184,6 @@ class Restart:
     def _socket_name(self, cluster_id: str) -> str:
         """Only a process with the same secret, cluster and node name finds the socket."""
         subject = f"weft restart {cluster_id} {self._settings.name}".encode()
-        return "weft-node-" + hmac.digest(config.require_secret(os.environ), subject, "sha256").hex()[:32]
+        # The oldest one, so that the name outlasts a rotation.
+        secret = config.read_keyring(config.keyring_directory(os.environ), config.require_secret(os.environ)).secrets[0]
+        return "weft-node-" + hmac.digest(secret, subject, "sha256").hex()[:32]

@@ -85,6 +85,7 @@ CACHES: Final[tuple[Route, ...]] = (
         summary="A cache and its lenders.",
         reply=CacheInfo,
         errors=(errors.CacheNotFound, errors.NotTheWriter),
+        may_write=True,
     ),
     Route(
         operation="clear_cache",

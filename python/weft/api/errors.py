@@ -44,6 +44,7 @@ STATUS: Final[dict[type[WeftError], int]] = {
     errors.UnsupportedMedia: 415,
     errors.Unauthorized: 401,
     errors.CrossOrigin: 403,
+    errors.ReadOnlyToken: 403,
     errors.Failed: 500,
     errors.Internal: 500,
     errors.Unavailable: 503,

@@ -228,7 +228,8 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     some pools that the heartbeat names. `next_wait_ms` is how long the next heartbeat should ask to wait. It is longer
     in a large cluster, to limit the number of heartbeats per second. `moving` is how many of a leaving node's extents
     are still being moved to others. `drop_caches` are the ids of reported caches that the node is to remove.
-    `shrink_caches` has the most bytes that the node may keep of each cache whose size was lowered.
+    `shrink_caches` has the most bytes that the node may keep of each cache whose size was lowered. When
+    `keyring_version` changes, the node reports its keyring again.
     """
 
     generation: int
@@ -243,6 +244,7 @@ class BeatReply(msgspec.Struct, frozen=True, kw_only=True):
     moving: int = 0
     drop_caches: list[int] = []
     shrink_caches: dict[int, int] = {}
+    keyring_version: str = ""
 
 
 HEARTBEAT: Final[tuple[Route, ...]] = (
@@ -255,6 +257,6 @@ HEARTBEAT: Final[tuple[Route, ...]] = (
         reads=HeardBeat,
         always_has_room=True,
         reply=BeatReply,
-        errors=(*NODE_ERRORS, errors.IncarnationRetired, *WRITE_ERRORS),
+        errors=(*NODE_ERRORS, errors.IncarnationRetired, errors.NodeBanned, *WRITE_ERRORS),
     ),
 )

@@ -63,12 +63,19 @@ class NodeJoined(msgspec.Struct, frozen=True, kw_only=True):
     cluster_nodes: int
 
 
+class RemovalQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """`ban` is a Weft extension: a `weft node` stays out until it is resumed. Other nodes can register again."""
+
+    ban: bool = False
+
+
 class NodeRemovedBody(msgspec.Struct, frozen=True, kw_only=True):
-    """The node is no longer in the cluster."""
+    """The node is no longer in the cluster. `banned` is present if the request asked for a ban."""
 
     status: Literal["removed"] = "removed"
     node_id: str | int
     remaining_nodes: int
+    banned: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class NodeMemoryInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -224,7 +231,7 @@ NODES: Final[tuple[Route, ...]] = (
         family=Family.CLUSTER,
         body=NodeBody,
         reply=NodeJoined,
-        errors=(errors.ClusterNotFound, errors.NodeExists, *WRITE_ERRORS),
+        errors=(errors.ClusterNotFound, errors.NodeExists, errors.NodeBanned, *WRITE_ERRORS),
     ),
     Route(
         operation="remove_node",
@@ -232,6 +239,7 @@ NODES: Final[tuple[Route, ...]] = (
         path="/nodes/{node_id}",
         summary="Remove a node and its endpoint. Its data is lost.",
         family=Family.CLUSTER,
+        query=RemovalQuery,
         reply=NodeRemovedBody,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),
     ),
@@ -301,10 +309,18 @@ NODES: Final[tuple[Route, ...]] = (
         errors=NODE_ERRORS,
     ),
     Route(
+        operation="check_admission",
+        method="GET",
+        path="/nodes/{node_id}/admission",
+        summary="Succeeds unless an operator has removed the machine of this name.",
+        reply=Done,
+        errors=(errors.NodeBanned, errors.NotTheWriter),
+    ),
+    Route(
         operation="resume_node",
         method="POST",
         path="/nodes/{node_id}/resume",
-        summary="Resume a drained node, so that it gets work again.",
+        summary="Resume a drained node, so that it gets work again, or let a banned one rejoin.",
         body=EmptyBody,
         reply=NodeStanding,
         errors=(*NODE_ERRORS, *WRITE_ERRORS),

@@ -30,6 +30,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     takes_ms         how much longer than other requests it may take
     reads            the type that the body is decoded as, if the handler decodes some of it later
     always_has_room  the route is not subject to the limit on concurrent requests
+    may_write        a GET that can append to the log
     """
 
     operation: str
@@ -51,6 +52,12 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     takes_ms: int = 0
     reads: type | None = None
     always_has_room: bool = False
+    may_write: bool = False
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether a read-only token may call it."""
+        return self.method == "GET" and not self.may_write
 
     @property
     def takes_slashes(self) -> bool:
@@ -72,6 +79,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
             found.append(errors.NotReached)
         if not self.open_to_all:
             found += [errors.MissingToken, errors.BadToken]
+            found += [] if self.is_read_only else [errors.ReadOnlyToken]
         return tuple(dict.fromkeys(found))
 
 

@@ -23,6 +23,7 @@ from weft.api.placement import PLACEMENT
 from weft.api.receipts import RECEIPTS
 from weft.api.regions import REGIONS
 from weft.api.route import Route
+from weft.api.secret import SECRET
 from weft.api.state import STATE
 
 __all__ = ["PATH_HEADER", "ROUTES", "Route"]
@@ -47,5 +48,6 @@ ROUTES: Final[tuple[Route, ...]] = (
     *OVERVIEW,
     *STATE,
     *COORDINATORS,
+    *SECRET,
     *RECEIPTS,
 )

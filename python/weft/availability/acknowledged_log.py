@@ -9,6 +9,7 @@ last moves of the cursors, and then the check notices fewer batches.
 from pathlib import Path
 from typing import Final
 
+from weft.availability.anchor import ANCHOR_NOTE
 from weft.availability.cursors import Cursors
 from weft.availability.notes import FILE_NAME, Notes
 from weft.core.state import State
@@ -33,7 +34,7 @@ async def check_journal(notes: Notes, cursors: Cursors, tail: Position, key: Sig
         )
     if not notes.get(_PUBLISHER):
         await notes.put({_PUBLISHER: key.public.hex()})
-    elif notes.get(_PUBLISHER) != key.public.hex():
+    elif bytes.fromhex(notes.get(_PUBLISHER)) not in key.lineage:
         raise Misconfigured(
             "this data directory's log was shipped with a different secret, and continuing with this one would "
             "prevent a rebuild; set WEFT_SECRET to the previous one, or choose another data directory",
@@ -86,5 +87,5 @@ async def give_up_log(directory: Path) -> str:
         return ""
     async with closing(Notes(directory)) as notes:
         copy = await notes.keep_copy()
-        await Cursors(notes).forget(_PUBLISHER)
+        await Cursors(notes).forget(_PUBLISHER, ANCHOR_NOTE)
         return copy

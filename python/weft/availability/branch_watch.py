@@ -18,7 +18,7 @@ from weft.journal import Journal
 from weft.model.availability import Role
 from weft.model.errors import JournalFailed, LayerFailed
 from weft.model.ids import ClusterId
-from weft.receipts import PublicKey
+from weft.receipts import SigningKey
 from weft.telemetry import Log
 
 BRANCH_CHECK_MS: Final = 600_000
@@ -32,22 +32,25 @@ class BranchWatch:
         self,
         layers: Mapping[Role, Layer],
         journal: Journal,
-        publisher: PublicKey,
+        key: SigningKey,
         notes: Notes,
         state: AvailabilityState,
         log: Log,
     ) -> None:
-        self._layers, self._journal, self._publisher = layers, journal, publisher
+        self._layers, self._journal, self._key = layers, journal, key
         self._notes, self._state, self._log = notes, state, log
         self._cursors: dict[Role, Cursor] = {}
         self.found: Sequence[Branch] = ()
 
     async def run(self, cluster_id: ClusterId) -> None:
         """Compare each layer when it is healthy, until cancelled."""
-        comparison = LogComparison(self._journal, self._publisher, cluster_id)
+        publisher = None
         loop = asyncio.get_running_loop()
         due_s = dict.fromkeys(self._layers, loop.time())
         while True:
+            if publisher != self._key.public:
+                publisher = self._key.public
+                comparison = LogComparison(self._journal, publisher, cluster_id)
             for role in [role for role, at_s in due_s.items() if at_s <= loop.time() and self._is_healthy(role)]:
                 due_s[role] = loop.time() + BRANCH_CHECK_MS / 1_000
                 try:

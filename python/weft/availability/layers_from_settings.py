@@ -28,9 +28,10 @@ from weft.config import (
 )
 from weft.journal.envelope import Publisher
 from weft.model.availability import Role
-from weft.model.celestia_namespace import CHOSEN_BYTES, derive_namespace
+from weft.model.celestia_namespace import CHOSEN_BYTES
 from weft.model.errors import InvalidField, NoLayer
-from weft.receipts import PublicKey, SigningKey
+from weft.receipts import PublicKey
+from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.interfaces import Clock, Random
 
 ARCHIVE: Final = "celestia"
@@ -43,7 +44,7 @@ ALL = "layers"
 
 
 def open_layers(
-    settings: LayerSettings, clock: Clock, random: Random, key: SigningKey, directory: Path
+    settings: LayerSettings, clock: Clock, random: Random, key: PublisherKey, directory: Path
 ) -> dict[Role, Layer]:
     """Create the configured layers, if any, without contacting them.
 
@@ -89,8 +90,8 @@ def choose_layers(layers: Mapping[Role, Layer], names: str) -> list[Layer]:
     return [known[name] for name in wanted]
 
 
-def _celestia(settings: CelestiaSettings, http: HttpxHttp, clock: Clock, key: SigningKey, directory: Path) -> Layer:
-    namespace = settings.namespace or derive_namespace(key.public)
+def _celestia(settings: CelestiaSettings, http: HttpxHttp, clock: Clock, key: PublisherKey, directory: Path) -> Layer:
+    namespace = settings.namespace or key.namespace
     place, chosen = celestia_identity(namespace), namespace[-CHOSEN_BYTES:].hex()
     layer = CelestiaLayer(
         http,

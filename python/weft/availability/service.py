@@ -5,7 +5,7 @@ was read and before requests are served, `stop` after the writer has written its
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
 from pathlib import Path
@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from weft.availability.acknowledged_log import check_journal
+from weft.availability.anchor import Anchor
 from weft.availability.blob_parts import all_splits
 from weft.availability.branch_watch import BranchWatch
 from weft.availability.catalogue import Catalogue
@@ -35,7 +36,15 @@ from weft.journal import Journal, SharedJournal
 from weft.journal.envelope import NO_CLUSTER
 from weft.model.availability import AvailabilityPolicy, LayerStanding, PendingBlob, Role
 from weft.model.constants import DRAIN_MS_MAX
-from weft.model.errors import Failed, JournalFailed, LayerFailed, PendingFailed, PrimaryUnhealthy, ReconciliationFailed
+from weft.model.errors import (
+    Failed,
+    JournalFailed,
+    LayerFailed,
+    NoSnapshots,
+    PendingFailed,
+    PrimaryUnhealthy,
+    ReconciliationFailed,
+)
 from weft.model.ids import ClusterId, Position
 from weft.receipts import SigningKey
 from weft.runtime.interfaces import Clock
@@ -46,6 +55,7 @@ CONSISTENCY_BATCHES_MAX: Final = 256
 """Batches at the end of the primary's log that one consistency report looks up there."""
 CONSISTENCY_BLOBS_MAX: Final = 1_000
 """Pending blobs in one report, and as many batches and as many posted blobs that were pending once."""
+_ANCHOR_AGAIN_S: Final = 2.0
 _POSTED_FIRST: Final = 10**12
 """Added to the sequence numbers of posted blobs, so that they follow the batches, whose numbers are their positions."""
 
@@ -73,6 +83,7 @@ class LogAvailability:
         self.primary_changed = False
         """Whether the primary is another layer than the one to which this disk last shipped the log."""
         self.notes = Notes(directory)
+        self._anchor = Anchor(self.notes, key)
         self.cursors = cursors = Cursors(self.notes)
         self.layers = {
             role: WatchedLayer(layer if role is Role.PRIMARY else CircuitBreaker(layer), role, log)
@@ -84,7 +95,15 @@ class LogAvailability:
         self.state = state = AvailabilityState(names, policy.thresholds, clock, log, metrics, has_pending=has_pending)
         self.monitor = Monitor(self.layers, state, policy.thresholds, policy.interval_ms, log)
         self.shipping = Shipping(
-            journal, key, self.layers.values(), cursors, state, policy.acknowledgement, metrics, available_ms_max
+            journal,
+            key,
+            self.layers.values(),
+            cursors,
+            state,
+            policy.acknowledgement,
+            metrics,
+            available_ms_max,
+            self._anchor,
         )
         self.followers = {
             role: Follower(layer, self.shipping, cursors, state, policy.reconcile, self.monitor.check_soon, log)
@@ -92,7 +111,7 @@ class LogAvailability:
         }
         self.posted = PostedBlobs(self.layers, self.notes, state, self.monitor, policy.reconcile, clock, log, metrics)
         self.snapshots = LayerSnapshots(self._primary, self.posted.post, self.notes, journal, self.shipping.wrap, clock)
-        self.branches = BranchWatch(layers, journal, key.public, self.notes, state, log)
+        self.branches = BranchWatch(layers, journal, key, self.notes, state, log)
         self._checkpoint = None if shared is None else ShippingCheckpoint(shared, self._primary.identity, log)
         metrics.gauges(
             "weft_layer_requests",
@@ -134,6 +153,28 @@ class LogAvailability:
         for layer in self.layers.values():
             await layer.close()
         await self.notes.close()
+
+    async def keep_anchored(self, store_snapshot: Callable[[], Awaitable[Position]]) -> None:
+        """Store the state under the log's key after each rotation, until cancelled."""
+        while True:
+            await self.state.until(lambda _: self._anchor.is_missing and not self.shipping.is_paused)
+            try:
+                await self._anchor.record(self._key.public, await self._store_anchor(store_snapshot))
+            except Failed as error:
+                self._log.limited_warning("writes wait for a snapshot under the new secret", reason=error.message)
+                await asyncio.sleep(_ANCHOR_AGAIN_S)
+            self.state.update()
+
+    async def _store_anchor(self, store_snapshot: Callable[[], Awaitable[Position]]) -> Position:
+        try:
+            return await store_snapshot()
+        except NoSnapshots:
+            # A journal in memory is never trimmed, so its batches serve instead.
+            position = await self._journal.tail()
+            async for sealed in self.shipping.between(0, position):
+                for blob in self.shipping.wrap(sealed):
+                    await self.posted.post(blob)
+            return position
 
     async def pending(self, after: int, count_max: int, is_stuck: bool | None = None) -> list[PendingBlob]:
         """What only fallbacks have, after a sequence number: the batches between the cursors, then posted blobs."""
@@ -198,6 +239,7 @@ class LogAvailability:
     async def compare(self) -> Consistency:
         """The consistency report: what is or was pending in its fallback, the newest batches, and other branches."""
         cursor, oldest = self.cursors.primary, await self._journal.oldest() or self.cursors.primary + 1
+        oldest = max(oldest, self._anchor.position + 1)
         expected = [
             Expected([blob.source], [[Commitment(blob.commitment)]], blob)
             for blob in await self.pending(0, CONSISTENCY_BLOBS_MAX)

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Collection, Sequence
 from typing import Final
 
+from weft.availability.anchor import Anchor
 from weft.availability.blob_parts import wrap_batch
 from weft.availability.cursors import Cursors
 from weft.availability.layer import Layer
@@ -42,7 +43,9 @@ class Shipping:
         acknowledgement: Acknowledgement,
         metrics: Metrics,
         available_ms_max: int,
+        anchor: Anchor,
     ) -> None:
+        self._anchor = anchor
         self._journal, self._key, self._layers, self._cursors, self._state = journal, key, layers, cursors, state
         self._waits = acknowledgement is Acknowledgement.AVAILABLE
         self.available_ms_max = available_ms_max
@@ -99,7 +102,7 @@ class Shipping:
     async def reached(self, position: Position) -> None:
         """Return when a position is available. Raises `NotAvailableYet` after the timeout."""
         if self._waits and not await self._state.until(
-            lambda now: now.available >= position, self.available_ms_max / 1_000
+            lambda now: now.available >= position and not self._anchor.is_missing, self.available_ms_max / 1_000
         ):
             reason = f" ({self.last_error})" if self.last_error else ""
             raise NotAvailableYet(

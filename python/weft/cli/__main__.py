@@ -40,6 +40,7 @@ _MODULES: Final = {
     "run": "weft.cli.run.command:run",
     "save": "weft.cli.load:save",
     "schedule": "weft.cli.placement:schedule",
+    "secret": "weft.cli.secret.command:secret",
     "service": "weft.cli.service:service",
     "status": "weft.cli.status:status",
     "tls": "weft.cli.tls:tls",
@@ -51,7 +52,7 @@ _MODULES: Final = {
 _SECTIONS: Final = {
     "Common commands": ("up", "down", "status", "run", "top", "ui", "job", "doctor", "demo"),
     "Data": ("load", "save", "region", "cache", "put", "get", "object", "mount", "guest"),
-    "Administration": ("join", "node", "service", "encryption", "tls", "coordinator", "bench"),
+    "Administration": ("join", "node", "service", "secret", "encryption", "tls", "coordinator", "bench"),
     "Event log and placement": ("events", "ledger", "witness", "receipt", "placement", "schedule"),
 }
 _MEANT: Final = {
@@ -62,8 +63,10 @@ _MEANT: Final = {
     "nodes": "`weft node list`",
     "ps": "`weft top`",
     "rm": "`weft region delete NAME` or `weft object remove NAME`",
+    "rotate": "`weft secret rotate`",
     "start": "`weft up`",
     "stop": "`weft down`",
+    "token": "`weft secret token`",
     "undrain": "`weft node resume NODE`",
 }
 _COMPLETION_VARIABLE: Final = "_WEFT_COMPLETE"

@@ -59,6 +59,8 @@ def _line(event: EventInfo, names: dict[str, str]) -> str:
         facts = {"number": claim["number"], "workload": workload, "nodes": ",".join(claim["nodes"]), **facts}
     if isinstance(run := facts.pop("run", None), dict):
         facts = {"first": run["first"], "count": run["count"], "epoch": run["epoch"], **facts}
+    if isinstance(rotation := facts.pop("rotation", None), dict):
+        facts = {name: rotation[name] for name in ("serial", "phase", "is_complete")}
     fields = " ".join(
         f"{name}={value}"
         for name, value in (facts | {"by": event.actor}).items()

@@ -82,9 +82,9 @@ def drain_node(node_id: str, wait: bool, client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def resume_node(node_id: str, client: Client, as_json: bool) -> None:
-    """Resume assigning work to a drained node."""
+    """Resume assigning work to a drained node, or let a removed one rejoin."""
     standing = client.resume_node(node_id=node_id)
-    _print(standing, as_json, f"node {node_id} gets work again")
+    _print(standing, as_json, f"node {node_id} " + ("may rejoin" if standing.status == "gone" else "gets work again"))
 
 
 @click.command("remove")
@@ -93,15 +93,23 @@ def resume_node(node_id: str, client: Client, as_json: bool) -> None:
 @with_client
 @json_option
 def remove_node(node_id: str, force: bool, client: Client, as_json: bool) -> None:
-    """Remove a node from the cluster; its unreplicated data is lost."""
-    if not force and (alone := client.show_node_memory(node_id=node_id).alone) and _is_running(client, node_id):
+    """Remove a node from the cluster, and keep it out; its unreplicated data is lost."""
+    if not force and _is_running(client, node_id) and (alone := client.show_node_memory(node_id=node_id).alone):
         raise CommandFailed(
             f"node {node_id} is running and has the only copy of extents of these regions: {_count_extents(alone)}; "
             f"`weft node drain {node_id} --wait` migrates them, and --force discards them"
         )
-    removed = client.remove_node(node_id=node_id)
+    removed = client.remove_node(node_id=node_id, ban=True)
+    sequel = (
+        f"It stays out until `weft up --join` runs there, or `weft node resume {node_id}` here."
+        if removed.banned is True
+        else "It can rejoin by registering again."
+    )
     _print(
-        removed, as_json, f"node {node_id} was removed; the cluster has {format_count(removed.remaining_nodes, 'node')}"
+        removed,
+        as_json,
+        f"node {node_id} was removed; the cluster has {format_count(removed.remaining_nodes, 'node')}\n{sequel}\n"
+        "It still has its credentials: only `weft secret rotate` locks out a hostile machine.",
     )
 
 

@@ -7,7 +7,10 @@ import click
 from weft import config
 from weft.cli.connection import with_cluster
 from weft.client import Cluster
+from weft.coordinator_client.coordinator_api import CoordinatorApi
 from weft.dataplane.own_address import own_address
+from weft.model.errors import Unauthorized, WeftError
+from weft.model.grant import read_only_token
 from weft.model.url_redaction import redact
 
 
@@ -18,9 +21,23 @@ def ui(cluster: Cluster) -> None:
     cluster.health()
     token = config.client_token(os.environ)
     link = f"{redact(_reached_from_elsewhere(cluster.url))}/ui"
-    click.echo(link + (f"#token={token}" if token is not None else ""))
-    if token is not None:
+    if token is None:
+        click.echo(link)
+    elif _is_accepted(cluster, viewer := read_only_token(token)):
+        click.echo(f"{link}#token={viewer}")
+        click.echo("The URL contains a read-only token: anyone who has it can view the cluster.", err=True)
+    else:
+        click.echo(f"{link}#token={token}")
         click.echo("The URL contains a token that gives access to the cluster. Keep it private.", err=True)
+
+
+def _is_accepted(cluster: Cluster, token: str) -> bool:
+    """A coordinator of version 0.3 or earlier has no read-only tokens."""
+    try:
+        cluster.ask(CoordinatorApi(token).cluster(members=False))
+    except WeftError as error:
+        return not isinstance(error, Unauthorized)
+    return True
 
 
 def _reached_from_elsewhere(url: str) -> str:

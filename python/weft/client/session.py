@@ -14,6 +14,7 @@ from weft.client.transfers.endpoint import client_endpoint
 from weft.coordinator_client.coordinator_api import PATIENCE_S, CoordinatorApi, endpoint_records
 from weft.coordinator_client.endpoint_list import Directory
 from weft.coordinator_client.flow import Flow, run
+from weft.coordinator_client.followed_keyring import FollowedKeyring
 from weft.coordinator_client.interfaces import Chance, SyncClock, SyncHttp
 from weft.coordinator_client.system_clock import SyncSystemClock, system_chance
 from weft.dataplane.connector import Connector
@@ -55,7 +56,7 @@ class Session(Closeable):
         self._http = http
         self.outage_timeout_s = outage_timeout_s
         self._url, self._others = url, others
-        self._secret = secret
+        self._keyring = None if secret is None else FollowedKeyring(os.environ, secret)
         self._holder = holder
         self._clock = clock or SyncSystemClock()
         self._chance = chance or system_chance()
@@ -92,7 +93,12 @@ class Session(Closeable):
     @property
     def secret(self) -> bytes:
         """The cluster's secret. Raises Misconfigured with the places that were searched."""
-        return self._secret if self._secret is not None else config.require_secret(os.environ)
+        return (self._keyring or FollowedKeyring(os.environ, config.require_secret(os.environ))).now().current
+
+    @property
+    def _secret(self) -> bytes | None:
+        """The same if the program has given one."""
+        return None if self._keyring is None else self.secret
 
     def caller(self) -> Endpoint:
         """The endpoint used to reach nodes. Created on first use."""

@@ -34,13 +34,15 @@ from weft.config.coordinator import (
     unused_settings,
 )
 from weft.config.credentials import (
-    SECRET_FILE,
+    adopt_secret,
     client_token,
     create_secret,
     data_directory,
+    find_keyring,
     find_secret,
     is_secret_given,
     joined_directory,
+    keyring_directory,
     make_directory,
     read_token_file,
     read_tokens,
@@ -57,6 +59,7 @@ from weft.config.join_text import (
     write_invitation,
     write_invitation_to,
 )
+from weft.config.keyring_file import SECRET_FILE, keyring_path, locked_directory, read_keyring, update_keyring
 from weft.config.known_coordinators import known_coordinators, store_coordinators, with_known_coordinators
 from weft.config.layers import (
     CelestiaSettings,
@@ -67,7 +70,14 @@ from weft.config.layers import (
     ValidatorSettings,
     read_layer_settings,
 )
-from weft.config.machine import MachineSettings, node_name, read_machine, replace_private_file, store_machine
+from weft.config.machine import (
+    MachineSettings,
+    node_name,
+    read_machine,
+    replace_private_file,
+    service_user,
+    store_machine,
+)
 from weft.config.native_settings import clean_native_settings
 from weft.config.other_user import advice_for_second_user
 from weft.config.reading import clean, parse_path, path_of, text_of

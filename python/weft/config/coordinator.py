@@ -26,7 +26,7 @@ from weft.config.credentials import (
     check_token_length,
     create_secret,
     data_directory,
-    find_secret,
+    find_keyring,
     is_secret_given,
     make_directory,
     read_token_file,
@@ -39,6 +39,7 @@ from weft.model.constants import COORDINATOR_HOST, COORDINATOR_PORT
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
 from weft.model.journal_address import JournalPlace, parse_journal
+from weft.model.keyring import Keyring
 
 CLUSTER_NAME: Final = "weft"
 STRATEGIES: Final = ("round-robin", "least-loaded", "random")
@@ -94,11 +95,16 @@ class CoordinatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     journal: JournalPlace
     advertise: str | None
     term_lease_ms: int | None
-    secret: bytes
+    keyring: Keyring
     tokens: tuple[str, ...]
     token_file: Path | None
     profile: Profile
     is_secret_kept: bool = False
+
+    @property
+    def secret(self) -> bytes:
+        """The secret that was current at the start."""
+        return self.keyring.current
 
 
 def read_coordinator_settings(
@@ -124,7 +130,7 @@ def read_coordinator_settings(
     directory = parse_path(data_dir, "--data-dir") if data_dir else data_directory(env)
     open_to_others = not is_loopback(bind_host)
     profile = read_profile(env)
-    given = find_secret(env, directory)
+    given = find_keyring(env, directory)
     token_file = token_file_of(env)
     tokens = read_tokens(env)
     in_file = read_token_file(token_file) if token_file is not None else ()
@@ -136,7 +142,7 @@ def read_coordinator_settings(
             variable="WEFT_SECRET",
         )
     wanted = open_to_others or "WEFT_TOKENS" in env or "LLORCH_API_TOKEN" in env or token_file is not None
-    secret = given if given is not None else create_secret(directory)
+    keyring = given or Keyring((create_secret(directory),))
     return CoordinatorSettings(
         host=bind_host,
         port=COORDINATOR_PORT if bind_port is None else bind_port,
@@ -144,8 +150,8 @@ def read_coordinator_settings(
         journal=place,
         advertise=_advertised(env, advertise),
         term_lease_ms=_given(env, "WEFT_TERM_LEASE_MS"),
-        secret=secret,
-        tokens=(*tokens, http_token(secret)) if wanted else (),
+        keyring=keyring,
+        tokens=(*tokens, http_token(keyring.current)) if wanted else (),
         token_file=token_file,
         profile=profile,
         is_secret_kept=not is_secret_given(env),

@@ -11,14 +11,15 @@ from pathlib import Path
 from typing import Final
 
 from weft.config.closed_directory import closed_directory
+from weft.config.keyring_file import SECRET_FILE, read_keyring, update_keyring
 from weft.config.reading import clean, path_of, text_of
 from weft.config.secret_files import read_text
 from weft.config.unmounted_disk import check_disk
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
+from weft.model.keyring import Keyring
 from weft.model.remedy import with_remedy
 
-SECRET_FILE: Final = "secret"  # noqa: S105 — the name of a file, not what is in it.
 SECRET_FILE_BYTES: Final = 32
 _NO_HARD_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK, errno.EXDEV})
 """What file systems without hard links answer, such as exFAT, and shared folders of virtual machines."""
@@ -75,19 +76,40 @@ def is_secret_quoted(env: Mapping[str, str]) -> bool:
     return text_of(env, "WEFT_SECRET", with_quotes=True) != text_of(env, "WEFT_SECRET")
 
 
+def keyring_directory(env: Mapping[str, str]) -> Path | None:
+    """Where this process finds the secret's files; None for a user without a home."""
+    with contextlib.suppress(Misconfigured):
+        return joined_directory(env)
+    return None
+
+
 def find_secret(env: Mapping[str, str], directory: Path | None = None) -> bytes | None:
-    """The cluster secret: from the variables, else from the file in the data directory, else None."""
+    """The cluster's current secret, or None."""
+    keyring = find_keyring(env, directory)
+    return None if keyring is None else keyring.current
+
+
+def find_keyring(env: Mapping[str, str], directory: Path | None = None) -> Keyring | None:
+    """The keyring of the secret in the variables, else of the one in the data directory, else None."""
+    directory = directory or keyring_directory(env)
     if is_secret_given(env):
-        return _given_secret(env)
-    try:
-        path = (directory or joined_directory(env)) / SECRET_FILE
-    except Misconfigured:
-        # A user without a home has no file either.
+        return read_keyring(directory, _given_secret(env))
+    if directory is None:
         return None
+    path = directory / SECRET_FILE
     try:
-        return _read_secret(path, "WEFT_DATA_DIR") if path.exists() else None
+        return read_keyring(directory, _read_secret(path, "WEFT_DATA_DIR")) if path.exists() else None
     except PermissionError as error:
-        raise closed_directory(path.parent, error) from error
+        raise closed_directory(directory, error) from error
+
+
+def adopt_secret(env: Mapping[str, str], directory: Path, secret: bytes) -> bool:
+    """Catch up with a rotation that this machine has missed. Returns False if that is not its cluster's new secret."""
+    keyring = find_keyring(env, directory)
+    if keyring is None or not keyring.can_skip_to(secret):
+        return False
+    update_keyring(make_directory(directory), keyring.current, lambda stored: stored.skipped_to(secret))
+    return True
 
 
 def require_secret(env: Mapping[str, str]) -> bytes:

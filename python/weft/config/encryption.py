@@ -6,18 +6,17 @@ On the coordinator's machine the file is the cluster's setting. Elsewhere it is 
 its first request in clear text. It names the secret that it applies to, because a program may use another cluster too.
 """
 
-import hashlib
-import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from weft.config.credentials import joined_directory
-from weft.config.machine import replace_private_file
+from weft.config.machine import replace_private_file, service_user
 from weft.config.reading import text_of
 from weft.config.values import is_set
 from weft.model.errors import Misconfigured
+from weft.model.keyring import cluster_of
 
 ENCRYPTION_FILE: Final = "encryption"
 
@@ -49,20 +48,11 @@ def is_encrypted(env: Mapping[str, str], secret: bytes, directory: Path | None =
 def store_encryption(directory: Path, secret: bytes, *, is_on: bool) -> None:
     """Replace the file. Raises `Misconfigured`."""
     if is_on:
-        replace_private_file(directory / ENCRYPTION_FILE, _content(secret), owner=_service_user(directory))
+        replace_private_file(directory / ENCRYPTION_FILE, _content(secret), owner=service_user(directory))
     else:
         with suppress(FileNotFoundError):
             (directory / ENCRYPTION_FILE).unlink()
 
 
-def _service_user(directory: Path) -> int | None:
-    """The directory's owner, if root writes on its behalf. A coordinator that runs as that user must read the file."""
-    with suppress(OSError):
-        if os.geteuid() == 0 and (owner := directory.stat().st_uid) != 0:
-            return owner
-    return None
-
-
 def _content(secret: bytes) -> bytes:
-    """`on`, and the digest that `weft_wire::cluster_of_secret` computes too."""
-    return f"on {hashlib.sha256(b'weft endpoints ' + secret).hexdigest()[:32]}\n".encode()
+    return f"on {cluster_of(secret).hex()}\n".encode()

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from weft.config.addresses import join_address, parse_web_address
-from weft.config.credentials import SECRET_FILE
+from weft.config.keyring_file import SECRET_FILE, read_keyring
 from weft.config.machine import replace_private_file
 from weft.config.reading import clean
 from weft.model.constants import COORDINATOR_PORT
@@ -101,7 +101,7 @@ def keep_secret(directory: Path, secret: str) -> None:
 
     Raises `Misconfigured` if the directory has the log of a cluster of its own, which is signed with the secret there.
     """
-    path = directory / SECRET_FILE
+    path, secret = directory / SECRET_FILE, read_keyring(directory, secret.encode()).current.decode()
     try:
         known = path.read_text().strip()
     except (OSError, ValueError):

@@ -84,6 +84,14 @@ def store_machine(directory: Path, settings: MachineSettings | None) -> None:
         replace_private_file(directory / MACHINE_FILE, msgspec.json.encode(settings) + b"\n")
 
 
+def service_user(directory: Path) -> int | None:
+    """The directory's owner, if root writes on its behalf. A coordinator that runs as that user must read the file."""
+    with contextlib.suppress(OSError):
+        if os.geteuid() == 0 and (owner := directory.stat().st_uid) != 0:
+            return owner
+    return None
+
+
 def replace_private_file(path: Path, content: bytes, *, owner: int | None = None) -> None:
     """Write a file that only this user or `owner` can read, whole or not at all. Raises `Misconfigured`."""
     check_disk(path.parent)

@@ -43,16 +43,18 @@ from weft.config import (
 )
 from weft.config.credentials import is_secret_quoted
 from weft.coordinator.app import Coordinator
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts
 from weft.coordinator.committee.vault import FOLDER, FileVault, MemoryVault
 from weft.coordinator.encryption import EncryptionNotice
+from weft.coordinator.keyring_task import KeyringTask
 from weft.coordinator.limits import Limits, limits_of
+from weft.coordinator.listener_keys import follow_keys, own_tokens
 from weft.coordinator.recovery.at_start import recover_log
 from weft.coordinator.recovery.offline_commands import OfflineLedger
 from weft.coordinator.recovery.rebuild import SHARED_LOCK
 from weft.coordinator.scheduling.local_engines import HandoffWatch
 from weft.coordinator.scheduling.waiting_jobs import Admission, Policy
-from weft.coordinator.tls_context import server_context
 from weft.coordinator.tokens import TokenFile
 from weft.core.engine_choice import Strategy
 from weft.engine_files import HandoffDirectory, process_is_alive
@@ -60,10 +62,12 @@ from weft.journal import Journal, SharedJournal, open_journal, open_shared_journ
 from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.lock import ProcessLock
 from weft.journal.snapshot_store import SnapshotFolder
+from weft.keys.machine_key import open_machine_key
 from weft.model.availability import Role
 from weft.model.errors import JournalLocked, Misconfigured, WeftError
 from weft.model.journal_address import JournalKind
-from weft.receipts import Domain, SigningKey
+from weft.receipts import SigningKey
+from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.http import HttpxHttp
 from weft.runtime.native_core import describe_missing_core, has_core
 from weft.runtime.output import ignore_output_errors
@@ -95,7 +99,9 @@ def main(arguments: list[str] | None = None) -> int:
             advertise=flags.advertise,
         )
         limits = limits_of(settings)
-        offline = OfflineLedger(settings, _snapshots(settings), os.environ, clock, SystemRandom(), log)
+        offline = OfflineLedger(
+            settings, _snapshots(settings, PublisherKey(settings.keyring)), os.environ, clock, SystemRandom(), log
+        )
         if (work := _offline_work(flags, offline)) is not None:
             with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
                 runner.run(work)
@@ -126,16 +132,17 @@ async def _serve(
     # A journal in a file has its own lock. With a shared journal, the rest of the data directory still belongs to one
     # process.
     lock = ProcessLock.take(settings.data_dir / SHARED_LOCK) if settings.journal.is_shared else None
-    key = SigningKey.from_secret(settings.secret, Domain.PUBLISHER)
-    layers = open_layers(configured, clock, SystemRandom(), key, settings.data_dir)
-    opened = await _open_log(settings, layers, key, clock, log)
+    keys = ClusterKeys(settings.keyring)
+    layers = open_layers(configured, clock, SystemRandom(), keys.publisher, settings.data_dir)
+    opened = await _open_log(settings, layers, keys.publisher, clock, log)
+    machine_key = _machine_key(settings, log)
     if isinstance(configured.primary, CelestiaSettings) and configured.primary.namespace is None:
         log.info(
             "DA_NAMESPACE is not set; the namespace is derived from the secret", place=layers[Role.PRIMARY].identity
         )
     if isinstance(layers.get(Role.PRIMARY), MemoryLayer):
         log.warning("the primary layer is in memory and loses everything when this process exits (USE_MOCK_DA)")
-    coordinator = _assemble(settings, limits, opened, layers, listener.getsockname()[1], clock, log)
+    coordinator = _assemble(settings, limits, opened, layers, keys, machine_key, listener.getsockname()[1], clock, log)
     try:
         await check_layers(layers)
         await coordinator.start()
@@ -147,6 +154,8 @@ async def _serve(
     gc.collect()
     gc.freeze()
     watchers = _start_watchers(settings, coordinator, log)
+    keyring = KeyringTask(coordinator, settings, machine_key, os.environ, log)
+    watchers.append(start_background("reporting the keyring", keyring.run))
     try:
         await _answer_requests(settings, coordinator, listener, log)
     finally:
@@ -187,7 +196,7 @@ async def _open_log(
     for warning in getattr(shared, "warnings", ()):
         log.warning(warning, journal=place.shown)
     try:
-        await recover_log(settings, shared, list(layers.values()), _snapshots(settings), key, clock, log)
+        await recover_log(settings, shared, list(layers.values()), _snapshots(settings, key), key, clock, log)
         if shared is not None and acknowledged is not None:
             await acknowledged.check(shared)
     except BaseException:
@@ -202,6 +211,8 @@ def _assemble(
     limits: Limits,
     opened: _OpenedLog,
     layers: Mapping[Role, Layer],
+    keys: ClusterKeys,
+    machine_key: SigningKey | None,
     port: int,
     clock: SystemClock,
     log: Log,
@@ -213,9 +224,10 @@ def _assemble(
         SystemRandom(),
         log,
         stopwatch=time.perf_counter,
-        secret=settings.secret,
+        secret=keys,
+        machine_key=None if machine_key is None else machine_key.public.hex(),
         name=f"{socket.gethostname()}:{os.getpid()}",
-        tokens=settings.tokens,
+        tokens=own_tokens(settings),
         home=not profile.cloud,
         cluster_name=profile.cluster_name,
         loopback_exempt=profile.loopback_exempt,
@@ -224,7 +236,7 @@ def _assemble(
         limits=limits,
         shared=opened.shared,
         address=settings.advertise or _default_url(settings.host, port),
-        snapshots=_snapshots(settings),
+        snapshots=_snapshots(settings, keys.publisher),
         layers=layers,
         availability=read_availability_policy(os.environ),
         # Cursors on disk would outlive a journal in memory.
@@ -245,13 +257,14 @@ async def _answer_requests(
         sys.stdout.write(f"weft coordinator listening on {url}\n")
         sys.stdout.flush()
 
-    server = HttpServer(coordinator.app, announce, coordinator.drain, server_context(settings.secret))
+    server = HttpServer(coordinator.app, announce, coordinator.drain)
+    follow_keys(coordinator.keys, server, coordinator.gate, needs_token=bool(settings.tokens))
     notice = EncryptionNotice(server, os.environ, settings, log)
     following = [start_background("watching the encryption setting", notice.watch)]
     if settings.journal.is_shared:
         from weft.coordinator.failover_notice import FailoverNotice
 
-        failover = FailoverNotice(server, coordinator.coordinators, os.environ, settings, log)
+        failover = FailoverNotice(server, coordinator.coordinators, coordinator.keys, os.environ, settings, log)
         following.append(start_background("naming the coordinators", failover.update_headers))
         following.append(start_background("announcing this coordinator", failover.announce))
         following.append(start_background("saving the list of coordinators", failover.save))
@@ -269,11 +282,18 @@ async def _answer_requests(
             task.cancel()
 
 
-def _snapshots(settings: CoordinatorSettings) -> SnapshotFolder | None:
+def _machine_key(settings: CoordinatorSettings, log: Log) -> SigningKey | None:
+    try:
+        return open_machine_key(settings.data_dir)
+    except Misconfigured as error:
+        log.warning("this coordinator has no machine key, so it cannot rotate the secret", reason=error.message)
+        return None
+
+
+def _snapshots(settings: CoordinatorSettings, key: SigningKey) -> SnapshotFolder | None:
     """The folder of snapshots, or None for a journal in memory."""
     if settings.journal.kind is JournalKind.MEMORY:
         return None
-    key = SigningKey.from_secret(settings.secret, Domain.PUBLISHER)
     return SnapshotFolder(settings.data_dir / SNAPSHOTS, key)
 
 
@@ -284,7 +304,7 @@ def _committee(settings: CoordinatorSettings) -> CommitteePorts | None:
         return None
     # With a journal in memory, a new life has a new log, and needs no share of an old key.
     is_kept = settings.journal.kind is not JournalKind.MEMORY
-    files = FileVault(settings.data_dir / FOLDER, settings.secret, SystemRandom())
+    files = FileVault(settings.data_dir / FOLDER, settings.secret, SystemRandom(), settings.keyring.secrets)
     return CommitteePorts(
         peers=found.peers,
         http=HttpxHttp(context=read_authorities(os.environ)),
@@ -306,7 +326,7 @@ def _start_watchers(settings: CoordinatorSettings, coordinator: Coordinator, log
     loop.add_signal_handler(signal.SIGHUP, lambda: log.info("SIGHUP has no effect: LLORCH_API_TOKEN_FILE is not set"))
     if settings.token_file is not None:
         check = partial(check_tokens, settings.host, settings.profile)
-        tokens = TokenFile(coordinator.gate, settings.tokens, settings.token_file, log, check)
+        tokens = TokenFile(coordinator.gate, own_tokens(settings), settings.token_file, log, check)
         tokens.check_file()
         loop.add_signal_handler(signal.SIGHUP, lambda: tokens.check_file(always=True))
         tasks.append(start_background("watching the token file", tokens.watch))

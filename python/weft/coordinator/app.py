@@ -5,12 +5,14 @@ The clock, the random source, the journal and the network are chosen by `__main_
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 
 from weft import __version__
 from weft.api.routes import ROUTES
 from weft.availability.layer import Layer
 from weft.availability.service import LogAvailability
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.receipt_signing import CommitteePorts, Receipts
 from weft.coordinator.handlers.arrays import ArrayHandlers
 from weft.coordinator.handlers.attachments import AttachmentHandlers
@@ -30,6 +32,7 @@ from weft.coordinator.handlers.overview import OverviewHandlers
 from weft.coordinator.handlers.placement import JobHandlers, PlacementHandlers
 from weft.coordinator.handlers.receipts import ReceiptHandlers
 from weft.coordinator.handlers.regions import RegionHandlers
+from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.handlers.state import StateHandlers
 from weft.coordinator.handlers.trouble_metrics import TroubleMetrics
 from weft.coordinator.limits import Limits as Limits
@@ -65,8 +68,8 @@ from weft.journal.acknowledged import AcknowledgedTail
 from weft.journal.snapshot_store import SnapshotFolder
 from weft.model.availability import AvailabilityPolicy, Role
 from weft.model.errors import Failed
-from weft.model.grant import grant_key
-from weft.receipts import Domain, SigningKey
+from weft.model.keyring import Keyring
+from weft.model.url_redaction import redact
 from weft.runtime.interfaces import Clock, Random
 from weft.runtime.restarting import Work, start_background
 from weft.serve import CrossOriginGuard, Gate, Handler, Service, build_app
@@ -76,6 +79,8 @@ from weft.telemetry import Log, Metrics
 CLUSTER_NAME = "weft"
 """The cluster's name when its first node registers through an API that has no clusters."""
 
+_LEFT_OUT_S = 1.0
+"""Shorter than the last phases of a rotation, so that no coordinator with the old secret outlasts it."""
 _FOLLOWER_GRACE_MS = 2**52
 """Longer than any silence: followers receive no heartbeats, so they must not time nodes out."""
 
@@ -90,7 +95,7 @@ class Coordinator:
         random: Random,
         log: Log,
         *,
-        secret: bytes,
+        secret: bytes | ClusterKeys,
         name: str,
         tokens: tuple[str, ...] = (),
         home: bool = True,
@@ -109,16 +114,19 @@ class Coordinator:
         committee: CommitteePorts | None = None,
         host_names: Collection[str] | None = None,
         acknowledged: AcknowledgedTail | None = None,
+        machine_key: str | None = None,
     ) -> None:
         """`shared` is the same journal if other coordinators use it too, and `address` is where they reach this one.
 
         Without `committee`, this coordinator signs no receipts. Requests without a token must name it by its address,
         localhost or one of `host_names`; without these, every name will do.
 
-        `acknowledged` notes how far a shared journal has the log, before anybody is answered.
+        `acknowledged` notes how far a shared journal has the log, before anybody is answered. The holder of
+        `machine_key` may rotate the secret once this coordinator has been the writer.
 
         `stopwatch` returns seconds with a finer resolution than the clock. Without it, durations below 1 ms count as 0.
         """
+        self.keys = secret if isinstance(secret, ClusterKeys) else ClusterKeys(Keyring((secret,)))
         self._journal = journal
         self._clock = clock
         self._random = random
@@ -132,17 +140,19 @@ class Coordinator:
         self._changes = Changes(clock)
         # Each piece uses those before it.
         self._keep_reports(admission)
-        self._write_log(acknowledged)
+        self._write_log(acknowledged, machine_key)
         self.coordinators = CoordinatorHandlers(self.writer, clock, address)
         self._follow_nodes()
-        self._receipts = self._sign_receipts(committee, secret, address)
+        peers = () if committee is None else tuple(map(redact, committee.peers))
+        self.rotation = SecretHandlers(self.writer, self._beats, self.coordinators, clock, peers)
+        self._receipts = self._sign_receipts(committee, address)
         self._acknowledgement = availability.acknowledgement
-        self.availability = self._copy_log(layers, availability, directory, secret, shared)
+        self.availability = self._copy_log(layers, availability, directory, shared)
         self._register_nodes(cluster_name)
         self._keep_copies()
         self._place_jobs(strategy, home, stopwatch)
-        self._take_snapshots(snapshots, secret, trims=shared is None)
-        self.app: ASGIApp = build_app(self._service(secret, home, host_names))
+        self._take_snapshots(snapshots, trims=shared is None)
+        self.app: ASGIApp = build_app(self._service(home, host_names))
         self._election = self._share_journal(shared, address)
         self._became_leader = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -161,7 +171,7 @@ class Coordinator:
         self._admission = AdmissionQueue(admission)
         self._observations.on_pools(lambda node_id, _: self._admission.offer(node_id))
 
-    def _write_log(self, acknowledged: AcknowledgedTail | None) -> None:
+    def _write_log(self, acknowledged: AcknowledgedTail | None, machine_key: str | None) -> None:
         self.writer = Writer(
             self._journal,
             self._clock,
@@ -171,6 +181,8 @@ class Coordinator:
             self.metrics,
             queue_max=self._limits.queue_max,
             append_ms_max=self._limits.append_ms_max,
+            key=machine_key,
+            check_term=self.keys.check,
         )
         self._acknowledged = acknowledged
         if acknowledged is not None:
@@ -187,7 +199,7 @@ class Coordinator:
         self.stall_detector.on_stopped(self._leases.discount)
         self._roster = Roster(self._beats.verdict)
 
-    def _sign_receipts(self, committee: CommitteePorts | None, secret: bytes, address: str) -> Receipts | None:
+    def _sign_receipts(self, committee: CommitteePorts | None, address: str) -> Receipts | None:
         if committee is None:
             return None
         return Receipts(
@@ -198,7 +210,7 @@ class Coordinator:
             self._random,
             self._log,
             self.metrics,
-            secret=secret,
+            cluster_keys=self.keys,
             address=address,
         )
 
@@ -207,7 +219,6 @@ class Coordinator:
         layers: Mapping[Role, Layer] | None,
         policy: AvailabilityPolicy,
         directory: Path | None,
-        secret: bytes,
         shared: SharedJournal | None,
     ) -> LogAvailability | None:
         """What keeps copies of the log in the availability layers, if there are any."""
@@ -217,7 +228,7 @@ class Coordinator:
             layers,
             directory,
             self._journal,
-            SigningKey.from_secret(secret, Domain.PUBLISHER),
+            self.keys.publisher,
             policy,
             self._clock,
             self._log,
@@ -273,7 +284,7 @@ class Coordinator:
             now_s=stopwatch or (lambda: self._clock.monotonic_ms() / 1_000),
         )
 
-    def _take_snapshots(self, folder: SnapshotFolder | None, secret: bytes, *, trims: bool) -> None:
+    def _take_snapshots(self, folder: SnapshotFolder | None, *, trims: bool) -> None:
         """What makes snapshots of the state, and restores it from them."""
         availability = self.availability
         self.snapshots = Snapshots(
@@ -293,15 +304,15 @@ class Coordinator:
             self._journal,
             self.snapshots,
             self._clock,
-            SigningKey.from_secret(secret, Domain.PUBLISHER).public,
+            self.keys.publisher,
             {} if availability is None else availability.layers,
             None if availability is None else availability.mend,
         )
 
-    def _service(self, secret: bytes, home: bool, host_names: Collection[str] | None) -> Service:
+    def _service(self, home: bool, host_names: Collection[str] | None) -> Service:
         """What answers HTTP requests."""
         operations: dict[str, Handler] = {}
-        for handlers in self._handlers(grant_key(secret)):
+        for handlers in self._handlers():
             for name in {route.operation for route in ROUTES} & vars(type(handlers)).keys():
                 assert name not in operations, f"two handlers answer {name}"
                 operations[name] = getattr(handlers, name)
@@ -347,6 +358,8 @@ class Coordinator:
         else:
             await self.writer.open(self._name)
         state = self.writer.state
+        self.keys.check(state)
+        self.keys.follow(state)
         self._beats.initialize()
         self.stall_detector.note()
         self.object_repair.initialize()
@@ -369,6 +382,7 @@ class Coordinator:
             self._keep_running("receipts", self._receipts.sign_all)
         if self._election is not None:
             self._tasks.append(asyncio.create_task(self._election.run(), name="terms"))
+            self._tasks.append(asyncio.create_task(self._exit_when_left_out(), name="secret"))
         if self.availability is not None:
             if self.writer.is_leader:
                 shipping = await self._begin_shipping(self.availability)
@@ -387,6 +401,7 @@ class Coordinator:
         All others only update their own tables, or wake tasks that run after the last listener.
         """
         for listener in (
+            lambda draft, _: self.keys.follow(draft),
             self._roster.on_merged,
             self._totals.on_merged,
             self._faults.on_merged,
@@ -445,6 +460,12 @@ class Coordinator:
             "this coordinator is no longer the writer: another one has started a newer term (see the log above)"
         )
 
+    async def _exit_when_left_out(self) -> None:
+        """Raise when the other coordinators rotate the secret without this one."""
+        while True:
+            await asyncio.sleep(_LEFT_OUT_S)
+            self.keys.check(self.writer.state)
+
     def _may_be_stale(self) -> bool:
         """Whether another coordinator may be writing, unnoticed by this one."""
         return len(self.coordinators.addresses()) > 1 and not (self.writer.holds_lease or self._sees_writer())
@@ -476,6 +497,8 @@ class Coordinator:
             # The new primary gets the batches that the journal still has, and a snapshot in place of the trimmed ones.
             self.snapshots.publish()
         self._keep_running("snapshots", self.snapshots.keep_in_layers)
+        self._keep_running("anchoring", partial(availability.keep_anchored, self.snapshots.take_for_layers))
+        self.keys.listen(lambda _: availability.state.update())
         return shipping
 
     async def _ship_once_leader(self, availability: LogAvailability) -> None:
@@ -502,7 +525,7 @@ class Coordinator:
             except Failed as error:
                 self._log.warning("a sweep failed and will be retried", code=error.code, reason=error.message)
 
-    def _handlers(self, key: bytes) -> Iterable[object]:
+    def _handlers(self) -> Iterable[object]:
         """The handlers of all routes. Each has a method for every operation that it answers, under the same name."""
         writer, beats, changes = self.writer, self._beats, self._changes
         observations, reachability, faults = self._observations, self._reachability, self._faults
@@ -535,9 +558,9 @@ class Coordinator:
             self.metrics,
         )
         return (
-            ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, key),
+            ArrayHandlers(writer, beats, self._lapsed, changes, self._clock, self.keys),
             AttachmentHandlers(
-                writer, beats, self._leases, self._lapsed, faults, changes, key, self._limits.attach_ms_max
+                writer, beats, self._leases, self._lapsed, faults, changes, self.keys, self._limits.attach_ms_max
             ),
             ClusterHandlers(writer, beats, self._totals, self._distances, reachability),
             HeartbeatHandlers(
@@ -550,6 +573,7 @@ class Coordinator:
                 self._distances,
                 reachability,
                 caches,
+                self.rotation,
                 self.metrics,
             ),
             MetricsHandlers(writer, beats, faults, self._totals, self.metrics),
@@ -557,7 +581,7 @@ class Coordinator:
             ObjectHandlers(writer, self.object_repair),
             PlacementHandlers(writer, self._roster, observations),
             RegionHandlers(writer, beats, self._lapsed, reachability, faults, self._extents, changes),
-            *(layers, receipts, caches, self._overview, self.coordinators),
+            *(layers, receipts, caches, self._overview, self.coordinators, self.rotation),
             *(self._dispatching, self._endpoints, self._pools, self._nodes, self._watch, self.rebuilding),
         )
 

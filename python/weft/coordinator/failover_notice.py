@@ -9,6 +9,7 @@ from typing import Final
 
 from weft import config
 from weft.api.coordinators import CLUSTER_HEADER, COORDINATORS_HEADER, ROLE_HEADER, CoordinatorRole
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.coordinators import CoordinatorHandlers
 from weft.coordinator_client.call import as_request, build_call, parse
 from weft.coordinator_client.encryption import CoordinatorEncryption
@@ -33,11 +34,13 @@ class FailoverNotice:
         self,
         server: HttpServer,
         known: CoordinatorHandlers,
+        keys: ClusterKeys,
         env: Mapping[str, str],
         settings: config.CoordinatorSettings,
         log: Log,
     ) -> None:
         self._server, self._known, self._settings, self._log = server, known, settings, log
+        self._keys = keys
         self._env = {**env, "WEFT_DATA_DIR": str(settings.data_dir)}
         # A coordinator that restarts alone must still name the others, or clients would forget them.
         known.adopt(config.known_coordinators(self._env, known.cluster_id))
@@ -72,9 +75,9 @@ class FailoverNotice:
         return writer if is_other and config.is_base_url(writer) else None
 
     async def _announce_to(self, writer: str) -> None:
-        secret, failures = self._settings.secret, 0
+        secret, failures = self._keys.keyring.current, 0
         call = build_call("announce_coordinator", {"address": self._known.address}, token=http_token(secret))
-        encryption = CoordinatorEncryption(writer, secret, env=self._env)
+        encryption = CoordinatorEncryption(writer, keyring=lambda: self._keys.keyring, env=self._env)
         http = AsyncHttpxHttp(writer, encryption=encryption, fails_over=False)
         try:
             while self._followed() == writer:

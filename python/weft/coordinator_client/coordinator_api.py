@@ -19,7 +19,7 @@ from weft.api.engine_nodes import RegistrationBody, RegistrationReply
 from weft.api.errors import NO_SUCH_FIELD
 from weft.api.heartbeat import BeatBody, BeatReply
 from weft.api.names import NameBody, NameInfo, NameList, NameRemoved
-from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody
+from weft.api.nodes import Done, NodeBody, NodeJoined, NodeRemovedBody, NodeStanding
 from weft.api.objects import OBJECT_LIST_MAX, ObjectBody, ObjectInfo, ObjectList, ObjectTargets, ReplicaBody
 from weft.api.overview import OverviewPart
 from weft.api.regions import (
@@ -37,6 +37,7 @@ from weft.api.regions import (
     RegionInfo,
     RegionList,
 )
+from weft.api.secret import KeyringReport, KeyringTarget
 from weft.coordinator_client.call import ApiCall, path_names
 from weft.coordinator_client.flow import Flow, Pause, now
 from weft.coordinator_client.retry import perform
@@ -147,6 +148,18 @@ class CoordinatorApi:
     def beat(self, node_id: str, body: BeatBody, patience_s: float | None = None) -> Flow[BeatReply]:
         """Send a heartbeat and wait for news about what the node should hold."""
         return self._ask("beat", BeatReply, patience_s, node_id, body=body, wait_ms=body.wait_ms)
+
+    def admission(self, node_id: str) -> Flow[Done]:
+        """Raises NodeBanned if an operator has removed this machine."""
+        return self._ask("check_admission", Done, None, node_id)
+
+    def resume(self, node_id: str) -> Flow[NodeStanding]:
+        """Lift a node's ban, or end its drain."""
+        return self._ask("resume_node", NodeStanding, None, node_id, body={})
+
+    def report_keyring(self, report: KeyringReport) -> Flow[KeyringTarget]:
+        """Present a node's machine key, and learn its next step in a rotation of the secret."""
+        return self._ask("report_keyring", KeyringTarget, None, body=report)
 
     def regions(self, patience_s: float | None = None) -> Flow[RegionList]:
         """Every region, with the total lent and free memory."""

@@ -7,17 +7,21 @@ the secret, can turn it off again, so nothing on the network can downgrade a cli
 
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
 
+from msgspec import structs
+
 from weft import config
 from weft.api.coordinators import ROLE_HEADER, CoordinatorRole
 from weft.api.errors import ENCRYPTION_HEADER
+from weft.coordinator_client.followed_keyring import FollowedKeyring
 from weft.coordinator_client.interfaces import Request
 from weft.model.errors import Misconfigured
 from weft.model.grant import http_token
+from weft.model.keyring import Keyring
 from weft.runtime.native_core import describe_missing_core, has_core
 
 __all__ = ["ENCRYPTION_HEADER", "PROBE", "CoordinatorEncryption"]
@@ -30,14 +34,25 @@ class CoordinatorEncryption:
     """What one client knows of its coordinator. It passes the setting on to the data plane. Threads may share it."""
 
     def __init__(
-        self, url: str, secret: bytes | None = None, *, is_member: bool = False, env: Mapping[str, str] = os.environ
+        self,
+        url: str,
+        secret: bytes | None = None,
+        *,
+        keyring: Callable[[], Keyring | None] | None = None,
+        env: Mapping[str, str] = os.environ,
     ) -> None:
-        """`secret` is the one that the program gave. A node `is_member`, whatever its token. Raises `Misconfigured`."""
+        """`secret` is the one that the program gave. Raises `Misconfigured`.
+
+        `keyring` is for a member that keeps its own, whatever its token. Other processes follow the file.
+        """
+        self._keyring = keyring or (None if secret is None else FollowedKeyring(env, secret).now)
+        self._derived_headers = set[str]() if secret is None else {_header_of(secret)}
+        """The Authorization headers of the secrets that were valid while this client has existed."""
         self._url, self._secret, self._env = url, secret, dict(env)
         self._given = config.given_encryption(self._env)
         self._is_local = config.is_loopback(urlsplit(url).hostname or "")
         self._is_https = url.lower().startswith("https://")
-        self._is_own = is_member or secret is not None or config.is_secret_given(self._env)
+        self._is_own = self._keyring is not None or config.is_secret_given(self._env)
         """Whether the secret is this coordinator's for certain, and not that of another cluster of this machine."""
         self._can_verify = self._is_prepared = False
         self._is_on = self._given
@@ -62,18 +77,32 @@ class CoordinatorEncryption:
         """Whether a request to this URL goes through the cluster's own TLS."""
         return bool(self._is_on) and url.lower().startswith("http://")
 
-    def context(self) -> ssl.SSLContext:
+    def authorize(self, request: Request) -> tuple[Request, tuple[bytes, ...]]:
+        """The request with the current token, and the secrets of the coordinators that it may be sent to.
+
+        A token that was derived before a rotation is replaced here, so that retries and streams outlast one.
+        """
+        if not self._is_prepared or self._keyring is None or (keyring := self._keyring()) is None:
+            return request, ()
+        self._derived_headers.update(map(_header_of, keyring.accepted))
+        if request.headers.get("authorization") in self._derived_headers:
+            request = structs.replace(
+                request, headers={**request.headers, "authorization": _header_of(keyring.current)}
+            )
+        return request, keyring.trusted if self._can_verify else ()
+
+    def context(self, trusted: tuple[bytes, ...]) -> ssl.SSLContext:
         """That TLS. A client without the secret cannot verify the coordinator; it is only safe from eavesdroppers."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         # The authority has signed nothing else, so the coordinator may have any address.
         context.check_hostname = False
-        if self._secret is None or not self._can_verify:
+        if not trusted:
             context.verify_mode = ssl.CERT_NONE
         else:
             from weft.dataplane.encryption import coordinator_authority
 
-            context.load_verify_locations(cadata=coordinator_authority(self._secret))
+            context.load_verify_locations(cadata="".join(map(coordinator_authority, trusted)))
         return context
 
     def learn(self, headers: Mapping[str, str], *, is_verified: bool) -> None:
@@ -95,16 +124,18 @@ class CoordinatorEncryption:
 
     def _prepare(self, request: Request) -> None:
         """Find the secret and the stored setting. A coordinator on this machine may create them only later."""
-        try:
-            secret = self._secret or config.find_secret(self._env)
-        except Misconfigured:
-            secret = None
-        if secret is None:
+        keyring = None
+        with suppress(Misconfigured):
+            if self._keyring is None and (found := config.find_secret(self._env)) is not None:
+                self._keyring = FollowedKeyring(self._env, found).now
+            keyring = None if self._keyring is None else self._keyring()
+        if keyring is None:
             return
+        secret = keyring.current
         self._secret, self._is_own = secret, self._is_own or self._is_remembered()
         self._can_verify = self._is_own or request.headers.get("authorization") in (
             None,
-            f"Bearer {http_token(secret)}",
+            *map(_header_of, keyring.secrets),
         )
         if (is_on := config.is_encrypted(self._env, secret)) or self._given is not None:
             _require_encryption(secret, is_required=is_on)
@@ -116,6 +147,10 @@ class CoordinatorEncryption:
             machine = config.read_machine(config.joined_directory(self._env))
             return machine is not None and machine.url == self._url
         return False
+
+
+def _header_of(secret: bytes) -> str:
+    return f"Bearer {http_token(secret)}"
 
 
 def _requires_encryption(secret: bytes | None) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from msgspec import structs
 
@@ -35,8 +35,12 @@ _RESOURCE_ERRNOS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, 
 _NOT_YET_VALID: Final = 9
 """OpenSSL's `X509_V_ERR_CERT_NOT_YET_VALID`. The certificates of earlier versions begin in 1975."""
 
-_Security = Literal["plain", "https", "cluster"]
-"""How a request travels: in clear text, to an https:// URL, or through the TLS of an encrypted cluster."""
+
+class _Security(NamedTuple):
+    """How a request travels: in clear text, to an https:// URL, or through the TLS of a cluster with these secrets."""
+
+    kind: Literal["plain", "https", "cluster"]
+    trusted: tuple[bytes, ...] = ()
 
 
 class _ThreadState(threading.local):
@@ -82,14 +86,14 @@ class SyncHttpxHttp:
     @contextmanager
     def _stream(self, request: Request, quiet_s: float) -> Iterator[Streamed]:
         self._probe(request, quiet_s)
-        security = _security(self._url, request, self._encryption)
+        request, security = _secured(self._url, request, self._encryption)
         with (
             _map_errors(self._url, request, quiet_s, security) as attempt,
             self._new_client(security) as client,
             client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
         ):
             attempt.is_answered = True
-            self._encryption.learn(answer.headers, is_verified=security != "plain")
+            self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
             self._stream_owners[answer] = os.getpid()
             try:
                 yield Streamed(status=answer.status_code, headers=_headers(answer), parts=answer.iter_bytes())
@@ -102,11 +106,11 @@ class SyncHttpxHttp:
                 self._send(structs.replace(PROBE, at=request.at), timeout_s)
 
     def _send(self, request: Request, timeout_s: float) -> Response:
-        security = _security(self._url, request, self._encryption)
+        request, security = _secured(self._url, request, self._encryption)
         open_client = self._new_client if self._is_closed or self._thread.is_in_pool else self._enter_pool
         with _map_errors(self._url, request, timeout_s, security), open_client(security) as client:
             response = _response(client.request(**_call(self._url, request, timeout_s, security, self._failover)))
-        self._encryption.learn(response.headers, is_verified=security != "plain")
+        self._encryption.learn(response.headers, is_verified=security.kind != "plain")
         return response
 
     def close(self) -> None:
@@ -158,14 +162,13 @@ class AsyncHttpxHttp:
         url: str,
         *others: str,
         transport: httpx.AsyncBaseTransport | None = None,
-        is_member: bool = False,
         encryption: CoordinatorEncryption | None = None,
         fails_over: bool = True,
     ) -> None:
         self._failover = Failover((url, *others), is_on=fails_over)
         self._url = url
         self._transport = transport
-        self._encryption = encryption or CoordinatorEncryption(url, is_member=is_member)
+        self._encryption = encryption or CoordinatorEncryption(url)
         self._pools: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, dict[_Security, HttpPool]] = (
             weakref.WeakKeyDictionary()
         )
@@ -187,14 +190,14 @@ class AsyncHttpxHttp:
     @asynccontextmanager
     async def _stream(self, request: Request, quiet_s: float) -> AsyncIterator[AsyncStreamed]:
         await self._probe(request, quiet_s)
-        security = _security(self._url, request, self._encryption)
+        request, security = _secured(self._url, request, self._encryption)
         with _map_errors(self._url, request, quiet_s, security) as attempt:
             async with (
                 self._pool(security).lease(quiet_s) as client,
                 client.stream(**_call(self._url, request, quiet_s, security, self._failover)) as answer,
             ):
                 attempt.is_answered = True
-                self._encryption.learn(answer.headers, is_verified=security != "plain")
+                self._encryption.learn(answer.headers, is_verified=security.kind != "plain")
                 yield AsyncStreamed(status=answer.status_code, headers=_headers(answer), parts=answer.aiter_bytes())
 
     async def _probe(self, request: Request, timeout_s: float) -> None:
@@ -203,13 +206,13 @@ class AsyncHttpxHttp:
                 await self._send(structs.replace(PROBE, at=request.at), timeout_s)
 
     async def _send(self, request: Request, timeout_s: float) -> Response:
-        security = _security(self._url, request, self._encryption)
+        request, security = _secured(self._url, request, self._encryption)
         with _map_errors(self._url, request, timeout_s, security):
             async with self._pool(security).lease(timeout_s) as client:
                 response = _response(
                     await client.request(**_call(self._url, request, timeout_s, security, self._failover))
                 )
-        self._encryption.learn(response.headers, is_verified=security != "plain")
+        self._encryption.learn(response.headers, is_verified=security.kind != "plain")
         return response
 
     async def close(self) -> None:
@@ -263,7 +266,7 @@ def _map_errors(url: str, request: Request, timeout_s: float, security: _Securit
             # The caller's own error while it reads the answer, as from a full disk.
             raise
         shown = redact(request.at or url)
-        if security == "cluster" and (refusal := _cluster_tls_failure(error, shown)) is not None:
+        if security.kind == "cluster" and (refusal := _cluster_tls_failure(error, shown)) is not None:
             raise refusal from error
         raise _failure(error, request, shown, timeout_s) from error
 
@@ -275,7 +278,7 @@ def _call(url: str, request: Request, timeout_s: float, security: _Security, fai
     address = (url if request.at else "") + request.target
     return {
         "method": request.method,
-        "url": _as_https(url) + request.target if security == "cluster" else address,
+        "url": _as_https(url) + request.target if security.kind == "cluster" else address,
         "auth": login,
         "headers": dict(request.headers) | ({} if request.method == "GET" else {ACTOR_HEADER: own_actor()}),
         "content": request.body,
@@ -311,21 +314,22 @@ def _as_https(url: str) -> str:
     return str(parsed.copy_with(scheme="https", port=parsed.port or 80)).rstrip("/")
 
 
-def _security(url: str, request: Request, encryption: CoordinatorEncryption) -> _Security:
+def _secured(url: str, request: Request, encryption: CoordinatorEncryption) -> tuple[Request, _Security]:
+    request, trusted = encryption.authorize(request)
     if (request.at or url).lower().startswith("https://"):
-        return "https"
-    return "cluster" if encryption.wraps(request.at or url) else "plain"
+        return request, _Security("https")
+    return request, _Security("cluster", trusted) if encryption.wraps(request.at or url) else _Security("plain")
 
 
 def _settings(security: _Security, encryption: CoordinatorEncryption) -> dict[str, Any]:
     """A pool's settings. Loading the trusted authorities takes 25 ms, so only a pool for https:// does it."""
-    contexts: dict[_Security, Callable[[], ssl.SSLContext]] = {
+    contexts: dict[str, Callable[[], ssl.SSLContext]] = {
         "plain": partial(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT),
         "https": _trusted,
-        "cluster": encryption.context,
+        "cluster": partial(encryption.context, security.trusted),
     }
     return {
-        "verify": contexts[security](),
+        "verify": contexts[security.kind](),
         "limits": httpx.Limits(max_connections=_CONNECTIONS_MAX, max_keepalive_connections=_CONNECTIONS_MAX),
         # A web proxy must not come between machines of a cluster.
         "trust_env": False,
@@ -389,7 +393,7 @@ def _cluster_tls_failure(error: BaseException, url: str) -> WeftError | None:
         if isinstance(one, ssl.SSLCertVerificationError):
             return BadToken(
                 f"the coordinator at {url} has a different secret; `weft join` there prints the correct one. "
-                "Quotes around WEFT_SECRET are part of the secret"
+                "Quotes around WEFT_SECRET are part of the secret. After a rotation, pass it to `weft secret set` here"
             )
         if isinstance(one, ssl.SSLError) and one.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             return Unreachable(

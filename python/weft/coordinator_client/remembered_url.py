@@ -7,6 +7,7 @@ from contextlib import suppress
 from weft import config
 from weft.coordinator_client.interfaces import Request, Response, SyncHttp
 from weft.model.errors import Misconfigured, TimedOut, Unreachable
+from weft.model.keyring import cluster_of
 
 
 class RememberedUrlHttp:
@@ -18,7 +19,7 @@ class RememberedUrlHttp:
     def __init__(self, url: str, connect: Callable[[str], SyncHttp]) -> None:
         self._env = dict(os.environ)
         self._connect = connect
-        self._secret = self._read_secret()
+        self._cluster = self._read_cluster()
         self._http = connect(url)
         self._clients = {url: self._http}
         """By URL. Earlier ones stay open, because other threads may be using them."""
@@ -39,11 +40,12 @@ class RememberedUrlHttp:
     def _follow(self) -> None:
         with suppress(Misconfigured):
             url = config.coordinator_url(self._env)
-            if url not in self._clients and self._secret is not None and self._read_secret() == self._secret:
+            if url not in self._clients and self._cluster is not None and self._read_cluster() == self._cluster:
                 self._clients.setdefault(url, self._connect(url))
             self._http = self._clients.get(url, self._http)
 
-    def _read_secret(self) -> bytes | None:
+    def _read_cluster(self) -> bytes | None:
         with suppress(Misconfigured):
-            return config.find_secret(self._env)
+            secret = config.find_secret(self._env)
+            return secret and cluster_of(secret)
         return None

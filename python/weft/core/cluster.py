@@ -4,6 +4,7 @@ from typing import Final
 
 from msgspec import UNSET
 
+from weft.core.access import record_writer_key
 from weft.core.array_generations import fenced, takes_writers
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import mark_endpoints_changed
@@ -46,6 +47,7 @@ def decide_open_term(view: View, command: OpenTerm, context: DecisionContext) ->
             address=command.address,
             abandoned=abandoned,
             at_ms=_term_time_ms(view, command, context),
+            key=command.key or UNSET,
         ),
     )
 
@@ -98,7 +100,10 @@ def apply_term_opened(draft: Draft, event: TermOpened) -> None:
         term=event.term,
         writer=event.writer,
         address=event.address,
+        access=ledger.access,
     )
+    if event.key is not UNSET:
+        record_writer_key(draft, event.key)
     draft.begins_term = True
     if event.at_ms is not UNSET:
         draft.generations = draft.generations.at_term(event.at_ms, draft.sequence)
@@ -113,7 +118,7 @@ def apply_cluster_founded(draft: Draft, event: ClusterFounded) -> None:
 
 
 def apply_cluster_destroyed(draft: Draft, event: ClusterDestroyed) -> None:  # noqa: ARG001
-    """Remove everything but the log's own data."""
+    """Remove everything but the log's own data and the machines' keys."""
     draft.cluster = None
     draft.scheduler = None
     draft.nodes.clear()

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from weft.core import (
+    access,
     attachment,
     cache,
     cluster,
@@ -72,6 +73,9 @@ DECISIONS: Final[dict[type, Callable[[View, Any, DecisionContext], tuple[Event, 
     commands.SetCacheLenders: cache.decide_set_cache_lenders,
     commands.ClearCache: cache.decide_clear_cache,
     commands.DeleteCache: cache.decide_delete_cache,
+    commands.BanMachine: node.decide_ban_machine,
+    commands.PresentKey: node.decide_present_key,
+    commands.AdvanceRotation: access.decide_advance_rotation,
 }
 
 NEEDS_SILENT_NODES: Final = frozenset(
@@ -122,6 +126,9 @@ APPLICATIONS: Final[dict[type, Callable[[Draft, Any], None]]] = {
     events.ObjectUnnamed: object_names.apply_object_unnamed,
     events.CacheDefined: cache.apply_cache_defined,
     events.CacheDeleted: cache.apply_cache_deleted,
+    events.MachineBanned: access.apply_machine_banned,
+    events.MachineReadmitted: access.apply_machine_readmitted,
+    events.RotationAdvanced: access.apply_rotation_advanced,
 }
 
 

@@ -7,28 +7,34 @@ node. A new description replaces these fields and leaves the others.
 
 import msgspec
 
+from weft.core.access import check_admitted, machine_of, record_node_key
 from weft.core.decision_context import DecisionContext
 from weft.core.holdings import lose_holdings, mark_endpoints_changed
 from weft.core.object import lose_replicas
 from weft.core.silent_nodes import Signal, Standing, status_after, step
 from weft.core.state import Draft, View
+from weft.model.access import MACHINES_MAX, KnownKey
 from weft.model.commands import (
     AdmitBeat,
+    BanMachine,
     DescribeNode,
     DrainNode,
     GiveUpNode,
+    PresentKey,
     PurgeNode,
     RegisterNode,
     RemoveNode,
     ResumeNode,
 )
 from weft.model.endpoint import TransportType
-from weft.model.errors import ClusterNotFound, IncarnationRetired, NodeExists, NodeNotFound
+from weft.model.errors import ClusterNotFound, IncarnationRetired, InvalidField, NodeExists, NodeNotFound
 from weft.model.events import (
     ClusterFounded,
     EndpointRegistered,
     Event,
     LendingChanged,
+    MachineBanned,
+    MachineReadmitted,
     NodeAppeared,
     NodeDescribed,
     NodeDrained,
@@ -53,6 +59,12 @@ def existing_node(view: View, node_id: NodeId) -> Node:
     raise NodeNotFound(f"node {node_id} is not in the cluster", node_id=node_id)
 
 
+def is_machine(view: View, node_id: NodeId) -> bool:
+    """Whether this is a `weft node`, and not a program or a node of the original APIs. Older ones have no key."""
+    node = view.nodes.get(node_id)
+    return node_id in view.machines or (node is not None and node.incarnation is not None and node.lend_bytes > 0)
+
+
 def describe_joining(command: RegisterNode, context: DecisionContext) -> list[Event]:
     """The events that add a node, and its endpoint if the command has one."""
     events: list[Event] = [NodeRegistered(node=command.node, at_ms=context.now_ms)]
@@ -66,6 +78,8 @@ def decide_register_node(view: View, command: RegisterNode, context: DecisionCon
     if view.cluster is None:
         raise ClusterNotFound("no cluster exists; create one with POST /cluster")
     said = command.node
+    if said.lend_bytes:  # The original API has no such field, so its nodes can always register.
+        check_admitted(view, said.node_id)
     node = view.nodes.get(said.node_id)
     if node is None:
         return tuple(describe_joining(command, context))
@@ -107,7 +121,9 @@ def decide_drain_node(view: View, command: DrainNode, context: DecisionContext) 
 
 
 def decide_resume_node(view: View, command: ResumeNode, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
-    """End a node's drain, so that it gets work again."""
+    """End a node's drain, so that it gets work again, or a machine's ban."""
+    if machine_of(view, command.node_id).is_banned:
+        return (MachineReadmitted(node_id=command.node_id),)
     node = existing_node(view, command.node_id)
     return (NodeResumed(node_id=node.node_id),) if node.drained else ()
 
@@ -123,6 +139,25 @@ def decide_purge_node(view: View, command: PurgeNode, context: DecisionContext) 
 def decide_remove_node(view: View, command: RemoveNode, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
     existing_node(view, command.node_id)
     return (NodeRemoved(node_id=command.node_id),)
+
+
+def decide_ban_machine(view: View, command: BanMachine, _: DecisionContext) -> tuple[Event, ...]:
+    """Remove a node, and keep it out if it is a machine."""
+    node_id = command.node_id
+    if not is_machine(view, node_id):
+        return (NodeRemoved(node_id=existing_node(view, node_id).node_id),)
+    banned = () if machine_of(view, node_id).is_banned else (MachineBanned(node_id=node_id),)
+    return (*banned, NodeRemoved(node_id=node_id)) if node_id in view.nodes else banned
+
+
+def decide_present_key(view: View, command: PresentKey, context: DecisionContext) -> tuple[Event, ...]:
+    """Record a key that is new for a node's name. It replaces none: the operator decides which one to trust."""
+    node_id = existing_node(view, command.node_id).node_id
+    if any(known.key == command.key for known in machine_of(view, node_id).keys):
+        return ()
+    if node_id not in view.machines and len(view.machines) >= MACHINES_MAX:
+        raise InvalidField(f"{MACHINES_MAX} machines have keys; a rotation forgets those that have left", field="key")
+    return (NodeDescribed(node_id=node_id, key=KnownKey(key=command.key, since_ms=context.now_ms)),)
 
 
 def decide_admit_beat(view: View, command: AdmitBeat, context: DecisionContext) -> tuple[Event, ...]:  # noqa: ARG001
@@ -189,6 +224,8 @@ def apply_node_described(draft: Draft, event: NodeDescribed) -> None:
         storage=event.storage if event.storage is not None else node.storage,
     )
     draft.nodes.put(event.node_id, changed)
+    if event.key is not msgspec.UNSET:
+        record_node_key(draft, event.node_id, event.key)
 
 
 def apply_node_appeared(draft: Draft, event: NodeAppeared) -> None:

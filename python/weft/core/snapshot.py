@@ -15,6 +15,7 @@ import msgspec
 
 from weft.core.receipt import marks_of
 from weft.core.state import Ledger, Marks, Rows, State, TermBegin, TermGenerations, state_digest
+from weft.model.access import MachineRecord
 from weft.model.attachment import Attachment
 from weft.model.cache import CacheName, CacheRecord
 from weft.model.cluster import Cluster
@@ -47,8 +48,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The state at a position. Rows are sorted by key, so equal states give equal snapshots.
 
     `terms` says where the last terms began, which identifies the log that the snapshot belongs to. Snapshots of earlier
-    versions lack `terms`, `generations`, committees, receipts, `names` and `caches`, and earlier versions ignore these
-    fields, so the format number is the same.
+    versions lack `terms`, `generations`, committees, receipts, `names`, `caches` and `machines`, and earlier versions
+    ignore these fields, so the format number is the same.
     """
 
     format: int = FORMAT
@@ -75,6 +76,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     runs: tuple[tuple[int, SignedRun], ...] = ()
     names: tuple[tuple[ObjectName, NamedObject], ...] = ()
     caches: tuple[tuple[CacheName, CacheRecord], ...] = ()
+    machines: tuple[tuple[NodeId, MachineRecord], ...] = ()
 
 
 _decoder: Final = msgspec.msgpack.Decoder(Snapshot)
@@ -93,6 +95,7 @@ def capture(state: State) -> State:
     _copy(state.objects, held.objects)
     _copy(state.names, held.names)
     _copy(state.caches, held.caches)
+    _copy(state.machines, held.machines)
     _copy(state.name_counts, held.name_counts)
     _copy(state.holdings, held.holdings)
     _copy(state.publishers, held.publishers)
@@ -129,6 +132,7 @@ def describe(held: State, answered: Iterable[Answered] = ()) -> Snapshot:
         runs=tuple(sorted(held.runs.items())),
         names=tuple(sorted(held.names.items())),
         caches=tuple(sorted(held.caches.items())),
+        machines=tuple(sorted(held.machines.items())),
     )
 
 
@@ -146,6 +150,7 @@ def restore(snapshot: Snapshot) -> State:
     state.attachments.rows.update(snapshot.attachments)
     state.objects.rows.update(snapshot.objects)
     state.caches.rows.update(snapshot.caches)
+    state.machines.rows.update(snapshot.machines)
     state.names.rows.update(snapshot.names)
     state.name_counts.rows.update(Counter(named.object_hash for _, named in snapshot.names))
     state.holdings.rows.update(snapshot.holdings)

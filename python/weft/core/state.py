@@ -18,6 +18,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar, cast
 import msgspec
 
 from weft.core.free_memory import FreeMemory
+from weft.model.access import Access, MachineRecord
 from weft.model.attachment import Attachment
 from weft.model.cache import CacheName, CacheRecord
 from weft.model.cluster import Cluster
@@ -41,13 +42,14 @@ GENERATIONS_PER_MS: Final = 1_000
 
 
 class Ledger(msgspec.Struct, frozen=True, kw_only=True):
-    """The log's own data: its cluster, its policy, and its current term and writer."""
+    """The log's own data: its cluster, its policy, its current term and writer, and the state of its secret."""
 
     cluster_id: ClusterId
     policy: LedgerPolicy
     term: Term
     writer: str
     address: str = ""
+    access: Access | msgspec.UnsetType = msgspec.UNSET
 
 
 class TermBegin(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -218,6 +220,7 @@ class State:
         "generations",
         "holdings",
         "ledger",
+        "machines",
         "marks",
         "name_counts",
         "names",
@@ -244,6 +247,7 @@ class State:
         self.attachments = Rows[AttachmentId, Attachment]()
         self.objects = Rows[ObjectHash, StoredObject]()
         self.caches = Rows[CacheName, CacheRecord]()
+        self.machines = Rows[NodeId, MachineRecord]()
         self.names = Rows[ObjectName, NamedObject]()
         self.name_counts = Rows[ObjectHash, int]()
         self.holdings = Rows[NodeId, tuple[RegionId, ...]]()
@@ -276,6 +280,7 @@ class State:
         self.attachments.take_in(draft.attachments)
         self.objects.take_in(draft.objects)
         self.caches.take_in(draft.caches)
+        self.machines.take_in(draft.machines)
         self.names.take_in(draft.names)
         self.name_counts.take_in(draft.name_counts)
         self.holdings.take_in(draft.holdings)
@@ -311,6 +316,7 @@ class Draft:
         "holdings",
         "ledger",
         "log_digest",
+        "machines",
         "name_counts",
         "names",
         "nodes",
@@ -343,6 +349,7 @@ class Draft:
         self.attachments = Overlay(state.attachments)
         self.objects = Overlay(state.objects)
         self.caches = Overlay(state.caches)
+        self.machines = Overlay(state.machines)
         self.names = Overlay(state.names)
         self.name_counts = Overlay(state.name_counts)
         self.holdings = Overlay(state.holdings)
@@ -389,6 +396,7 @@ def state_digest(state: State) -> Digest:
         [
             ("attachments", sorted(state.attachments.items())),
             ("caches", sorted(state.caches.items())),
+            ("machines", sorted(state.machines.items())),
             ("claims", sorted(state.claims.items())),
             ("committees", sorted(state.committees.items())),
             ("endpoints", sorted(state.endpoints.items())),

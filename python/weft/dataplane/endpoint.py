@@ -7,7 +7,6 @@ docs/transfers.md describes the guarantees. Methods that end in `_now` block and
 `Transfer` at once. A `timeout` is in seconds; None is the default deadline of a transfer.
 """
 
-import hashlib
 import logging
 import os
 import secrets
@@ -30,6 +29,7 @@ from weft.dataplane.transport_selection import Proximity
 from weft.model.constants import CONNECT_MS_MAX
 from weft.model.durations import milliseconds_of, required_timeout_in_ms, timeout_in_ms
 from weft.model.errors import BadArgument, BadFrame, WeftError
+from weft.model.keyring import cluster_of
 from weft.runtime.closing import Closeable
 
 TRANSFER_SPIN_US_MAX: Final = 100
@@ -144,7 +144,7 @@ class Endpoint(Closeable):
             check_gpu(gpu)
         incarnation = secrets.randbits(63) | 1
         name = name or f"{socket.gethostname()}-{os.getpid()}-{incarnation & 0xFFFF:04x}"
-        cluster = hashlib.sha256(b"weft endpoints " + secret).digest()[:16] if cluster_id is None else cluster_id
+        cluster = cluster_of(secret) if cluster_id is None else cluster_id
         native = _native.Endpoint(
             host=host,
             port_first=port,

@@ -13,7 +13,7 @@ Anything that only looks like ours raises `BlobForeign`; the reader counts it an
 """
 
 import struct
-from collections.abc import Collection
+from collections.abc import Container
 from enum import Enum
 from typing import Final
 
@@ -61,7 +61,7 @@ def wrap(key: SigningKey, cluster_id: ClusterId, kind: Kind, sequence: int, payl
     return body + key.sign(body)
 
 
-def unwrap(sealed: bytes, public_keys: Collection[PublicKey], cluster_id: ClusterId | None = None) -> Envelope:
+def unwrap(sealed: bytes, public_keys: Container[PublicKey], cluster_id: ClusterId | None = None) -> Envelope:
     """Open an envelope signed by one of these publishers, optionally only for this cluster.
 
     Raises `BlobForeign` for everything else. The cheap format checks come first, but nothing is used before the
@@ -100,7 +100,7 @@ class Publisher:
 
     def __init__(self, key: SigningKey, cluster_id: ClusterId = NO_CLUSTER) -> None:
         self._key = key
-        self._keys = (key.public,)
+        self._keys = key.lineage
         self.cluster_id = cluster_id
 
     @property

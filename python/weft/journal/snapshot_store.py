@@ -14,10 +14,11 @@ the one before it is used, with more of the log.
 """
 
 import contextlib
+import copy
 import hashlib
 import re
 import struct
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -79,7 +80,7 @@ def seal_snapshot(snapshot: Snapshot, key: SigningKey) -> list[bytes]:
     return wrap_pieces(key, cluster_id, Kind.SNAPSHOT, position, body, digest, SNAPSHOT_PIECE_BYTES)
 
 
-def unseal_snapshot(envelopes: Iterable[bytes], public_keys: Collection[PublicKey]) -> Snapshot:
+def unseal_snapshot(envelopes: Iterable[bytes], public_keys: Container[PublicKey]) -> Snapshot:
     """Restore a snapshot from its envelopes, in any order. Raises `SnapshotDamaged`."""
     opened: list[Envelope] = []
     for sealed in envelopes:
@@ -200,10 +201,15 @@ class SnapshotFolder:
             start = end
         return envelopes
 
+    def publishable(self, position: Position) -> list[bytes]:
+        """A snapshot's envelopes under the current key, which a rebuild requires. Raises `SnapshotDamaged`."""
+        key = copy.copy(self._key)
+        return seal_snapshot(self.read(position), key) if key.is_rotated else self.envelopes(position)
+
     def read(self, position: Position) -> Snapshot:
         """Read a snapshot and verify it with the cluster's key. Raises `SnapshotDamaged`, naming the position."""
         try:
-            snapshot = unseal_snapshot(self.envelopes(position), (self._key.public,))
+            snapshot = unseal_snapshot(self.envelopes(position), self._key.lineage)
         except SnapshotDamaged as error:
             raise _damaged(position, f"cannot be used: {error.message}") from error
         if snapshot.position != position:
@@ -214,7 +220,8 @@ class SnapshotFolder:
         path = self._path(snapshot.position)
         unfinished = path.with_suffix(_UNFINISHED)
         try:
-            self._write_file(unfinished, seal_snapshot(snapshot, self._key))
+            # A copy, because the secret may be rotated while this thread signs.
+            self._write_file(unfinished, seal_snapshot(snapshot, copy.copy(self._key)))
             self._name(unfinished, path)
         except OSError:
             # On a full disk, the part that was written would take the last room from the journal.

@@ -6,6 +6,7 @@ same request sent twice gives the same command.
 
 import msgspec
 
+from weft.model.access import Rotation
 from weft.model.array import ArrayDescription
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheName
@@ -31,13 +32,14 @@ class OpenTerm(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """Begin a term as the writer. Batches of earlier writers are refused from then on.
 
     `abandoned` names branches of the log that an operator gives up, by their first batches. `above` is a generation
-    that a node has seen and this log does not know.
+    that a node has seen and this log does not know. `key` is the public key of the writer's machine.
     """
 
     writer: str
     address: str = ""
     abandoned: tuple[Digest, ...] = ()
     above: int = 0
+    key: str | None = None
 
 
 class FoundCluster(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -77,7 +79,7 @@ class DrainNode(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class ResumeNode(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Give a drained node work again."""
+    """Give a drained node work again, or let a removed machine join again."""
 
     node_id: NodeId
 
@@ -358,6 +360,26 @@ class DeleteCache(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: CacheName
 
 
+class BanMachine(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Remove a node. If it is a `weft node`, keep it out, even if it has left already."""
+
+    node_id: NodeId
+
+
+class PresentKey(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Record the public key of a node's machine."""
+
+    node_id: NodeId
+    key: str
+
+
+class AdvanceRotation(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """Begin or continue a rotation of the secret, as the holder of this machine key has ordered."""
+
+    rotation: Rotation
+    key: str
+
+
 Command = (
     OpenLedger
     | OpenTerm
@@ -402,4 +424,7 @@ Command = (
     | SetCacheLenders
     | ClearCache
     | DeleteCache
+    | BanMachine
+    | PresentKey
+    | AdvanceRotation
 )

@@ -10,6 +10,7 @@ the garbage collector so, which saves it from scanning them again and again whil
 
 import msgspec
 
+from weft.model.access import KnownKey, Rotation
 from weft.model.array import ArrayDescription
 from weft.model.attachment import Closing, Mode
 from weft.model.cache import CacheId, CacheName, LenderList
@@ -38,7 +39,7 @@ class TermOpened(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
     `address` is the writer's URL, which followers give to their callers; empty if the journal is not shared.
     `abandoned` is set when an operator chose this branch of a log: the digests of the first batches of the others.
     `at_ms` is the time from which the term's generations are derived; it is ahead of the clock if that was set back.
-    It is left out of terms that earlier versions began.
+    It is left out of terms that earlier versions began, and so is `key`, the public key of the writer's machine.
     """
 
     term: Term
@@ -46,6 +47,7 @@ class TermOpened(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
     address: str = ""
     abandoned: tuple[Digest, ...] | msgspec.UnsetType = msgspec.UNSET
     at_ms: int | msgspec.UnsetType = msgspec.UNSET
+    key: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class ClusterFounded(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -69,12 +71,16 @@ class NodeRegistered(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=Fal
 
 
 class NodeDescribed(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
-    """An API replaced its group of fields of a node. A group that is None has not changed."""
+    """An API replaced its group of fields of a node. A group that is None has not changed.
+
+    `key` is a machine key that is new for this name. It is no event of its own, so earlier versions still read the log.
+    """
 
     node_id: NodeId
     machine: Machine | None = None
     engines: EngineHost | None = None
     storage: StorageHost | None = None
+    key: KnownKey | msgspec.UnsetType = msgspec.UNSET
 
 
 class NodeAppeared(msgspec.Struct, frozen=True, kw_only=True, tag=True, gc=False):
@@ -337,6 +343,24 @@ class CacheDeleted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     name: CacheName
 
 
+class MachineBanned(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """An operator removed a machine. Its node does not rejoin by itself."""
+
+    node_id: NodeId
+
+
+class MachineReadmitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A removed machine may join again."""
+
+    node_id: NodeId
+
+
+class RotationAdvanced(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A rotation of the secret began, entered its next phase, lost recipients, or was completed."""
+
+    rotation: Rotation
+
+
 Event = (
     LedgerOpened
     | TermOpened
@@ -380,4 +404,7 @@ Event = (
     | ObjectUnnamed
     | CacheDefined
     | CacheDeleted
+    | MachineBanned
+    | MachineReadmitted
+    | RotationAdvanced
 )

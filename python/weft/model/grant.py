@@ -56,6 +56,11 @@ def http_token(secret: bytes) -> str:
     return _derive(secret, b"weft/1 http").hex()
 
 
+def read_only_token(token: str) -> str:
+    """A token that can only view the cluster, and is valid as long as the one that it is derived from."""
+    return _derive(token.encode(), b"weft/1 read-only").hex()
+
+
 def mint(grant: Grant, key: bytes) -> bytes:
     """The sealed bytes of a grant."""
     region_id, holder = grant.region_id.encode(), grant.holder.encode()

@@ -10,6 +10,7 @@ cluster's blobs in a public place. Anyone who learns the secret can sign as the 
 
 import hashlib
 import hmac
+from collections.abc import Container
 from enum import StrEnum
 from typing import Final, NewType
 
@@ -39,12 +40,14 @@ class Domain(StrEnum):
     """A coordinator sends a message to another one."""
     OPTIMISTIC = "optimistic"
     """One coordinator vouches for a receipt that its committee has not signed yet."""
+    MACHINE = "machine"
+    """A machine reports its keyring, or orders a rotation of the secret."""
 
 
 class SigningKey:
     """A key for signing in one domain. Its `repr` does not show the secret half."""
 
-    __slots__ = ("_secret", "domain", "public")
+    __slots__ = ("_secret", "domain", "is_rotated", "public")
 
     def __init__(self, seed: bytes, domain: Domain) -> None:
         if len(seed) != SEED_BYTES:
@@ -52,6 +55,8 @@ class SigningKey:
         public, self._secret = crypto_sign_seed_keypair(seed)
         self.public = PublicKey(public)
         self.domain = domain
+        self.is_rotated = False
+        """Whether it has replaced another key."""
 
     @classmethod
     def from_secret(cls, cluster_secret: bytes, domain: Domain) -> "SigningKey":
@@ -66,6 +71,11 @@ class SigningKey:
     def secret(self) -> bytes:
         """The secret half, for deriving a key for encryption."""
         return self._secret
+
+    @property
+    def lineage(self) -> Container[PublicKey]:
+        """This key and those that it has replaced. They identify own data, but no longer prove that it is authentic."""
+        return (self.public,)
 
     def __repr__(self) -> str:
         return f"SigningKey({self.domain}, public={self.public.hex()})"

@@ -22,6 +22,7 @@ from weft.model.errors import (
     Internal,
     InvalidField,
     MethodNotAllowed,
+    ReadOnlyToken,
     Unauthorized,
     Unavailable,
     UnsupportedMedia,
@@ -192,14 +193,16 @@ class _Application:
     def _check_caller(self, scope: Scope, authorization: bytes | None, bound: Bound) -> str:
         """The caller's name for the log. Raises `Unauthorized` without a valid token, and `CrossOrigin`."""
         client, operation = scope.get("client"), bound.route.operation
-        identity = self._gate.check(authorization, operation, client[0] if client else None)
+        identity = self._gate.check(
+            authorization, operation, client[0] if client else None, only_reads=bound.route.is_read_only
+        )
         if not bound.is_closed and not self._gate.has_token(identity, operation):
             self._cross_origin.check(scope["method"], scope["headers"])
         return identity
 
     def _log_refusal(self, error: WeftError, status: int, authorization: bytes | None, about: dict[str, str]) -> None:
         """Log a refused token, and a failure of this server. `about` are the fields that name the request."""
-        if isinstance(error, Unauthorized | CrossOrigin):
+        if isinstance(error, Unauthorized | ReadOnlyToken | CrossOrigin):
             is_foreign = isinstance(error, CrossOrigin)
             self._log.limited_warning(
                 f"a request was refused because of its {'origin' if is_foreign else 'token'}",

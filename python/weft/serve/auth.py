@@ -5,7 +5,8 @@ one matched. Most callers write the header in the usual form, so the whole heade
 other forms and other tokens are compared by digest. Tokens never appear in logs or answers. Their fingerprint does:
 `token:` and six digits of the digest.
 
-The tokens can be changed at any time (`accept`). During a change, the old and the new token can both be valid.
+The tokens can be changed at any time (`accept`). During a change, the old and the new token can both be valid. Each
+has a read-only token that is derived from it.
 """
 
 import hashlib
@@ -14,7 +15,8 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from weft.config import is_loopback
-from weft.model.errors import BadToken, MissingToken
+from weft.model.errors import BadToken, MissingToken, ReadOnlyToken
+from weft.model.grant import read_only_token
 
 SCHEME: Final = b"Bearer "
 HEADER_BYTES_MAX: Final = 8_192
@@ -40,6 +42,8 @@ class Gate:
     ) -> None:
         self._digests: list[bytes] = []
         self._spelt: list[tuple[bytes, str]] = []
+        self._read_only: list[bytes] = []
+        self._by_source: dict[str, tuple[str, ...]] = {}
         self._exempt = frozenset(exempt)
         self._loopback_exempt = loopback_exempt
         self.accept(tokens)
@@ -48,8 +52,16 @@ class Gate:
         """Whether a caller that `check` accepted showed a token, or the operation is open to callers without one."""
         return caller != LOCALHOST or operation in self._exempt
 
-    def accept(self, tokens: Iterable[str]) -> None:
-        """Accept these tokens from now on, and no others."""
+    @property
+    def is_open(self) -> bool:
+        """Whether requests need no token."""
+        return not self._digests
+
+    def accept(self, tokens: Iterable[str], source: str = "settings") -> None:
+        """Accept these tokens from now on, and no others of the same source."""
+        self._by_source[source] = tuple(tokens)
+        tokens = [token for some in self._by_source.values() for token in some]
+        self._read_only = [hashlib.sha256(read_only_token(token).encode()).digest() for token in tokens]
         encoded = [token.encode() for token in tokens]
         self._digests = [hashlib.sha256(token).digest() for token in encoded]
         self._spelt = [
@@ -58,9 +70,16 @@ class Gate:
             if _token_of(SCHEME + token) == token
         ]
 
-    def check(self, authorization: bytes | None, operation: str = "", client_host: str | None = None) -> str:
+    def check(
+        self,
+        authorization: bytes | None,
+        operation: str = "",
+        client_host: str | None = None,
+        *,
+        only_reads: bool = False,
+    ) -> str:
         """Check the Authorization header of a request; returns the caller's name for the log."""
-        if not self._digests or operation in self._exempt:
+        if self.is_open or operation in self._exempt:
             return LOCALHOST
         if self._loopback_exempt and client_host is not None and is_loopback(client_host):
             return LOCALHOST
@@ -73,14 +92,19 @@ class Gate:
                 number=MISSING_TOKEN_NUMBER,
             )
         digest = hashlib.sha256(token).digest()
-        matches = sum(hmac.compare_digest(digest, known) for known in self._digests)
-        if not matches:
-            raise BadToken(
-                "invalid token; if it is derived from WEFT_SECRET, both machines must have the same secret, quotes "
-                "included",
-                number=BAD_TOKEN_NUMBER,
-            )
-        return _fingerprint(digest)
+        if _is_among(digest, self._digests) or (only_reads and _is_among(digest, self._read_only)):
+            return _fingerprint(digest)
+        if _is_among(digest, self._read_only):
+            raise ReadOnlyToken("this token is read-only; `weft secret token` prints one with full access")
+        raise BadToken(
+            "invalid token; if it is derived from WEFT_SECRET, both machines must have the same secret, quotes "
+            "included. After a rotation, give this machine the new one with `weft secret set`",
+            number=BAD_TOKEN_NUMBER,
+        )
+
+    def knows(self, authorization: bytes | None) -> bool:
+        """Whether a header has a valid token of either kind."""
+        return _is_among(hashlib.sha256(_token_of(authorization) or b"").digest(), [*self._digests, *self._read_only])
 
     def _recognise(self, authorization: bytes | None) -> str | None:
         """The caller's name, if the header is a valid token in the usual form.
@@ -99,6 +123,10 @@ def fingerprint(authorization: bytes | None) -> str | None:
     """The fingerprint of the token in a header for the log, or None if it has no token."""
     token = _token_of(authorization)
     return None if token is None else _fingerprint(hashlib.sha256(token).digest())
+
+
+def _is_among(digest: bytes, digests: Iterable[bytes]) -> bool:
+    return sum(hmac.compare_digest(digest, known) for known in digests) > 0
 
 
 def _token_of(authorization: bytes | None) -> bytes | None:

@@ -65,9 +65,11 @@ class HttpServer(uvicorn.Server):
         on_drain: Callable[[], None],
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """With `tls`, the same port answers HTTPS too."""
+        """With `tls`, the same port answers HTTPS too. It can be replaced for later connections."""
+        self.tls = tls
+        idle = IdleConnections(_connections_max())
         # uvicorn makes each connection by calling this.
-        connection: Any = partial(Connection, idle=IdleConnections(_connections_max()), tls=tls)
+        connection: Any = partial(self._new_connection, idle=idle)
         super().__init__(
             uvicorn.Config(
                 app,
@@ -85,6 +87,16 @@ class HttpServer(uvicorn.Server):
         )
         self._on_listening = on_listening
         self._on_drain = on_drain
+
+    def _new_connection(self, **arguments: Any) -> Connection:
+        return Connection(tls=self.tls, **arguments)
+
+    def disconnect_unless(self, is_valid: Callable[[bytes | None], bool]) -> None:
+        """Close the connections whose last request has no valid Authorization header, with their streams."""
+        for connection in list(self.server_state.connections):
+            assert isinstance(connection, Connection), "this server makes no others"
+            if connection.cycle is not None and not is_valid(dict(connection.headers).get(b"authorization")):
+                connection.transport.abort()
 
     def set_header(self, name: bytes, value: bytes) -> None:
         """Send this header with every answer from now on."""

@@ -10,7 +10,7 @@ use ureq::http::{self, Method, Request, Response, StatusCode, Uri};
 use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
 use ureq::{Agent, Body};
 use weft_sys::lock::MutexExt;
-use weft_transport::{COORDINATOR_NAME, Encryption};
+use weft_transport::{COORDINATOR_NAME, Encryption, Keyring};
 
 use crate::failover::{Failover, host_of, is_loopback};
 use crate::{coordinator_tls, variables};
@@ -27,35 +27,33 @@ pub type Answered = (String, Response<Body>);
 /// The connections to the coordinators of one cluster.
 pub struct CoordinatorHttp {
     agent: Agent,
-    /// For the http:// coordinator with this URL, while the cluster is encrypted. The rules are in
+    /// For the http:// coordinator with this URL and these secrets, while the cluster is encrypted. The rules are in
     /// `weft/coordinator_client/encryption.py`.
-    encrypted_agent: Mutex<Option<(String, Agent)>>,
-    secret: Vec<u8>,
+    encrypted_agent: Mutex<Option<(String, Vec<u64>, Agent)>>,
+    keyring: Arc<Keyring>,
     encryption: Arc<Encryption>,
     /// Whether their answers change that setting, and whether one has come yet.
     follows: bool,
     has_answered: AtomicBool,
     failover: Mutex<Failover>,
-    authorization: String,
+    /// Without one, it is derived from the current secret.
+    token: Option<String>,
 }
 
 impl CoordinatorHttp {
     /// For a comma-separated list of URLs.
     pub fn new(urls: &str, secret: &[u8]) -> Result<Self, String> {
         let tokens = variables::text_of("WEFT_TOKENS")?;
-        let token = match tokens.split(',').map(str::trim).find(|token| !token.is_empty()) {
-            Some(token) => token.to_owned(),
-            None => weft_wire::http_token(secret),
-        };
+        let token = tokens.split(',').map(str::trim).find(|token| !token.is_empty()).map(str::to_owned);
         Ok(Self {
             failover: Mutex::new(Failover::new(urls)?),
             agent: config_with(RootCerts::PlatformVerifier).into(),
             encrypted_agent: Mutex::default(),
-            secret: secret.to_vec(),
+            keyring: Keyring::of_process(secret),
             encryption: variables::encryption(secret)?,
             follows: variables::switch("WEFT_ENCRYPTION")?.is_none(),
             has_answered: AtomicBool::new(false),
-            authorization: format!("Bearer {token}"),
+            token,
         })
     }
 
@@ -111,6 +109,8 @@ impl CoordinatorHttp {
         body: &[u8],
         timeout: Duration,
     ) -> Result<Response<Body>, ureq::Error> {
+        self.keyring.reload();
+        let token = self.token.clone().unwrap_or_else(|| weft_wire::http_token(&self.keyring.current().secret));
         let is_known = self.has_answered.load(Ordering::Relaxed) || self.encryption.is_required() || !self.follows;
         if !is_known && url.starts_with("http://") && !is_loopback(url) {
             self.exchange(url, Request::get(format!("{url}/health")).body(&[][..])?, timeout)?;
@@ -119,7 +119,7 @@ impl CoordinatorHttp {
         if !body.is_empty() {
             request = request.header("content-type", "application/json");
         }
-        self.exchange(url, request.header("authorization", &self.authorization).body(body)?, timeout)
+        self.exchange(url, request.header("authorization", format!("Bearer {token}")).body(body)?, timeout)
     }
 
     fn exchange(
@@ -150,12 +150,14 @@ impl CoordinatorHttp {
     }
 
     fn encrypted_agent(&self, url: &str, address: Uri) -> Agent {
+        // The new token must not reach a holder of the old secret.
+        let (current, mut trusted) = (self.keyring.current().serial, self.keyring.accepted());
+        trusted.retain(|keys| keys.serial >= current);
+        let serials: Vec<_> = trusted.iter().map(|keys| keys.serial).collect();
         let mut known = self.encrypted_agent.lock_unpoisoned();
-        known.take_if(|(known, _)| known != url);
-        known
-            .get_or_insert_with(|| (url.to_owned(), coordinator_tls::agent(address, &self.secret, config_with)))
-            .1
-            .clone()
+        known.take_if(|known| known.0 != url || known.1 != serials);
+        let agent = || coordinator_tls::agent(address, &trusted, config_with);
+        known.get_or_insert_with(|| (url.to_owned(), serials, agent())).2.clone()
     }
 
     fn explain(&self, url: &str, error: &ureq::Error) -> String {

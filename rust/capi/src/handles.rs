@@ -58,7 +58,7 @@ impl Settings {
         weft_sys::guarded_copy::enable();
         let identity = Identity::new(self.cluster_id, &self.secret, name, incarnation);
         let identity = identity.with_tls(self.tls.clone()).with_compression(self.compression);
-        let identity = identity.with_process_encryption().with_checksums(self.has_checksums);
+        let identity = identity.with_process_settings().with_checksums(self.has_checksums);
         let connect = ConnectOptions { spin: SPIN, ..ConnectOptions::default() };
         let server = Some(ServerConfig::new(self.host, 0..=0, &connect));
         let config =

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use weft_sys::secret_files;
-use weft_transport::{Compression, Encryption, Identity, Tls, TlsPart};
+use weft_transport::{Compression, Encryption, Identity, Keyring, Tls, TlsPart};
 
 const INVISIBLE: &[char] = &['\u{feff}', '\u{200b}', '\u{200e}', '\u{200f}', '\u{2060}'];
 const QUOTES: &[(char, char)] = &[
@@ -39,6 +39,7 @@ fn raw(variable: &str) -> Result<String, String> {
 }
 
 /// The cluster's secret, from `WEFT_SECRET`, the file in `WEFT_SECRET_FILE`, or this user's data directory. Quotes belong to it.
+/// [Its keyring](Keyring::of_process) follows rotations from then on.
 pub fn secret() -> Result<Vec<u8>, String> {
     let given = raw("WEFT_SECRET")?;
     let text = trim(&given);
@@ -55,7 +56,15 @@ pub fn secret() -> Result<Vec<u8>, String> {
     if secret.is_empty() {
         return Err("neither WEFT_SECRET nor WEFT_SECRET_FILE is set; give both processes the same secret".to_owned());
     }
+    if let Some(path) = data_file(&format!("secret.{}.keyring", origin_of(secret.as_bytes())))? {
+        Keyring::of_process(secret.as_bytes()).follow(path);
+    }
     Ok(secret.into_bytes())
+}
+
+/// How files name the cluster of a secret.
+fn origin_of(secret: &[u8]) -> String {
+    weft_wire::cluster_of_secret(secret).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A file in this user's data directory; `None` for a user without a home.
@@ -94,8 +103,8 @@ pub fn switch(variable: &str) -> Result<Option<bool>, String> {
 
 /// This process's setting for the cluster with this secret, after `WEFT_ENCRYPTION` or the file `encryption` was applied.
 pub fn encryption(secret: &[u8]) -> Result<Arc<Encryption>, String> {
-    let encryption = Encryption::of_process(weft_wire::hello_key(secret));
-    let digest: String = weft_wire::cluster_of_secret(secret).iter().map(|byte| format!("{byte:02x}")).collect();
+    let encryption = Encryption::of_process(secret);
+    let digest = origin_of(secret);
     let stored = data_file("encryption")?.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
     if let Some(is_on) = switch("WEFT_ENCRYPTION")?.or(stored.split_whitespace().eq(["on", &digest]).then_some(true)) {
         encryption.set_required(is_on);

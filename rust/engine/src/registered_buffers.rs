@@ -273,7 +273,7 @@ impl Memory {
             return Err(Failure::refused(&self.identity.name, &refusal));
         }
         let grant =
-            Advert::grant_for(self.identity.cluster_id, buffer, writable, expires_at_ms).mint(&self.identity.grant_key);
+            self.identity.keyring.mint(&Advert::grant_for(self.identity.cluster_id, buffer, writable, expires_at_ms));
         Ok(Advert {
             buffer,
             incarnation: self.identity.incarnation,

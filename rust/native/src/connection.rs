@@ -49,7 +49,7 @@ pub fn identity(cluster_id: &[u8], secret: &[u8], name: String, incarnation: u64
     let threads_max = threads_max()?;
     Ok(Identity::new(cluster_id, secret, name, incarnation)
         .with_tls(crate::tls::current())
-        .with_process_encryption()
+        .with_process_settings()
         .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"))
         .with_compression(compression)
         .with_threads_max(threads_max))

@@ -69,8 +69,8 @@ mod _native {
         server::Server,
         threshold::{KeyGeneration, KeyShare, Nonces, check_commitment, combine_shares},
         tls::{
-            coordinator_certificate, issue_certificate, leave_tls, make_authority, renew_tls, require_encryption,
-            tls_names, use_tls,
+            coordinator_certificate, follow_keyring, issue_certificate, leave_tls, make_authority, renew_tls,
+            require_encryption, tls_names, update_keyring, use_tls,
         },
         transfer::{Notifier, Transfer},
         unpack::{BounceConnection, UnpackBlock},

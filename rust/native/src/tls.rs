@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use pyo3::prelude::*;
 use weft_sys::lock::MutexExt;
-use weft_transport::{Authority, Derived, Encryption, Tls, TlsConfigError};
+use weft_transport::{Authority, Derived, Encryption, Keyring, Tls, TlsConfigError};
 
 use crate::errors;
 
@@ -80,7 +80,7 @@ pub fn issue_certificate(
 /// Sets whether this process requires encryption within the cluster that has this secret, also on its open connections.
 #[pyfunction]
 pub fn require_encryption(secret: &[u8], is_required: bool) {
-    Encryption::of_process(weft_wire::hello_key(secret)).set_required(is_required);
+    Encryption::of_process(secret).set_required(is_required);
 }
 
 /// The coordinator's certificate, derived from the secret: its authority, itself and its key, in PEM.
@@ -88,4 +88,16 @@ pub fn require_encryption(secret: &[u8], is_required: bool) {
 pub fn coordinator_certificate(secret: &[u8]) -> (String, String, String) {
     let Derived { authority, issued } = Derived::of_coordinator(secret);
     (authority, issued.certificate, issued.key)
+}
+
+/// Has all users of this secret in this process follow a keyring file, and reads it now.
+#[pyfunction]
+pub fn follow_keyring(secret: &[u8], path: std::path::PathBuf) {
+    Keyring::of_process(secret).follow(path);
+}
+
+/// Gives them a keyring's text instead, so that none of their threads reads a file.
+#[pyfunction]
+pub fn update_keyring(secret: &[u8], text: &[u8]) {
+    Keyring::of_process(secret).update(text);
 }

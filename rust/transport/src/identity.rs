@@ -4,14 +4,14 @@ use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use weft_wire::{grant_key, hello_key, ipc_socket};
+use weft_wire::ipc_socket;
 
-use crate::{Compression, Encryption, Tls};
+use crate::{Compression, Encryption, Keyring, Tls};
 
 /// Most threads of a transfer or a server, unless the user sets another limit. They encrypt more than 100 Gbit/s.
 pub(crate) const THREADS_DEFAULT_MAX: usize = 16;
 
-/// This process as its peers know it. Only keys derived from the secret are kept, not the secret itself.
+/// This process as its peers know it.
 #[derive(Clone)]
 pub struct Identity {
     /// The cluster this process belongs to.
@@ -20,9 +20,8 @@ pub struct Identity {
     pub name: String,
     /// Distinguishes this run of the process from earlier ones.
     pub incarnation: u64,
-    pub(crate) hello_key: [u8; 32],
-    /// Signs and checks grants.
-    pub grant_key: [u8; 32],
+    /// Proves membership, and signs and checks grants. Its clones share it.
+    pub keyring: Arc<Keyring>,
     pub(crate) tls: Option<Arc<Tls>>,
     pub(crate) encryption: Arc<Encryption>,
     pub(crate) compression: Compression,
@@ -39,29 +38,16 @@ impl Identity {
 
     /// An identity whose keys come from the cluster's `secret`.
     pub fn new(cluster_id: [u8; 16], secret: &[u8], name: impl Into<String>, incarnation: u64) -> Self {
-        let (hello_key, grant_key) = (hello_key(secret), grant_key(secret));
-        let (compression, encryption) = (Compression::default(), Encryption::new(hello_key));
         Self {
             cluster_id,
             name: name.into(),
             incarnation,
-            hello_key,
-            grant_key,
+            keyring: Keyring::new(secret),
             tls: None,
-            encryption,
-            compression,
+            encryption: Arc::default(),
+            compression: Compression::default(),
             has_checksums: true,
             threads_max: None,
-        }
-    }
-
-    /// The identity of a process that only borrows: it can prove to lenders that it belongs to the cluster, but cannot sign
-    /// grants that they accept.
-    pub fn of_borrower(cluster_id: [u8; 16], hello_key: [u8; 32], name: impl Into<String>, incarnation: u64) -> Self {
-        Self {
-            hello_key,
-            encryption: Encryption::new(hello_key),
-            ..Self::new(cluster_id, &hello_key, name, incarnation)
         }
     }
 
@@ -94,10 +80,12 @@ impl Identity {
         Self { threads_max, ..self }
     }
 
-    /// The same identity, which requires encryption whenever [this process](Encryption::of_process) does.
+    /// The same identity, which shares [its keyring](Keyring::of_process) and [its encryption setting](Encryption::of_process)
+    /// with the whole process.
     #[must_use]
-    pub fn with_process_encryption(self) -> Self {
-        Self { encryption: Encryption::of_process(self.hello_key), ..self }
+    pub fn with_process_settings(self) -> Self {
+        let secret = &self.keyring.current().secret;
+        Self { keyring: Keyring::of_process(secret), encryption: Encryption::of_process(secret), ..self }
     }
 
     /// Whether it requires encryption. Its clones share this.
@@ -112,7 +100,16 @@ impl Identity {
 
     /// The socket at which this incarnation of a lender hands its extents to processes on the same host.
     pub fn ipc_socket(&self, lender: &str, incarnation: u64) -> String {
-        ipc_socket(&self.hello_key, &self.cluster_id, lender, incarnation)
+        ipc_socket(&self.keyring.current().hello_key, &self.cluster_id, lender, incarnation)
+    }
+
+    /// The sockets at which this lender does so: one for each secret that it accepts.
+    pub fn own_ipc_sockets(&self) -> Vec<String> {
+        let accepted = self.keyring.accepted();
+        accepted
+            .iter()
+            .map(|keys| ipc_socket(&keys.hello_key, &self.cluster_id, &self.name, self.incarnation))
+            .collect()
     }
 }
 

@@ -13,6 +13,7 @@ mod array;
 mod cache;
 mod connections;
 mod identity;
+mod keyring;
 mod lender;
 mod region;
 mod transport_error;
@@ -38,6 +39,7 @@ pub use connections::tls::{
 };
 pub use connections::upgrade::Upgrade;
 pub use identity::{Identity, PeerIdentity};
+pub use keyring::{Keyring, Keys};
 pub use lender::extent::{Extent, PageState, Pages, WriterAnswer, written_bytes};
 pub use lender::partial_pages::FILL_BYTES_MAX;
 pub use lender::revocation::Bypass;

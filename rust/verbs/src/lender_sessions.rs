@@ -324,6 +324,12 @@ impl Bypass for Table {
         }
         true
     }
+
+    fn rekey(&self, has_retired: bool) {
+        if has_retired {
+            forget_all(&mut self.state());
+        }
+    }
 }
 
 fn key_name(granted: &Granted, part: Option<u64>) -> Result<KeyName, Refusal> {

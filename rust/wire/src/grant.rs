@@ -7,7 +7,7 @@
 //! 40 region length u16   42 holder length u16   44 region utf-8, holder utf-8   then HMAC-SHA256 of all before [32]
 //! ```
 
-use ring::{digest, hmac};
+use ring::hmac;
 
 use crate::NAME_BYTES_MAX;
 
@@ -23,13 +23,6 @@ pub fn grant_key(secret: &[u8]) -> [u8; 32] {
 /// The bearer token for the coordinator's HTTP interface, derived from the cluster's secret.
 pub fn http_token(secret: &[u8]) -> String {
     authenticate(secret, b"weft/1 http").iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// The cluster id for endpoints that know only a secret, so that they find each other whatever language they are
-/// written in.
-pub fn cluster_of_secret(secret: &[u8]) -> [u8; 16] {
-    let digest = digest::digest(&digest::SHA256, &[b"weft endpoints ", secret].concat());
-    digest.as_ref()[..16].try_into().expect("sixteen bytes of thirty-two")
 }
 
 pub(crate) fn authenticate(key: &[u8], message: &[u8]) -> [u8; 32] {

@@ -16,6 +16,8 @@
 //!
 //! A client that encrypts with the certificates derived from the secret first sends a hello with tag 4 and no payload. TLS
 //! follows at once, and the handshake runs inside it.
+//!
+//! The `offset` of the hellos with tags 1 and 4 is the [serial number](crate::serial_of_secret) of the client's secret.
 
 use crate::grant::{authenticate, verifies};
 use crate::{NAME_BYTES_MAX, Reader, WireError};

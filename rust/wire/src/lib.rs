@@ -20,6 +20,7 @@ mod notification_size;
 mod opening;
 mod range;
 mod reader;
+mod secret;
 mod stripes_to_keep;
 mod wire_error;
 
@@ -32,7 +33,7 @@ pub use checksummed_record::ChecksummedHead;
 pub use code::{Code, Refusal};
 pub use compressed_record::{Codec, RECORD_BYTES_MAX, RECORD_HEAD_BYTES, RecordHead};
 pub use control_message::{ControlMessage, ENVELOPE_BYTES, Greeting};
-pub use grant::{Grant, GrantError, Mode, Rights, cluster_of_secret, grant_key, http_token};
+pub use grant::{Grant, GrantError, Mode, Rights, grant_key, http_token};
 pub use handshake::{
     ClientHello, ClientProof, ENCRYPTION_REQUIRED, FEATURE_CHECKSUMS, FEATURE_COMPRESSION, FEATURE_ENCRYPTION,
     FEATURE_FILL, Hello, ServerHello, UNENCRYPTED_PEERS_TOPIC, hello_key, ipc_socket, tls_seed,
@@ -43,6 +44,7 @@ pub use notification_size::{NOTICE_BYTES_MAX, NOTICE_NAME_BYTES_MAX, NOTICE_PART
 pub use opening::{OPENING_BYTES, decode_opening, encode_opening, open_request};
 pub use range::{RANGE_BYTES, Range, decode_ranges, total_bytes};
 pub use reader::Reader;
+pub use secret::{cluster_of_secret, from_hex, serial_of_secret};
 pub use stripes_to_keep::{STRIPE_BYTES, STRIPE_DIGEST_TOPIC, Unflushed, UnflushedExtents};
 pub use wire_error::WireError;
 

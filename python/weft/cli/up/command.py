@@ -41,6 +41,7 @@ from weft.cli.up.leaving import keep_region_memory, leave_cluster
 from weft.cli.up.lock import RunningLock, running_node, running_pid
 from weft.cli.up.messages import describe
 from weft.cli.up.own_scope import in_own_scope
+from weft.cli.up.rejoining import readmit
 from weft.cli.up.restarting import request_restart, serve_restarts
 from weft.cli.up.start_turn import await_turn
 from weft.cli.up.supervisor import Part, Supervisor
@@ -132,6 +133,8 @@ def up(
         invited = await_cluster(flags) if foreground else parse_flags(flags)
         if ready_fd is None:
             turn.enter_context(await_turn(directory))
+        if invited is not None:
+            readmit(directory, invited, flags.name)
         pid = running_pid(directory)
         if pid is None:
             earlier_cluster.finish(directory)
@@ -365,7 +368,8 @@ def _parts(directory: Path, settings: config.MachineSettings, name: str) -> list
     if settings.host is not None:
         node += ["--host", settings.host]
     # A machine that starts before the coordinator's does waits for it.
-    return [*parts, Part("node", tuple(node), " lending ", "trying again until it answers", "--replace")]
+    waiting = ("trying again until it answers", "; it stays out until ")
+    return [*parts, Part("node", tuple(node), " lending ", waiting, "--replace")]
 
 
 def _notify_service_manager() -> None:

@@ -142,8 +142,7 @@ async def announce(node: str, settings: config.MachineSettings, tell: Callable[[
 
     `tell` gets a line if that is not possible.
     """
-    secret = config.find_secret(os.environ)
-    while secret is not None:
+    while (secret := config.find_secret(os.environ)) is not None:
         addresses = await asyncio.to_thread(own_addresses, settings.host)
         if addresses:
             await _announce_at(node, addresses, secret.decode(), settings, tell)
@@ -153,7 +152,7 @@ async def announce(node: str, settings: config.MachineSettings, tell: Callable[[
 async def _announce_at(
     node: str, addresses: list[str], secret: str, settings: config.MachineSettings, tell: Callable[[str], None]
 ) -> None:
-    """Announce the coordinator while the machine has these addresses."""
+    """Announce the coordinator while the machine has these addresses, and the cluster this secret."""
     from zeroconf import Error, ServiceInfo
     from zeroconf.asyncio import AsyncZeroconf
 
@@ -173,6 +172,8 @@ async def _announce_at(
             while True:
                 await asyncio.sleep(_ADDRESS_CHECK_S)
                 if await asyncio.to_thread(own_addresses, settings.host) != addresses:
+                    return
+                if await asyncio.to_thread(config.find_secret, os.environ) != secret.encode():
                     return
     except (OSError, Error) as error:
         tell(f"weft up: this machine cannot be discovered on the local network: {error}")

@@ -12,7 +12,7 @@ from weft import config
 from weft.cli.up.lock import running_node
 from weft.client import connect as connect_to
 from weft.dataplane.own_address import chooses_among, own_addresses, reachable_address
-from weft.model.errors import Misconfigured, WeftError
+from weft.model.errors import Misconfigured, NodeBanned, NotFound, WeftError
 from weft.model.url_redaction import redact
 
 _LOOK_S = 1.0
@@ -69,6 +69,12 @@ def _warn_if_unreachable(url: str, name: str) -> None:
     """Say what keeps others from this machine's memory. Waits a moment for another node to try."""
     ends_at, since = time.monotonic() + _TRIED_S, float("inf")
     with connect_to(url, patience_s=_LOOK_S) as cluster, suppress(WeftError):
+        try:
+            with suppress(NotFound):
+                cluster.ask(cluster.coordinator.admission(name))
+        except NodeBanned as ban:
+            click.echo(f"But {ban.message}.")
+            return
         while time.monotonic() < ends_at:
             members = {str(member.node_id): member for member in cluster.describe().members}
             others = [member for key, member in members.items() if key != name and member.status == "active"]

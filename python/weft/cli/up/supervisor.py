@@ -38,14 +38,14 @@ _TAIL_BYTES: Final = 4_096
 class Part(NamedTuple):
     """A process to run: its name, its module with arguments, and what it prints when it is ready.
 
-    `waiting` is the line that it prints while it tries to reach something that is not there yet. With the argument
+    `waiting` are the lines that it prints while it waits for something that is not there yet. With the argument
     `replacing`, a new process takes over from the running one, which then exits.
     """
 
     name: str
     arguments: tuple[str, ...]
     ready: str
-    waiting: str | None = None
+    waiting: tuple[str, ...] = ()
     replacing: str | None = None
     python: str = sys.executable
 
@@ -89,7 +89,7 @@ class _Child:
 
     async def _read(self) -> None:
         assert self.process.stdout is not None
-        markers = [one.encode() for one in (self.part.ready, self.part.waiting) if one is not None]
+        markers = [one.encode() for one in (self.part.ready, *self.part.waiting)]
         while chunk := await self.process.stdout.read(1 << 16):
             # If nothing reads the pipe any more, the process blocks at its next line of output.
             with contextlib.suppress(OSError):

@@ -95,8 +95,8 @@ def with_failover(memory: FollowedMemory, lease: Lease, transfer: Callable[[], T
             return transfer()
         except WeftError as failure:
             try:
-                if failure.code == "grant_expired" and not is_renewed:
-                    # This program was stopped for longer than its lease.
+                if failure.code in ("grant_expired", "grant_forged") and not is_renewed:
+                    # This program was stopped for longer than its lease, or during a rotation of the secret.
                     is_renewed = True
                     memory.renew_grant(lease.renew())
                     continue

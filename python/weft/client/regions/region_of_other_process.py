@@ -7,7 +7,6 @@ import os
 import secrets
 import socket
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -27,9 +26,7 @@ from weft.client.session import Session
 from weft.client.transfers.endpoint import transport_settings
 from weft.coordinator_client.coordinator_api import endpoint_records
 from weft.dataplane import RdmaRecord
-from weft.dataplane.encryption import requires_encryption
 from weft.model.errors import CapacityExceeded
-from weft.model.grant import hello_key
 
 Say = Callable[[str, Mapping[str, Any]], None]
 """Sends a message of this name to the pager."""
@@ -62,7 +59,6 @@ class RemotePlace:
         self._refusing: set[str] = set()
         self._is_failing = False
         self._number, self._say = number, say
-        self._is_encrypted = partial(requires_encryption, session.secret)
         opened, self._lock = _make_region(session, name, size_bytes, replicas)
         self.size_bytes = opened.region.size_bytes
         self._lease = CoordinatorLease(session, opened, transport_settings()[1])
@@ -73,11 +69,9 @@ class RemotePlace:
         place = {
             "size_bytes": self.size_bytes,
             "cluster_id": list(cluster_id),
-            # With the secret, it could sign grants for every region.
-            "hello_key": list(hello_key(session.secret)),
+            "secret": list(session.secret),
             "holder": session.holder,
             "incarnation": secrets.randbits(63) + 1,
-            "is_encrypted": self._is_encrypted(),
             "grant": list(opened.grant),
             "region": _region(
                 bands_of(opened.region.layout),
@@ -126,7 +120,7 @@ class RemotePlace:
 
     def renew_grant(self, grant: bytes) -> None:
         """Pass a new grant on."""
-        self._say("grant", {"number": self._number, "grant": list(grant), "is_encrypted": self._is_encrypted()})
+        self._say("grant", {"number": self._number, "grant": list(grant)})
 
     def set_peer(self, node_id: str, host: str, port: int, rdma: RdmaRecord | None = None) -> None:
         """Pass a lender's new address on."""

@@ -5,6 +5,7 @@ import os
 from weft.client.open_files_limit import raise_open_files_limit
 from weft.client.security import configure_encryption, configure_tls, rdma_choice, secret_bytes
 from weft.config import clean_native_settings, create_secret, data_directory, find_secret, text_of
+from weft.coordinator_client.followed_keyring import FollowedKeyring
 from weft.dataplane import endpoint as dataplane
 from weft.dataplane import prepare_rdma
 from weft.dataplane.connector import Connector
@@ -34,7 +35,7 @@ def Endpoint(  # noqa: N802 - used like a class, and returns an instance of one.
     configure_encryption(os.environ, known)
     congestion, transport = transport_settings()
     return dataplane.Endpoint.listen(
-        secret=known,
+        secret=FollowedKeyring(os.environ, known).now().current,
         name=name,
         host=host,
         port=port,

@@ -17,6 +17,7 @@ import msgspec
 from weft.model.digest_encoding import canonical_bytes
 from weft.model.errors import BadMessage, BadSignature
 from weft.model.ids import ClusterId
+from weft.model.keyring import Keyring
 from weft.model.receipt import Claim, Member, Statement
 from weft.receipts import Domain, PublicKey, SigningKey, derive_seed, verify
 
@@ -160,7 +161,12 @@ class Post:
 
     def __init__(self, key: SigningKey, cluster_secret: bytes) -> None:
         self.key = key
-        self._secret = derive_seed(cluster_secret, b"peer messages")
+        self.use(Keyring((cluster_secret,)))
+
+    def use(self, keyring: Keyring) -> None:
+        """Authenticate with these secrets from now on."""
+        self._secret = derive_seed(keyring.current, b"peer messages")
+        self._accepted = [derive_seed(secret, b"peer messages") for secret in keyring.accepted]
 
     def close(
         self, message: Request | Reply, receiver: bytes, request_id: bytes, at_ms: int, *, is_reply: bool
@@ -176,7 +182,7 @@ class Post:
         )
         covered = envelope.covered
         return canonical_bytes(
-            msgspec.structs.replace(envelope, code=self._code(covered), signature=self.key.sign(covered))
+            msgspec.structs.replace(envelope, code=_code(self._secret, covered), signature=self.key.sign(covered))
         )
 
     def open(self, data: bytes, *, is_reply: bool, for_anyone: bool = False) -> PeerEnvelope:
@@ -186,7 +192,7 @@ class Post:
         except NOT_MSGPACK as error:
             raise BadMessage("this is not a message between coordinators", check="format") from error
         covered = envelope.covered
-        if not hmac.compare_digest(envelope.code, self._code(covered)):
+        if not any(hmac.compare_digest(envelope.code, _code(secret, covered)) for secret in self._accepted):
             raise BadMessage("the sender does not have this cluster's secret", check="secret")
         try:
             verify(PublicKey(envelope.sender), Domain.PEER, covered, envelope.signature)
@@ -201,8 +207,9 @@ class Post:
             )
         return envelope
 
-    def _code(self, covered: bytes) -> bytes:
-        return hmac.digest(self._secret, covered, hashlib.sha256)
+
+def _code(secret: bytes, covered: bytes) -> bytes:
+    return hmac.digest(secret, covered, hashlib.sha256)
 
 
 def read_request(envelope: PeerEnvelope) -> Request:

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.committee.founder import Founder
 from weft.coordinator.committee.member import CommitteeMember
 from weft.coordinator.committee.messages import Post
@@ -70,7 +71,7 @@ class Receipts:
         log: Log,
         metrics: Metrics,
         *,
-        secret: bytes,
+        cluster_keys: ClusterKeys,
         address: str,
     ) -> None:
         self._writer = writer
@@ -79,7 +80,8 @@ class Receipts:
         self._log = log
         self._http, self._addresses = ports.http, tuple(map(redact, ports.peers))
         seed = _read_identity(ports.vault, random)
-        self._post = Post(SigningKey(seed, Domain.PEER), secret)
+        self._post = Post(SigningKey(seed, Domain.PEER), cluster_keys.keyring.current)
+        cluster_keys.listen(self._post.use)
         self._vouching = SigningKey(seed, Domain.OPTIMISTIC)
         own = Member(public_key=self._post.key.public, address=address)
         self.peers = CommitteePeers(self._post, ports.http, clock, random, ports.peers)

@@ -2,6 +2,8 @@
 
 import os
 import struct
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -38,7 +40,9 @@ class FileVault:
     for each would take three times as long.
     """
 
-    def __init__(self, directory: Path, cluster_secret: bytes, random: Random) -> None:
+    def __init__(self, directory: Path, cluster_secret: bytes, random: Random, others: Sequence[bytes] = ()) -> None:
+        """`others` are secrets that the cluster has had too, and with which files may be sealed."""
+        self._others = others
         self._directory = directory
         self._secret = cluster_secret
         self._random = random
@@ -73,6 +77,12 @@ class FileVault:
         """Delete a file, if it exists."""
         (self._directory / name).unlink(missing_ok=True)
 
+    def _open(self, name: str, sealed: bytes) -> bytes:
+        for secret in reversed(self._others):
+            with suppress(Misconfigured):
+                return open_secret(secret, name, sealed)
+        return open_secret(self._secret, name, sealed)
+
     def _read_slots(self, name: str) -> "_Stored | None":
         try:
             content = (self._directory / name).read_bytes()
@@ -86,7 +96,7 @@ class FileVault:
             if not sealed:
                 continue
             try:
-                plain = open_secret(self._secret, name, sealed)
+                plain = self._open(name, sealed)
             except Misconfigured as refused:
                 # After a crash, the file that was being written is unreadable. Both are if the cluster's secret has
                 # changed.

@@ -1,11 +1,12 @@
 """The HTTP handlers for arrays and shared values. A grant is not an event: see `core.array_generations`."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from msgspec import structs
 
 from weft.api.arrays import ArrayGrant
 from weft.api.regions import RegionInfo, region_info
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.regions import lender_endpoints, silent_lenders
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.lapsed_attachments import LapsedAttachments
@@ -18,7 +19,7 @@ from weft.core.region import existing_region, mapping_attachments, usable_region
 from weft.model.attachment import Mode, Right
 from weft.model.commands import PublishRegion
 from weft.model.errors import AttachmentConflict, RegionNotFound
-from weft.model.grant import Grant, mint
+from weft.model.grant import Grant
 from weft.model.ids import NodeId, RegionName, parse_region_name, refuse_dot_segment
 from weft.model.region import Region
 from weft.runtime.interfaces import Clock
@@ -27,14 +28,14 @@ from weft.serve import Call
 
 @dataclass
 class ArrayHandlers:
-    """Handles requests for arrays. `key` seals the grants."""
+    """Handles requests for arrays. `keys` sign the grants."""
 
     _writer: Writer
     _beats: Heartbeats
     _lapsed: LapsedAttachments
     _changes: Changes
     _clock: Clock
-    _key: bytes = field(repr=False)
+    _keys: ClusterKeys
 
     def __post_init__(self) -> None:
         self._refusals = Refusals(self._writer, self._beats, self._changes)
@@ -61,7 +62,7 @@ class ArrayHandlers:
         )
         region = structs.replace(region, copies=tuple(copy for copy in region.copies if copy.is_filling))
         return ArrayGrant(
-            grant=mint(grant, self._key),
+            grant=self._keys.mint(grant),
             generation=region.floor,
             cluster_id=state.ledger.cluster_id.hex(),
             region=region_info(region, [], silent=silent_lenders(region, self._beats.silent())),

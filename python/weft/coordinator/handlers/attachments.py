@@ -8,7 +8,7 @@ gets it.
 """
 
 import contextlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from weft.api.regions import (
     ATTACH_MS_MAX,
@@ -19,6 +19,7 @@ from weft.api.regions import (
     GrantRenewed,
     RegionInfo,
 )
+from weft.coordinator.cluster_keys import ClusterKeys
 from weft.coordinator.handlers.regions import lender_endpoints, show_region, unconfirmed_lenders
 from weft.coordinator.liveness.attachment_reports import Faults
 from weft.coordinator.liveness.heartbeats import Heartbeats
@@ -33,7 +34,7 @@ from weft.model.attachment import Attachment, Closing, Mode, rights_of
 from weft.model.commands import CloseAttachment, DropReplica, OpenAttachment
 from weft.model.errors import LenderSilent, Rejected
 from weft.model.events import AttachmentOpened
-from weft.model.grant import Grant, mint
+from weft.model.grant import Grant
 from weft.model.ids import AttachmentId, NodeId, RegionName, parse_attachment_id, parse_region_name
 from weft.model.region import Region
 from weft.serve import Call
@@ -41,7 +42,7 @@ from weft.serve import Call
 
 @dataclass
 class AttachmentHandlers:
-    """Handles requests for attachments. `key` seals the grants."""
+    """Handles requests for attachments. `keys` sign the grants."""
 
     _writer: Writer
     _beats: Heartbeats
@@ -49,7 +50,7 @@ class AttachmentHandlers:
     _lapsed: LapsedAttachments
     _faults: Faults
     _changes: Changes
-    _key: bytes = field(repr=False)
+    _keys: ClusterKeys
     _attach_ms_max: int = ATTACH_MS_MAX
 
     def __post_init__(self) -> None:
@@ -133,7 +134,7 @@ class AttachmentHandlers:
             holder=attachment.holder,
             expires_at_ms=expires_at_ms,
         )
-        return mint(grant, self._key), expires_at_ms
+        return self._keys.mint(grant), expires_at_ms
 
     async def _await_lenders(self, name: RegionName, attachment_id: AttachmentId) -> None:
         """Wait until every live lender knows the generation. On a timeout, close the attachment and raise."""

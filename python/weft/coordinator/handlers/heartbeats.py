@@ -6,6 +6,7 @@ from weft.api.heartbeat import BeatBody, BeatReply, ExtentSource, StoreTarget, T
 from weft.api.nodes import body_to_stats
 from weft.coordinator.handlers.caches import CacheHandlers
 from weft.coordinator.handlers.engine_nodes import PoolNodeHandlers, outcome_of
+from weft.coordinator.handlers.secret import SecretHandlers
 from weft.coordinator.liveness.distances import Distances
 from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
@@ -13,6 +14,7 @@ from weft.coordinator.liveness.reachability import Reachability
 from weft.coordinator.scheduling.extent_replicas import Extents
 from weft.coordinator.scheduling.object_repair import ObjectRepair
 from weft.coordinator.writer.writer import Writer
+from weft.core.access import check_admitted
 from weft.core.cluster import existing_cluster
 from weft.core.extent_replica_plan import held_memory
 from weft.core.holdings import AssignedExtent, target_extents, target_generation
@@ -20,7 +22,7 @@ from weft.core.lender_reports import LenderReport, is_provisional
 from weft.core.node import existing_node
 from weft.core.region import USABLE_STATES
 from weft.model.array import HOLDS_ARRAYS
-from weft.model.errors import WeftError
+from weft.model.errors import NodeNotFound, WeftError
 from weft.model.ids import Generation, NodeId, RegionId, parse_incarnation, parse_node_id, spell_incarnation
 from weft.serve import Call
 from weft.telemetry import Metrics
@@ -41,6 +43,7 @@ class HeartbeatHandlers:
     _distances: Distances
     _reachability: Reachability
     _caches: CacheHandlers
+    _rotation: SecretHandlers
     metrics: Metrics
 
     def __post_init__(self) -> None:
@@ -49,7 +52,16 @@ class HeartbeatHandlers:
 
     async def beat(self, call: Call) -> BeatReply:
         """POST /nodes/{node_id}/beat."""
-        node_id, body = parse_node_id(call.path["node_id"]), call.body
+        node_id = parse_node_id(call.path["node_id"])
+        check_admitted(self._writer.state, node_id)
+        try:
+            return await self._beat(node_id, call)
+        except NodeNotFound:
+            check_admitted(self._writer.state, node_id)  # It was removed while it waited.
+            raise
+
+    async def _beat(self, node_id: NodeId, call: Call) -> BeatReply:
+        body = call.body
         report = self._to_report(body)
         self._count.add()
         seen = body.observations
@@ -138,6 +150,7 @@ class HeartbeatHandlers:
             moving=self._moving(node_id),
             drop_caches=self._caches.unwanted(node_id),
             shrink_caches=self._caches.lowered_shares(node_id),
+            keyring_version=self._rotation.keyring_version,
         )
 
     def _is_alone(self, held: AssignedExtent, node_id: NodeId) -> bool:

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+from msgspec import UNSET
+
 from weft.api.nodes import (
     Done,
     NodeJoined,
@@ -20,8 +22,9 @@ from weft.coordinator.liveness.heartbeats import Heartbeats
 from weft.coordinator.liveness.node_log_lines import NodeEventLog
 from weft.coordinator.liveness.pool_and_load_reports import NodeObservations
 from weft.coordinator.writer.writer import Writer
+from weft.core.access import check_admitted, machine_of
 from weft.core.node import existing_node
-from weft.model.commands import DrainNode, RemoveNode, ResumeNode
+from weft.model.commands import BanMachine, DrainNode, RemoveNode, ResumeNode
 from weft.model.errors import NodeNotFound
 from weft.model.events import NodeRegistered
 from weft.model.ids import NodeId, parse_node_id, spell_node_id
@@ -48,8 +51,10 @@ class NodeHandlers:
     async def remove_node(self, call: Call) -> NodeRemovedBody:
         """DELETE /nodes/{node_id}."""
         node_id = parse_node_id(call.path["node_id"])
-        await self._writer.submit(RemoveNode(node_id=node_id), call.cause)
-        return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(self._writer.state.nodes))
+        await self._writer.submit((BanMachine if call.query.ban else RemoveNode)(node_id=node_id), call.cause)
+        state = self._writer.state
+        banned = machine_of(state, node_id).is_banned if call.query.ban else UNSET
+        return NodeRemovedBody(node_id=spell_node_id(node_id), remaining_nodes=len(state.nodes), banned=banned)
 
     async def register_storage_node(self, call: Call) -> Done:
         """POST /register."""
@@ -93,10 +98,17 @@ class NodeHandlers:
         await self._writer.submit(DrainNode(node_id=node_id), call.cause)
         return self._standing(node_id)
 
+    async def check_admission(self, call: Call) -> Done:
+        """GET /nodes/{node_id}/admission."""
+        check_admitted(self._writer.state, parse_node_id(call.path["node_id"]))
+        return Done()
+
     async def resume_node(self, call: Call) -> NodeStanding:
         """POST /nodes/{node_id}/resume."""
         node_id = parse_node_id(call.path["node_id"])
         await self._writer.submit(ResumeNode(node_id=node_id), call.cause)
+        if node_id not in self._writer.state.nodes:
+            return NodeStanding(node_id=spell_node_id(node_id), status="gone")
         return self._standing(node_id)
 
     def _standing(self, node_id: NodeId) -> NodeStanding:

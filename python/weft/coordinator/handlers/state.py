@@ -24,7 +24,7 @@ from weft.journal import Journal
 from weft.model.availability import Role
 from weft.model.errors import JournalDamaged, LogForked, Unavailable
 from weft.model.ids import ClusterId, Position
-from weft.receipts import PublicKey
+from weft.receipts import SigningKey
 from weft.runtime.interfaces import Clock
 from weft.serve import Call
 
@@ -40,7 +40,7 @@ class StateHandlers:
     _journal: Journal
     _snapshots: Snapshots
     _clock: Clock
-    _publisher: PublicKey
+    _publisher: SigningKey
     layers: Mapping[Role, Layer]
     _mend: Callable[[Position], Awaitable[Lacking]] | None = None
     """A rebuild reads from the journal or from `layers`. `_mend` puts again what the primary lacks."""
@@ -131,11 +131,11 @@ class StateHandlers:
         self, layers: Sequence[Layer], target: Target, report: OnProgress, cluster_id: ClusterId, end: Position
     ) -> list[Branch]:
         """Rebuild from layers. If they hold other branches too, follow the journal's, and return the others."""
-        keys = (self._publisher,)
+        keys = (self._publisher.public,)
         try:
             await rebuild_from_layers(layers, keys, target, report, cluster_id=cluster_id, until=end)
         except LogForked:
-            comparison = LogComparison(self._journal, self._publisher, cluster_id)
+            comparison = LogComparison(self._journal, self._publisher.public, cluster_id)
             for layer in layers:
                 await comparison.read(layer)
             branches = await comparison.branches()

@@ -163,6 +163,10 @@ class Heartbeats:
             if (node := nodes.get(node_id)) is not None and silence_ms > timeouts.suspect_ms(node)
         )
 
+    def is_from_daemon(self, node_id: NodeId) -> bool:
+        """Whether the last heartbeat came from a `weft node` of any version: only these count their connections."""
+        return (heard := self._heard.get(node_id)) is not None and "connections_accepted" in heard.counters
+
     def is_late(self, node_id: NodeId) -> bool:
         """Whether a node is past its timeout now. Unlike `verdict`, ignores whether most others are silent too."""
         silence_ms = self.silence_ms(node_id)

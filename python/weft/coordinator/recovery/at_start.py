@@ -77,11 +77,17 @@ async def recover_log(
     survey = await _survey(lasting, key.public, clock, log)
     cluster_id = choose_log(survey.logs, None)
     if cluster_id is None:
+        if key.is_rotated:
+            raise JournalFailed(
+                f"there is no local log, and {names} hold none under this rotated secret. If its rotation was "
+                f"interrupted, first run `weft ledger rebuild --from layers` with the previous secret; {_DECIDE}",
+                path=settings.journal.shown,
+            )
         if settings.is_secret_kept and survey.foreign_count:
             raise JournalFailed(
                 f"there is no local log, and {names} hold {survey.foreign_count} blobs signed with a different secret "
                 "than the one in the data directory. If this machine lost its disk, set WEFT_SECRET to the cluster's "
-                f"original secret and restart; {_DECIDE}",
+                f"current secret and restart; {_DECIDE}",
                 path=settings.journal.shown,
             )
         return

@@ -165,7 +165,7 @@ class LogBranches:
                 old = SqliteJournal(copy)
                 # A trimmed journal is of no use without the snapshot before it.
                 needed = self._snapshots.positions()[-1:] if await old.oldest() != 1 else []
-                snapshot = [envelope for position in needed for envelope in self._snapshots.envelopes(position)]
+                snapshot = [envelope for position in needed for envelope in self._snapshots.publishable(position)]
                 sources.append(JournalLayer(old, self._key, "the old journal", snapshot))
             return await restore_from_layers(
                 sources,

@@ -38,7 +38,7 @@ from weft.model.availability import Role
 from weft.model.digest_encoding import Digest
 from weft.model.errors import InvalidField, JournalFailed, JournalLocked, Misconfigured
 from weft.model.ids import ClusterId, Position
-from weft.receipts import Domain, SigningKey
+from weft.receipts.publisher_key import PublisherKey
 from weft.runtime.closing import closing
 from weft.runtime.interfaces import Clock, Random
 from weft.telemetry import Log, Metrics
@@ -80,7 +80,7 @@ class OfflineLedger:
     ) -> None:
         self._settings, self._env, self._clock, self._random, self._log = settings, env, clock, random, log
         self._folder = snapshots
-        self._key = SigningKey.from_secret(settings.secret, Domain.PUBLISHER)
+        self._key = PublisherKey(settings.keyring)
 
     async def rebuild(self, source: str, wanted: str | None, *, forced: bool) -> None:
         """Rebuild the log on disk from layers or from the journal. If it raises `WeftError`, nothing has changed."""

@@ -133,6 +133,13 @@ class Snapshots:
         await self._publish(self._folder)
         return position
 
+    async def take_for_layers(self) -> Position:
+        """Take a snapshot, and store it in a layer. Raises `NoSnapshots`, `SnapshotFailed`."""
+        self.published = Position(0)
+        if (position := await self.take()) > self.published:
+            raise SnapshotFailed("no layer accepted the snapshot")
+        return position
+
     def publish(self) -> None:
         """Start a task that stores the newest snapshot in a layer, which is needed after a new layer was configured."""
         if self._folder is not None and self.newest > 0 and self._taking is None:
@@ -206,7 +213,7 @@ class Snapshots:
             return
         position = self.newest
         try:
-            await self._store.put(position, await asyncio.to_thread(folder.envelopes, position))
+            await self._store.put(position, await asyncio.to_thread(folder.publishable, position))
             self.published = position
         except Failed as error:
             self._log.warning("no layer accepted the snapshot", position=position, reason=error.message)

@@ -105,7 +105,11 @@ class Writer:
         *,
         queue_max: int = QUEUE_COMMANDS_MAX,
         append_ms_max: int = REQUEST_MS_MAX,
+        key: str | None = None,
+        check_term: Callable[[State], None] = lambda _: None,
     ) -> None:
+        """`key` is the public key of this machine. `check_term` raises if this process must not begin a term."""
+        self._key, self._check_may_begin = key, check_term
         self.state = State()
         self._journal = journal
         self._log = log
@@ -208,6 +212,7 @@ class Writer:
         if the journal did not take the batch, or cannot say whether it did; trying again is safe.
         """
         assert not self.is_leader, "the writer begins no further term"
+        self._check_may_begin(self.state)
         loop = asyncio.get_running_loop()
         drafted = self._decider.decide(
             self.state,
@@ -215,7 +220,7 @@ class Writer:
                 Pending(command, "open", False, loop.create_future())
                 for command in (
                     OpenLedger(policy=LedgerPolicy()),
-                    OpenTerm(writer=writer, address=address, abandoned=abandoned),
+                    OpenTerm(writer=writer, address=address, abandoned=abandoned, key=self._key),
                 )
             ],
         )

@@ -9,14 +9,14 @@
     │   ├── Conflict                 ClusterExists · NodeExists · IncarnationRetired · RegionExists · RegionNotReady
     │   │                            RegionSealed · RegionNotSealed · RegionInUse · AttachmentConflict
     │   │                            CapacityExceeded (ArrayTooLarge) · NotYet · PositionAhead · ObjectConflict
-    │   │                            BeatReplayed
+    │   │                            BeatReplayed · NodeBanned · RotationRefused
     │   │                            ObjectBeingDeleted · ReceiptPending · NoSnapshots
     │   ├── Gone                     WorkerReset · PositionCompacted
     │   ├── Invalid                  MalformedJson · InvalidField · BadAddress · BodyTooLarge · MethodNotAllowed
     │   │                            HeadTooLarge · UnsupportedMedia · BadHex · BadArgument (a ValueError too)
     │   │                            BadReceipt
     │   ├── Unauthorized             MissingToken · BadToken
-    │   ├── CrossOrigin
+    │   ├── CrossOrigin · ReadOnlyToken
     │   ├── Misconfigured · BadSignature · VoteRefused · BadMessage · BadShare · NonceReused
     │   └── RefusedByPeer            BadFrame · UnsupportedVersion · WrongCluster · WrongSecret · NotAuthenticated
     │                                GrantForged · GrantExpired · StaleGeneration · ExtentLost · UnknownHandle

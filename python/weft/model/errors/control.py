@@ -47,6 +47,14 @@ class NodeExists(Conflict, code="NODE_EXISTS"):
     """A node with that ID is already in the cluster. Facts: node_id."""
 
 
+class NodeBanned(Conflict, code="NODE_BANNED"):
+    """An operator has removed this machine, and it has not been joined again. Facts: node_id."""
+
+
+class RotationRefused(Conflict, code="ROTATION_REFUSED"):
+    """A step of a secret rotation is not signed by a writer's machine, or conflicts with the log."""
+
+
 class IncarnationRetired(Conflict, code="INCARNATION_RETIRED"):
     """A newer process has registered with this node's ID. Facts: node_id."""
 

@@ -42,6 +42,10 @@ class CrossOrigin(Rejected, code="CROSS_ORIGIN"):
     """A request without a token is cross-origin, or has an unknown `Host` header. Facts: origin or host."""
 
 
+class ReadOnlyToken(Rejected, code="READ_ONLY_TOKEN"):
+    """The request needs full access, and its token is read-only."""
+
+
 class BadArgument(Invalid, ValueError, code="bad_argument"):
     """An argument is invalid or out of range."""
 

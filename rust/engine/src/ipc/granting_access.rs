@@ -14,7 +14,7 @@ use std::sync::Arc;
 use weft_cuda::SharedMemory;
 use weft_sys::neighbour::{Credentials, user};
 use weft_transport::{Identity, Server};
-use weft_wire::{Code, Grant, Refusal, decode_opening};
+use weft_wire::{Code, Refusal, decode_opening};
 
 use crate::ipc::GPU_INDEX;
 use crate::ipc::sharing_server::{AccessPolicy, AttachRequest, GrantedMemory, IpcServer, Right, lost};
@@ -43,7 +43,7 @@ pub fn serve_endpoint(
     let name = format!("weft-{:032x}", u128::from_le_bytes(random));
     let extents = Extents(Arc::clone(server));
     let owned = Owned { identity: Arc::clone(identity), now_ms, memory, extents };
-    IpcServer::start(&name, identity.incarnation, owned, server)
+    IpcServer::start(move || vec![name.clone()], identity.incarnation, owned, server)
 }
 
 /// The number in a buffer's name; `None` for the name of a region.
@@ -61,7 +61,10 @@ impl AccessPolicy for Owned {
         let asked = AttachRequest::decode(record)?;
         let (writer, epoch, grant) =
             decode_opening(asked.opening).map_err(|cause| Refusal::new(Code::GrantForged, cause.to_string()))?;
-        let grant = Grant::verify(grant, &self.identity.grant_key)
+        let grant = self
+            .identity
+            .keyring
+            .verify(grant)
             .map_err(|_| Refusal::new(Code::GrantForged, "the grant was not signed with this cluster's secret"))?;
         let Some(buffer) = buffer_of(&grant.region_id) else { return self.extents.examine(record) };
         if grant.cluster_id != self.identity.cluster_id {
@@ -119,8 +122,8 @@ impl IpcServer {
     /// # Errors
     /// No UNIX sockets, or out of descriptors or threads.
     pub fn lend(server: &Arc<Server>, identity: &Identity) -> io::Result<Self> {
-        let name = identity.ipc_socket(&identity.name, identity.incarnation);
-        Self::start(&name, identity.incarnation, Extents(Arc::clone(server)), server)
+        let own = identity.clone();
+        Self::start(move || own.own_ipc_sockets(), identity.incarnation, Extents(Arc::clone(server)), server)
     }
 }
 

@@ -32,6 +32,7 @@
 mod asking_for_access;
 mod buffer_lane;
 mod granting_access;
+mod listeners;
 mod mapped_buffers;
 mod mapped_extents;
 mod mapped_lane;

@@ -68,7 +68,7 @@ impl IpcUpgrade {
         let Ok(met) = asking_for_access::connect_owner(&socket, incarnation, deadline) else {
             return indices.iter().map(|_| None).collect();
         };
-        let opening = [&encode_opening(0, 0)[..], grant].concat();
+        let opening = [&encode_opening(0, 0)[..], &self.identity.keyring.refresh(grant)].concat();
         let ask = |index: &u32| {
             let record = AttachRequest { index: *index, life: incarnation, opening: &opening }.encode();
             met.connection.send(&record, None).ok()?;

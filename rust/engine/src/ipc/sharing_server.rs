@@ -16,11 +16,12 @@ use std::time::{Duration, Instant};
 use weft_cuda::SharedMemory;
 use weft_sys::clock;
 use weft_sys::lock::MutexExt;
-use weft_sys::neighbour::{Connection, Credentials, Listener, PLACES, RECORD_BYTES_MAX, Slate};
+use weft_sys::neighbour::{Connection, Credentials, PLACES, RECORD_BYTES_MAX, Slate};
 use weft_sys::readiness::{Interest, Poller, Ready, Waker};
 use weft_transport::{Bypass, Server};
 use weft_wire::{Code, Reader, Refusal};
 
+use crate::ipc::listeners::Listeners;
 use crate::ipc::{GRANTED, GRANTED_BYTES, HELLO_BYTES, MAGIC, REFUSED};
 use crate::registered_buffers::Withdraw;
 
@@ -137,12 +138,17 @@ pub struct IpcServer {
 }
 
 impl IpcServer {
-    /// Listens under `name`, for this incarnation of the process.
+    /// Listens under `names`, for this incarnation of the process. They are requested again when the secret is rotated.
     ///
     /// # Errors
     /// No UNIX sockets, the name is taken, or out of descriptors or threads.
-    pub fn start(name: &str, incarnation: u64, policy: impl AccessPolicy, server: &Arc<Server>) -> io::Result<Self> {
-        let listener = Listener::bind(name)?;
+    pub fn start(
+        names: impl Fn() -> Vec<String> + Send + 'static,
+        incarnation: u64,
+        policy: impl AccessPolicy,
+        server: &Arc<Server>,
+    ) -> io::Result<Self> {
+        let (name, mut listeners) = (names().swap_remove(0), Listeners::new(names, TOKEN_LISTENER));
         let shared = Arc::new(Shared {
             incarnation,
             policy: Box::new(policy),
@@ -153,16 +159,16 @@ impl IpcServer {
         });
         let poller = Poller::new()?;
         poller.add(shared.waker.as_fd(), TOKEN_WAKER, Interest::READ)?;
-        poller.add(&listener, TOKEN_LISTENER, Interest::READ)?;
+        listeners.bind(&poller)?;
         let thread = {
             let shared = Arc::clone(&shared);
-            std::thread::Builder::new().name("weft-ipc".to_owned()).spawn(move || shared.run(&poller, &listener))?
+            std::thread::Builder::new().name("weft-ipc".to_owned()).spawn(move || shared.run(&poller, listeners))?
         };
         server.store().register_bypass(Arc::clone(&shared) as _);
-        Ok(Self { name: name.to_owned(), shared, server: Arc::clone(server), thread: Mutex::new(Some(thread)) })
+        Ok(Self { name, shared, server: Arc::clone(server), thread: Mutex::new(Some(thread)) })
     }
 
-    /// The name of its socket.
+    /// The name of its first socket.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -208,6 +214,11 @@ impl Bypass for Shared {
     fn fence(&self, _writer: u64, _epoch: u64) -> bool {
         // Extents are not written by this transport.
         true
+    }
+
+    fn rekey(&self, has_retired: bool) {
+        self.close_gates(|_, _, _| has_retired);
+        self.waker.wake();
     }
 }
 
@@ -268,7 +279,7 @@ impl Shared {
         }
     }
 
-    fn run(&self, poller: &Poller, listener: &Listener) {
+    fn run(&self, poller: &Poller, mut listeners: Listeners) {
         let mut ready = Ready::with_capacity(64);
         let mut token_next = TOKEN_FIRST;
         while !self.closing.load(Ordering::SeqCst) {
@@ -277,8 +288,12 @@ impl Shared {
             }
             for (token, ended) in ready.endings().collect::<Vec<_>>() {
                 match token {
-                    TOKEN_WAKER => self.waker.clear(),
-                    TOKEN_LISTENER => self.accept(poller, listener, &mut token_next),
+                    TOKEN_WAKER => {
+                        self.waker.clear();
+                        // Without the new socket, neighbours use TCP.
+                        let _ = listeners.bind(poller);
+                    }
+                    TOKEN_LISTENER => self.accept(poller, &listeners, &mut token_next),
                     _ => self.answer(poller, token, ended),
                 }
             }
@@ -294,8 +309,8 @@ impl Shared {
         self.occupied.store(left < neighbours.len(), Ordering::SeqCst);
     }
 
-    fn accept(&self, poller: &Poller, listener: &Listener, token_next: &mut u64) {
-        while let Ok(connection) = listener.accept() {
+    fn accept(&self, poller: &Poller, listeners: &Listeners, token_next: &mut u64) {
+        while let Some(connection) = listeners.accept() {
             let heard = connection.credentials().is_ok_and(|who| self.policy.accepts_client(&who));
             let mut neighbours = self.lock();
             if !heard {

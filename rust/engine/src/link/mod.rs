@@ -327,7 +327,8 @@ impl Link {
 
     /// The request that opens an advert on a lane of this link, under `epoch`.
     pub fn opening(&self, id: u64, advert: &Advert, epoch: u64) -> Submission {
-        let (header, payload) = open_request(advert.index(), advert.incarnation, self.writer, epoch, &advert.grant);
+        let grant = self.identity.keyring.refresh(&advert.grant);
+        let (header, payload) = open_request(advert.index(), advert.incarnation, self.writer, epoch, &grant);
         Submission::owning(id, header, payload)
     }
 

@@ -168,7 +168,6 @@ pub enum Heard {
     Grant {
         number: usize,
         grant: Vec<u8>,
-        is_encrypted: bool,
     },
     /// The extents of a place are elsewhere from now on.
     Layout {
@@ -188,12 +187,10 @@ pub struct PlaceInfo {
     pub size_bytes: u64,
     pub cluster_id: [u8; 16],
     /// Proves to lenders that the process belongs to the cluster. Access to the place takes the grant too.
-    pub hello_key: [u8; 32],
+    pub secret: Vec<u8>,
     pub holder: String,
     pub incarnation: u64,
     pub tls: Option<TlsInfo>,
-    /// Whether the cluster requires encryption.
-    pub is_encrypted: bool,
     pub grant: Vec<u8>,
     pub region: RegionInfo,
 }

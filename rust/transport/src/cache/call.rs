@@ -176,7 +176,7 @@ fn grant_of(identity: &Identity) -> Vec<u8> {
         holder: identity.name.clone(),
         expires_at_ms: u64::MAX,
     };
-    grant.mint(&identity.grant_key)
+    identity.keyring.mint(&grant)
 }
 
 /// The last blocks that fit one frame, and at least one. A lender keeps them in place until all have moved.

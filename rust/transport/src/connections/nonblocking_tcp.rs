@@ -19,7 +19,7 @@ use crate::connections::damage;
 use crate::connections::nonblocking_lane::{Driven, Finished, Forgotten, Submission};
 use crate::connections::pending_requests::{Body, PendingRequests};
 use crate::connections::stream::Stream;
-use crate::{Encryption, PeerIdentity, TransportError};
+use crate::{Encryption, Keyring, PeerIdentity, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 
 /// Most bytes one turn moves in each direction, because other lanes of the same driver wait meanwhile.
@@ -56,6 +56,8 @@ pub struct TcpConnection<R: Receiver> {
     watch: Option<LinkWatch>,
     /// Set on a connection in clear text, which sends nothing more once this requires encryption.
     pub(crate) unless_encrypted: Option<Arc<Encryption>>,
+    /// The serial number of the secret that the peer has proved. Nothing is sent once that is retired.
+    pub(crate) proved: Option<(Arc<Keyring>, u64)>,
     /// Whether the last turn stopped receiving because it had used up its share.
     was_cut_short: bool,
     open: bool,
@@ -75,6 +77,7 @@ impl<R: Receiver> TcpConnection<R> {
             compression_agreed: false,
             watch: None,
             unless_encrypted: None,
+            proved: None,
             was_cut_short: false,
             open: true,
         }
@@ -110,6 +113,7 @@ impl<R: Receiver> TcpConnection<R> {
             compression_agreed,
             watch,
             unless_encrypted: self.unless_encrypted.take(),
+            proved: self.proved.take(),
             was_cut_short: false,
             open: true,
         }
@@ -117,14 +121,16 @@ impl<R: Receiver> TcpConnection<R> {
 
     fn must_reconnect(&self) -> bool {
         self.unless_encrypted.as_ref().is_some_and(|encryption| encryption.is_required())
+            || self.proved.as_ref().is_some_and(|(keyring, serial)| keyring.is_retired(*serial))
     }
 
     fn send(&mut self, budget: &mut usize, wait: Wait) -> Result<bool, TransportError> {
         let sent = if self.requests.is_unsent() {
             if self.must_reconnect() {
-                return Err(
-                    self.disconnected("sending", Some(io::Error::other("the cluster has turned encryption on")))
-                );
+                return Err(self.disconnected(
+                    "sending",
+                    Some(io::Error::other("the cluster has turned encryption on, or rotated its secret")),
+                ));
             }
             let stream = &mut self.stream;
             self.requests.send((*budget).max(1), |spans| stream.send(spans, wait))

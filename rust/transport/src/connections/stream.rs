@@ -11,8 +11,8 @@ use weft_sys::socket::{self, Wait};
 use crate::connections::checksummed_stream::ChecksummedStream;
 use crate::connections::compression::{CompressedStream, LinkWatch};
 use crate::connections::tls::verify::covers;
-use crate::connections::tls::{CertificateFault, Encryption, Tls, TlsFault, TlsStream};
-use crate::{Identity, TransportError};
+use crate::connections::tls::{CertificateFault, Tls, TlsFault, TlsStream};
+use crate::{Identity, Keys, TransportError};
 
 /// A connection. The choice costs one comparison per system call, and plain bytes are passed on unchanged.
 pub(crate) enum Stream {
@@ -36,13 +36,14 @@ impl Stream {
     pub fn connect(
         socket: TcpStream,
         identity: &Identity,
+        keys: &Keys,
         encrypts: bool,
         label: &str,
         deadline: Instant,
     ) -> Result<Self, TransportError> {
         Ok(Self::Tls(Box::new(match &identity.tls {
             Some(tls) => TlsStream::connect(socket, tls, label, deadline)?,
-            None if encrypts => TlsStream::connect_derived(socket, &identity.encryption, label, deadline)?,
+            None if encrypts => TlsStream::connect_derived(socket, keys, label, deadline)?,
             None => return Ok(Self::Plain(socket)),
         })))
     }
@@ -59,8 +60,8 @@ impl Stream {
     }
 
     /// Continues an accepted plain connection under TLS, of which `arrived` was received already.
-    pub fn accept_encryption(&mut self, encryption: &Encryption, arrived: &[u8]) {
-        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_plain(), encryption, arrived)));
+    pub fn accept_encryption(&mut self, keys: &Keys, arrived: &[u8]) {
+        *self = Self::Tls(Box::new(TlsStream::accept_derived(self.take_plain(), keys, arrived)));
     }
 
     /// Continues a plain connection in records with a checksum.

@@ -17,7 +17,7 @@ use crate::connections::damage;
 use crate::connections::stream::Stream;
 use crate::connections::tcp_answers::InputBuffer;
 use crate::connections::waiting_for_answers::BlockingLane;
-use crate::{Identity, Lane, PeerIdentity, Spin, TcpDriven, TransportError};
+use crate::{Identity, Keys, Lane, PeerIdentity, Spin, TcpDriven, TransportError};
 use weft_sys::spin::SLEEP_SLICE;
 
 /// How a lane connects.
@@ -67,14 +67,26 @@ impl TcpLane {
         options: &ConnectOptions,
     ) -> Result<Self, TransportError> {
         let deadline = clock::now() + options.timeout;
-        let is_required = identity.encryption.is_required();
-        match Self::connect_once(address, label, identity, options, is_required) {
-            Err(TransportError::Refused { code: Code::TlsMismatch, detail, .. })
-                if !is_required && detail.starts_with(ENCRYPTION_REQUIRED) =>
-            {
-                Self::connect_once(address, label, identity, &options.until(deadline, label)?, true)
+        let (mut keys, mut encrypts) = (identity.keyring.current(), identity.encryption.is_required());
+        let mut options = options.clone();
+        loop {
+            match Self::connect_once(address, label, identity, &keys, &options, encrypts) {
+                Err(TransportError::Refused { code: Code::TlsMismatch, detail, .. })
+                    if !encrypts && detail.starts_with(ENCRYPTION_REQUIRED) =>
+                {
+                    encrypts = true;
+                }
+                Err(error @ TransportError::WrongSecret { .. }) => {
+                    // The secret may have been rotated. Only now is the file read, so no fault waits for a slow disk.
+                    identity.keyring.reload();
+                    if identity.keyring.current().serial == keys.serial {
+                        return Err(error);
+                    }
+                    keys = identity.keyring.current();
+                }
+                connected => return connected,
             }
-            connected => connected,
+            options = options.until(deadline, label)?;
         }
     }
 
@@ -82,6 +94,7 @@ impl TcpLane {
         address: SocketAddr,
         label: &str,
         identity: &Identity,
+        keys: &Keys,
         options: &ConnectOptions,
         encrypts: bool,
     ) -> Result<Self, TransportError> {
@@ -89,16 +102,16 @@ impl TcpLane {
         let unreachable = |cause| TransportError::Unreachable { peer: label.to_owned(), cause };
         let stream = socket::connect(address, &options.socket, options.timeout).map_err(unreachable)?;
         socket::set_waits(&stream, SLEEP_SLICE).map_err(unreachable)?;
-        let stream = Stream::connect(stream, identity, encrypts, label, deadline)?;
+        let stream = Stream::connect(stream, identity, keys, encrypts, label, deadline)?;
         let mut lane = Self::over(
             TcpDriven::before_handshake(stream, label, InputBuffer::new()),
             Spin::new(options.spin).that_takes_turns(),
         );
-        lane.shake_hands(identity, deadline)?;
+        lane.shake_hands(identity, keys, deadline)?;
         Ok(lane)
     }
 
-    fn shake_hands(&mut self, identity: &Identity, deadline: Instant) -> Result<(), TransportError> {
+    fn shake_hands(&mut self, identity: &Identity, keys: &Keys, deadline: Instant) -> Result<(), TransportError> {
         let mut nonce = [0u8; 32];
         weft_sys::random::fill(&mut nonce)
             .map_err(|cause| TransportError::Unreachable { peer: self.peer().name.clone(), cause })?;
@@ -108,12 +121,13 @@ impl TcpLane {
             incarnation: identity.incarnation,
             name: identity.name.clone(),
         };
-        let (head, payload) = self.call(hello_header(Hello::Client), &hello.encode(), deadline)?;
+        let first = Header { offset: keys.serial, ..hello_header(Hello::Client) };
+        let (head, payload) = self.call(first, &hello.encode(), deadline)?;
         if head.kind != Kind::Hello || head.tag != Hello::Server as u64 {
             return Err(self.garbage(WireError::Payload("the response to a hello is not a hello")));
         }
         let server = ServerHello::decode(&payload).map_err(|cause| self.garbage(cause))?;
-        if !server.verifies(&identity.hello_key, &hello) {
+        if !server.verifies(&keys.hello_key, &hello) {
             // The server counts a wrong proof as a refused peer; an empty one tells it why this side disconnects.
             let _ = self.call(hello_header(Hello::Proof), &[0; 32], deadline);
             self.close();
@@ -122,7 +136,7 @@ impl TcpLane {
         if let Err(fault) = self.connection.stream.check_name(&server.name) {
             return Err(self.broken(|_| TransportError::Tls { peer: server.name, fault }));
         }
-        let proof = ClientProof::prove(&identity.hello_key, &hello, &server);
+        let proof = ClientProof::prove(&keys.hello_key, &hello, &server);
         let watch = LinkWatch::new(&self.connection.stream, identity.compression);
         let is_plain = !self.connection.stream.is_encrypted();
         let features = FEATURE_ENCRYPTION
@@ -144,6 +158,7 @@ impl TcpLane {
         if agreed & FEATURE_COMPRESSION != 0 {
             self.connection.agree_on_compression(watch);
         }
+        self.connection.proved = Some((Arc::clone(&identity.keyring), keys.serial));
         if is_plain {
             self.connection.unless_encrypted = Some(Arc::clone(&identity.encryption));
         }

@@ -19,6 +19,9 @@ pub trait Bypass: Send + Sync {
 
     /// Blocks writes that `writer` sends over a connection older than `epoch`. Returns whether all of them are blocked.
     fn fence(&self, writer: u64, epoch: u64) -> bool;
+
+    /// Other secrets are accepted now. If one `has_retired`, revokes all access: members ask for it again.
+    fn rekey(&self, has_retired: bool);
 }
 
 /// All direct accesses that one store knows.
@@ -37,6 +40,10 @@ impl Bypasses {
     /// Revokes all direct access to one extent.
     pub(crate) fn release(&self, region_id: &str, index: u32) {
         self.0.read_unpoisoned().iter().for_each(|bypass| bypass.release(region_id, index));
+    }
+
+    pub(crate) fn rekey(&self, has_retired: bool) {
+        self.0.read_unpoisoned().iter().for_each(|bypass| bypass.rekey(has_retired));
     }
 
     /// Calls `ask` with every bypass, even if it failed for an earlier one. Returns whether all calls succeeded.

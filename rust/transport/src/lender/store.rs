@@ -352,6 +352,11 @@ impl Store {
         trim_heap();
     }
 
+    /// Tells every [`Bypass`] that other secrets are accepted now.
+    pub(crate) fn rekey(&self, has_retired: bool) {
+        self.bypasses.rekey(has_retired);
+    }
+
     /// Registers `bypass`, to be told of every right that ends.
     pub fn register_bypass(&self, bypass: Arc<dyn Bypass>) {
         self.bypasses.add(bypass);

@@ -122,8 +122,8 @@ impl Homes {
     }
 
     /// The current grant for an extent.
-    pub fn grant(&self, extent: usize) -> Arc<[u8]> {
-        Arc::clone(&self.changing.read_unpoisoned().grants[extent])
+    pub fn grant(&self, extent: usize) -> Vec<u8> {
+        self.identity.keyring.refresh(&self.changing.read_unpoisoned().grants[extent])
     }
 
     /// Sets a renewed grant for every extent.

@@ -122,5 +122,5 @@ fn grant(identity: &Identity, node: u32) -> Arc<[u8]> {
         holder: identity.name.clone(),
         expires_at_ms: u64::MAX,
     };
-    grant.mint(&identity.grant_key).into()
+    identity.keyring.mint(&grant).into()
 }

@@ -101,14 +101,14 @@ fn lender_with_certificate_files_accepts_no_derived_ones() {
 }
 
 #[test]
-fn caches_take_a_grant_that_a_borrower_cannot_sign() {
+fn caches_take_a_grant_of_their_own() {
     let (server, _) = lender_named("lender", true);
-    let identity = Identity::of_borrower(CLUSTER, hello_key(SECRET), "program", 1);
+    let identity = Identity::new(CLUSTER, SECRET, "program", 1);
     let mut lane = TcpLane::connect(server.address(), "lender", &identity, &options()).unwrap();
     let mut send = |topic, payload: &[u8]| ask(&mut lane, topic, Span::of_const(payload), 100, soon());
     let count = CacheHead { cache: 7, ..CacheHead::default() }.encode(false, std::iter::empty());
     let for_caches = Grant { region_id: CACHES_GRANTED.to_owned(), ..plain_grant() };
-    assert_eq!(code(send(CACHE_GRANT_TOPIC, &for_caches.mint(&identity.grant_key))), "grant_forged");
+    assert_eq!(code(send(CACHE_GRANT_TOPIC, &for_caches.mint(&hello_key(SECRET)))), "grant_forged");
     assert_eq!(code(send(CACHE_GRANT_TOPIC, &grant())), "grant_forged");
     assert_eq!(code(send(CacheOperation::Count.topic(false), &count)), "grant_forged");
     send(CACHE_GRANT_TOPIC, &mint(&for_caches)).unwrap();

@@ -11,9 +11,7 @@ use weft_run_policy::Sectors;
 use weft_sys::lock::MutexExt;
 use weft_sys::memory::Span;
 use weft_sys::{clock, outage};
-use weft_transport::{
-    Compression, ConnectOptions, Encryption, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout,
-};
+use weft_transport::{Compression, ConnectOptions, Identity, RegionSink, RegionSource, RegionSpec, Tls, read_layout};
 
 use crate::supervisor::{Heard, PlaceInfo, RegionInfo, Said, Supervisor};
 
@@ -39,7 +37,7 @@ pub struct Region {
     pub sinks: Vec<Arc<Sink>>,
     refusing: Arc<RefusingLenders>,
     grant: Arc<[u8]>,
-    encryption: Arc<Encryption>,
+
     /// How often its layout was replaced.
     layouts: u64,
 }
@@ -87,9 +85,8 @@ impl Regions {
             }
             Heard::NoPlace { reason } => (self.is_requested, self.refusal) = (false, Some((clock::now(), reason))),
             Heard::Outage {} => outage::note(),
-            Heard::Grant { number, grant, is_encrypted } => {
+            Heard::Grant { number, grant } => {
                 if let Some(region) = self.by_number.get_mut(&number) {
-                    region.encryption.set_required(is_encrypted);
                     region.grant = grant.into();
                     region.source.renew(&region.grant);
                 }
@@ -131,7 +128,8 @@ impl Region {
         });
         let compression =
             Compression::parse(&std::env::var(Compression::VARIABLE).unwrap_or_default()).unwrap_or_default();
-        let identity = Identity::of_borrower(info.cluster_id, info.hello_key, info.holder, info.incarnation)
+        let identity = Identity::new(info.cluster_id, &info.secret, info.holder, info.incarnation)
+            .with_process_settings()
             .with_tls(tls.transpose().map_err(io::Error::other)?)
             .with_compression(if is_link_fast && compression == Compression::Auto {
                 Compression::Off
@@ -139,14 +137,12 @@ impl Region {
                 compression
             })
             .with_checksums(!std::env::var(Identity::CHECKSUMS_VARIABLE).is_ok_and(|text| text == "off"));
-        let encryption = Arc::clone(identity.encryption());
-        encryption.set_required(info.is_encrypted);
         let grant: Arc<[u8]> = info.grant.as_slice().into();
         let spec = spec_of(info.region, Arc::clone(&grant))?;
         let source = Arc::new(RegionSource::new(spec, Arc::new(identity), ConnectOptions::default()));
         let refusing = Arc::default();
         let sinks = (0..shards).map(|_| Arc::new(Sink(Mutex::new(source.sink()), Arc::clone(&refusing)))).collect();
-        Ok(Self { source, sinks, refusing, grant, encryption, layouts: 0 })
+        Ok(Self { source, sinks, refusing, grant, layouts: 0 })
     }
 }
 

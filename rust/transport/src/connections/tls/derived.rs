@@ -4,8 +4,9 @@
 //! certificate that it signs. TLS then verifies them like any others. They are valid from 1970 and never expire, so clocks do
 //! not matter. They prove membership only: all members share one identity.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -13,7 +14,7 @@ use rcgen::{
 };
 use time::OffsetDateTime;
 use weft_sys::lock::MutexExt;
-use weft_wire::tls_seed;
+use weft_wire::{cluster_of_secret, tls_seed};
 
 use super::{Issued, Tls};
 
@@ -32,9 +33,16 @@ pub struct Derived {
 }
 
 impl Derived {
-    /// The coordinator's, for HTTPS. It takes the secret itself, so a program under `weft run` cannot pose as it.
+    /// The coordinator's, for HTTPS.
     pub fn of_coordinator(secret: &[u8]) -> Self {
         Self::new(secret, COORDINATOR_NAME)
+    }
+
+    /// The data plane's.
+    pub(crate) fn tls_of_member(hello_key: &[u8; 32]) -> Tls {
+        let Self { authority, issued } = Self::new(hello_key, MEMBER_NAME);
+        Tls::from_pem(authority.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())
+            .expect("the three parts were made together")
     }
 
     fn new(key: &[u8], name: &str) -> Self {
@@ -72,28 +80,17 @@ fn named(mut params: CertificateParams, name: &str) -> CertificateParams {
 ///
 /// Servers accept TLS either way, and a client that is refused for lack of it connects again with it. So members need not
 /// switch at the same moment, and nothing on the network can make one that requires encryption send clear text.
+#[derive(Default)]
 pub struct Encryption {
-    hello_key: [u8; 32],
     is_required: AtomicBool,
-    tls: OnceLock<Tls>,
 }
 
 impl Encryption {
-    /// Not required so far.
-    pub fn new(hello_key: [u8; 32]) -> Arc<Self> {
-        Arc::new(Self { hello_key, is_required: AtomicBool::new(false), tls: OnceLock::new() })
-    }
-
-    /// The setting that this whole process shares for the cluster with this key.
-    pub fn of_process(hello_key: [u8; 32]) -> Arc<Self> {
-        static CLUSTERS: Mutex<Vec<Arc<Encryption>>> = Mutex::new(Vec::new());
-        let mut clusters = CLUSTERS.lock_unpoisoned();
-        if let Some(known) = clusters.iter().find(|known| known.hello_key == hello_key) {
-            return Arc::clone(known);
-        }
-        let new = Self::new(hello_key);
-        clusters.push(Arc::clone(&new));
-        new
+    /// The setting that this whole process shares for the cluster with this secret, also after a rotation.
+    pub fn of_process(secret: &[u8]) -> Arc<Self> {
+        static CLUSTERS: Mutex<BTreeMap<[u8; 16], Arc<Encryption>>> = Mutex::new(BTreeMap::new());
+        let cluster = cluster_of_secret(secret);
+        Arc::clone(CLUSTERS.lock_unpoisoned().entry(cluster).or_default())
     }
 
     /// Whether TCP connections must be encrypted.
@@ -105,16 +102,6 @@ impl Encryption {
     /// Changes that. Once it is required, unencrypted connections end at their next request, and are opened again.
     pub fn set_required(&self, is_required: bool) {
         self.is_required.store(is_required, Ordering::Relaxed);
-    }
-
-    pub(crate) fn tls(&self) -> &Tls {
-        if let Some(tls) = self.tls.get() {
-            return tls;
-        }
-        // Outside `get_or_init`, which would block a child forever if it were forked meanwhile.
-        let Derived { authority, issued } = Derived::new(&self.hello_key, MEMBER_NAME);
-        let tls = Tls::from_pem(authority.as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes());
-        self.tls.get_or_init(|| tls.expect("the three parts were made together"))
     }
 }
 

@@ -24,10 +24,10 @@ use weft_wire::{Code, HEADER_BYTES, Header, Hello, Kind};
 
 use super::handshake::Handshake;
 use super::records::{CONTENT_BYTES_MAX, Opened, RECORD_BYTES_MAX, Records, alert_for};
-use super::{CertificateFault, Encryption, Tls, TlsFault};
-use crate::TransportError;
+use super::{CertificateFault, Tls, TlsFault};
 use crate::connections::aligned_bytes::AlignedBytes;
 use crate::connections::record_buffers::{Output, Room, Source};
+use crate::{Keys, TransportError};
 
 /// The initial size of the input buffer; the longest record fits.
 const INPUT_BYTES_MIN: usize = RECORD_BYTES_MAX;
@@ -85,14 +85,14 @@ impl TlsStream {
     /// As [`connect`](Self::connect), and `WrongSecret`.
     pub fn connect_derived(
         socket: TcpStream,
-        encryption: &Encryption,
+        keys: &Keys,
         label: &str,
         deadline: Instant,
     ) -> Result<Self, TransportError> {
-        let mut stream = Self { is_derived: true, ..Self::client(socket, encryption.tls(), label)? };
+        let mut stream = Self { is_derived: true, ..Self::client(socket, keys.tls(), label)? };
         stream.output.append(HEADER_BYTES, |room| {
-            room[..HEADER_BYTES]
-                .copy_from_slice(&Header { tag: Hello::Encrypt as u64, ..Header::new(Kind::Hello, 0) }.encode());
+            let hello = Header { tag: Hello::Encrypt as u64, offset: keys.serial, ..Header::new(Kind::Hello, 0) };
+            room[..HEADER_BYTES].copy_from_slice(&hello.encode());
             Ok(HEADER_BYTES)
         });
         stream.shake_hands(label, deadline).map_err(|error| match error {
@@ -147,8 +147,8 @@ impl TlsStream {
     }
 
     /// The same for a client that has announced derived certificates. `arrived` came with its hello.
-    pub fn accept_derived(socket: TcpStream, encryption: &Encryption, arrived: &[u8]) -> Self {
-        let accepted = Self::accept(socket, encryption.tls()).expect("the derived configuration is valid");
+    pub fn accept_derived(socket: TcpStream, keys: &Keys, arrived: &[u8]) -> Self {
+        let accepted = Self::accept(socket, keys.tls()).expect("the derived configuration is valid");
         let mut input = AlignedBytes::zeroed(arrived.len() + INPUT_BYTES_MIN);
         input[..arrived.len()].copy_from_slice(arrived);
         Self { is_derived: true, begun: true, input, end: arrived.len(), ..accepted }

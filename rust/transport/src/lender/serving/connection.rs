@@ -166,6 +166,11 @@ impl Connection {
         self.session.is_known()
     }
 
+    /// Whether that secret has been retired.
+    pub fn is_revoked(&self, shared: &Shared) -> bool {
+        self.session.is_revoked(shared)
+    }
+
     /// Whether a frame or an answer is in progress.
     pub fn is_busy(&self) -> bool {
         self.outgoing.is_some() || !matches!(self.phase, Phase::Head) || self.start < self.end
@@ -249,7 +254,7 @@ impl Connection {
                     Ok(_) if self.session.must_reconnect(shared) => return Err(io::ErrorKind::ConnectionAborted.into()),
                     Ok(header) if self.begins_tls(&header) => {
                         let arrived = &self.input[self.start + HEADER_BYTES..self.end];
-                        self.stream.accept_encryption(&shared.identity.encryption, arrived);
+                        self.stream.accept_encryption(&self.session.keys(shared, &header), arrived);
                         (self.start, self.end, self.has_all, self.session.is_encrypted) = (0, 0, false, true);
                     }
                     Ok(mut header) => {
@@ -320,6 +325,10 @@ impl Connection {
                     Some(refusal) => Answer::RefuseAndClose(refusal),
                     None => self.session.collected(shared, &header, body),
                 };
+                // Its grant may have been refused a moment ago. A client recovers from a disconnect, but not from that.
+                if self.is_revoked(shared) {
+                    return Err(io::ErrorKind::ConnectionAborted.into());
+                }
                 self.answer(shared, header.request, answer);
                 if header.kind == Kind::Hello && self.session.has(FEATURE_COMPRESSION) {
                     self.watch = LinkWatch::new(&self.stream, shared.identity.compression);

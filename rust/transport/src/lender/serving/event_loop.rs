@@ -48,6 +48,7 @@ pub struct Mailbox {
     accepted: Mutex<Vec<TcpStream>>,
     answers: Mutex<Vec<LateAnswer>>,
     closing: AtomicBool,
+    revoking: AtomicBool,
     connections: AtomicUsize,
 }
 
@@ -58,6 +59,7 @@ impl Mailbox {
             accepted: Mutex::new(Vec::new()),
             answers: Mutex::new(Vec::new()),
             closing: AtomicBool::new(false),
+            revoking: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
         })
     }
@@ -77,6 +79,12 @@ impl Mailbox {
     /// Passes on the answer to a message, for `request` of `connection`.
     pub fn answer(&self, connection: u64, request: u64, answer: Result<Vec<u8>, Refusal>) {
         self.answers.lock_unpoisoned().push((connection, request, answer));
+        self.waker.wake();
+    }
+
+    /// Tells the loop to close the connections whose secret has been retired.
+    pub fn revoke(&self) {
+        self.revoking.store(true, Ordering::Release);
         self.waker.wake();
     }
 
@@ -241,6 +249,7 @@ impl EventLoop {
                 self.mailbox.waker.clear();
                 self.take_accepted();
                 self.take_answers();
+                self.end_revoked();
             } else if self.connections.get(&token).is_some_and(Connection::is_waiting) {
                 // The event may be old: its bytes may have been served before the connection began to wait. Only a
                 // hang-up matters.
@@ -310,6 +319,15 @@ impl EventLoop {
             if let Some(connection) = self.connections.get(&token)
                 && self.poller.change(connection.socket(), token, connection.interest()).is_err()
             {
+                self.end(token);
+            }
+        }
+    }
+
+    fn end_revoked(&mut self) {
+        if self.mailbox.revoking.swap(false, Ordering::Acquire) {
+            let revoked = self.connections.iter().filter(|(_, connection)| connection.is_revoked(&self.shared));
+            for token in revoked.map(|(token, _)| *token).collect::<Vec<_>>() {
                 self.end(token);
             }
         }

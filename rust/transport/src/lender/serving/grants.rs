@@ -59,7 +59,7 @@ impl Shared {
 
     /// Checks a grant's signature, cluster and expiry.
     fn verified(&self, grant: &[u8]) -> Result<Grant, Refusal> {
-        let grant = Grant::verify(grant, &self.identity.grant_key).map_err(|error| match error {
+        let grant = self.identity.keyring.verify(grant).map_err(|error| match error {
             GrantError::Malformed(what) => Refusal::new(Code::GrantForged, format!("the grant is malformed: {what}")),
             GrantError::Forged => {
                 Refusal::new(Code::GrantForged, "the grant was not signed with this cluster's secret")

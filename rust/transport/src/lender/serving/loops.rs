@@ -61,6 +61,11 @@ impl Loops {
         self.0.read_unpoisoned().get(index).map(|(mailbox, _)| Arc::clone(mailbox))
     }
 
+    /// Has them close the connections whose secret has been retired.
+    pub fn revoke(&self) {
+        running(&self.0.read_unpoisoned()).for_each(|mailbox| mailbox.revoke());
+    }
+
     /// Has them finish the answers in progress, and waits until they have ended. None may be started meanwhile.
     pub fn close(&self) {
         self.0.read_unpoisoned().iter().for_each(|(mailbox, _)| mailbox.close());

@@ -12,6 +12,7 @@ mod gpu_payload;
 mod grants;
 mod inbox;
 mod incoming_writes;
+mod keyring_watch;
 mod loops;
 mod outgoing;
 mod requests;

@@ -23,7 +23,7 @@ use super::server_state::Shared;
 use super::without_rdma::RESERVED_TOPICS;
 use crate::cache::pages::Block;
 use crate::cache::serving::CacheSession;
-use crate::{Compression, Extent, PageState, PeerIdentity};
+use crate::{Compression, Extent, Keys, PageState, PeerIdentity};
 
 /// Most grants one connection may have open: every extent of a large region, for the attachments of a few processes.
 const HANDLES_MAX: usize = 16_384;
@@ -114,6 +114,8 @@ pub struct Session {
     event_loop: usize,
     connection: u64,
     stage: Stage,
+    /// The keys of the secret that the peer has named.
+    keys: Option<Arc<Keys>>,
     handles: Vec<Handle>,
     /// Whether the connection is under TLS.
     pub is_encrypted: bool,
@@ -133,6 +135,7 @@ impl Session {
             event_loop,
             connection,
             stage: Stage::Fresh,
+            keys: None,
             handles: Vec::new(),
             is_encrypted: false,
             features: 0,
@@ -157,9 +160,19 @@ impl Session {
         self.features & feature != 0
     }
 
-    /// Whether this connection is in clear text, and its peer must open an encrypted one by now.
+    /// The keys for this connection. The peer's first hello selects them, for TLS and for the proofs alike.
+    pub fn keys(&mut self, shared: &Shared, hello: &Header) -> Arc<Keys> {
+        Arc::clone(self.keys.get_or_insert_with(|| shared.identity.keyring.for_peer(hello.offset)))
+    }
+
+    /// Whether the peer's secret has been retired since it connected.
+    pub fn is_revoked(&self, shared: &Shared) -> bool {
+        self.keys.as_ref().is_some_and(|keys| shared.identity.keyring.is_retired(keys.serial))
+    }
+
+    /// Whether the peer must open another connection by now: an encrypted one, or one with the new secret.
     pub fn must_reconnect(&self, shared: &Shared) -> bool {
-        !self.is_encrypted && self.is_known() && shared.identity.encryption.is_required()
+        self.is_revoked(shared) || (!self.is_encrypted && self.is_known() && shared.identity.encryption.is_required())
     }
 
     /// Checks a frame by its header and ranges.
@@ -205,7 +218,7 @@ impl Session {
     }
 
     fn hello(&mut self, shared: &Shared, header: &Header, payload: &[u8]) -> Result<Answer, Refusal> {
-        let identity = &shared.identity;
+        let (identity, keys) = (&shared.identity, self.keys(shared, header));
         match std::mem::replace(&mut self.stage, Stage::Fresh) {
             Stage::Fresh if !self.is_encrypted && identity.encryption.is_required() => Err(Refusal::new(
                 Code::TlsMismatch,
@@ -227,8 +240,7 @@ impl Session {
                 if let Err(error) = weft_sys::random::fill(&mut nonce) {
                     return Err(Refusal::new(Code::Internal, format!("cannot get random bytes: {error}")));
                 }
-                let server =
-                    ServerHello::prove(&identity.hello_key, &client, nonce, identity.incarnation, &identity.name);
+                let server = ServerHello::prove(&keys.hello_key, &client, nonce, identity.incarnation, &identity.name);
                 let body = server.encode();
                 self.stage = Stage::Challenged { client, server };
                 let mut reply = Header::new(Kind::Hello, header.request);
@@ -238,7 +250,7 @@ impl Session {
             }
             Stage::Challenged { client, server } if header.tag == Hello::Proof as u64 => {
                 let proof = ClientProof::decode(payload)?;
-                if !proof.verifies(&identity.hello_key, &client, &server) {
+                if !proof.verifies(&keys.hello_key, &client, &server) {
                     return Err(Refusal::new(
                         Code::WrongSecret,
                         "the proof does not match the cluster's secret; give both machines the same WEFT_SECRET",

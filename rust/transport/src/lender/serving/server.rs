@@ -17,6 +17,7 @@ use super::Counters;
 use super::deadlines::FRAME_DEADLINE;
 use super::grants::Granted;
 use super::inbox::{Inbox, Message, MessageSink, Ticket};
+use super::keyring_watch::{KEYRING_CHECK, KeyringWatch};
 use super::loops::Loops;
 use super::server_config::ServerConfig;
 use super::server_state::Shared;
@@ -213,10 +214,12 @@ fn accept(listener: &TcpListener, config: &ServerConfig, shared: &Arc<Shared>, l
     // A reader that is busy for a while does not take its answer, but is still alive.
     let served = Options { unacknowledged_max: Some(FRAME_DEADLINE), ..config.socket.clone() };
     let loops_max = Loops::limit(shared);
+    let mut keyring = KeyringWatch::new(shared);
     while !accepting.closing.load(Ordering::Acquire) {
-        if poller.wait(&mut ready, None).is_err() {
+        if poller.wait(&mut ready, Some(KEYRING_CHECK)).is_err() {
             return;
         }
+        keyring.check(shared, loops);
         loop {
             let stream = match listener.accept() {
                 Ok((stream, _)) => stream,

@@ -1,0 +1,1 @@
+"""`weft secret`: rotates the cluster's secret, and shows who holds it."""

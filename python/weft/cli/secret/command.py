@@ -1,0 +1,178 @@
+"""`weft secret status|rotate|show|set|token`."""
+
+import os
+import sys
+import time
+from collections.abc import Collection, Sequence
+from typing import Final
+
+import click
+
+from weft import config
+from weft.api.secret import Holder, SecretStatus
+from weft.cli.connection import json_option, with_client
+from weft.cli.failure import CommandFailed, failures_as_sentences
+from weft.cli.output import console, new_table, print_json
+from weft.cli.secret.recipients import as_recipient, choose, is_keyless, named_keys, remaining_steps, title, warnings
+from weft.cli.secret.rotation import POLL_S, Rotator, new_secret, unfinished_rotation
+from weft.client import Client
+from weft.dataplane.encryption import requires_encryption
+from weft.keys.machine_key import read_machine_key
+from weft.model.access import Recipient, Rotation, fingerprint
+from weft.model.errors import RouteNotFound
+from weft.model.grant import read_only_token
+from weft.model.keyring import Phase
+
+_REPORTS_S: Final = 12.0
+"""How long running machines may take to report to a writer that has just started: the longest heartbeat interval."""
+
+
+@click.group()
+def secret() -> None:
+    """Rotate the cluster's secret, and print API tokens."""
+
+
+@secret.command("status")
+@with_client
+@json_option
+def show_status(client: Client, as_json: bool) -> None:
+    """Show this machine's key, and the machines that hold the secret."""
+    if as_json:
+        print_json(_read_status(client))
+        return
+    # First, because it must be available when the coordinator is not.
+    key = read_machine_key(config.joined_directory(os.environ))
+    click.echo("this machine has no key" if key is None else f"this machine's key is {fingerprint(key.public.hex())}")
+    status = _read_status(client)
+    _print_holders(status.holders)
+    if status.rotation is not None and not status.rotation.is_complete:
+        click.echo("a rotation is incomplete, and the old secret may still work; `weft secret rotate` completes it")
+
+
+@secret.command()
+@click.option("--to", metavar="MACHINES", help="Only these get it, without asking: names or keys, separated by commas.")
+@click.option("--yes", "-y", is_flag=True, help="Trust every online machine without asking. After a leak, use --to.")
+@click.option("--force", is_flag=True, help="Lock out running nodes even if they hold memory or are too old.")
+@click.option(
+    "--timeout", default=60.0, type=click.FloatRange(1, 86_400), show_default=True, help="Seconds for each phase."
+)
+@with_client
+def rotate(to: str | None, yes: bool, force: bool, timeout: float, client: Client) -> None:
+    """Replace the secret, and lock out everyone who has only the old one.
+
+    Run it on the coordinator's machine. Members keep their memory and running jobs. If it is interrupted, run it again.
+    """
+    names = [] if to is None else to.replace(",", " ").split()
+    if to is not None and not names:
+        raise click.UsageError("--to is empty; list the machines that get the new secret")
+    status, directory = _settled_status(client), config.joined_directory(os.environ)
+    key, keyring = read_machine_key(directory), config.read_keyring(directory, config.require_secret(os.environ))
+    if key is None or key.public.hex() not in status.writer_keys:
+        raise CommandFailed(
+            f"run this on the machine of the coordinator {status.writer}, as root or its user, with its WEFT_DATA_DIR"
+        )
+    if (begun := unfinished_rotation(status, keyring)) is not None:
+        recipients, new = _remaining(status, begun, key.public.hex(), names), keyring.newest
+    else:
+        recipients, new = choose(status.holders, key.public.hex(), names, force=force), new_secret(status, keyring)
+        _show_plan(status, set(recipients), is_encrypted=requires_encryption(keyring.current))
+        if not (names or yes):
+            _confirm()
+    rotator = Rotator(client, key, keyring.current, new, timeout, click.echo)
+    status = rotator.run(recipients, Phase.ACCEPT if begun is None else begun.phase)
+    click.echo("The secret is rotated. `weft secret show` prints the new one: back it up, and renew dashboard links.")
+    for step in remaining_steps(status, set(recipients)):
+        click.echo(step)
+    click.echo("Tokens in WEFT_TOKENS and LLORCH_API_TOKEN are not derived from the secret, and stay valid.")
+
+
+@secret.command("show")
+def show_secret() -> None:
+    """Print the cluster's current secret."""
+    with failures_as_sentences():
+        click.echo(config.require_secret(os.environ).decode())
+
+
+@secret.command("set")
+def set_secret() -> None:
+    """Give the current secret to a machine that missed a rotation, or to a restored data directory.
+
+    It is read from standard input. Running nodes and programs pick it up, and keep their memory.
+    """
+    typed = str(click.prompt("Secret", hide_input=True, err=True)) if sys.stdin.isatty() else sys.stdin.read()
+    text = config.clean_invitation(typed).partition("@")[0]
+    with failures_as_sentences():
+        config.require_secret(os.environ)
+        if not config.adopt_secret(os.environ, config.joined_directory(os.environ), text.encode()):
+            raise CommandFailed(
+                "that is not a newer secret of this machine's cluster; copy all of what `weft secret show` prints on "
+                "the coordinator's machine. To join another cluster, use `weft up --join`"
+            )
+    click.echo("this machine has the new secret")
+
+
+@secret.command()
+@click.option("--read-only", is_flag=True, help="A token that can only view the cluster, as for Prometheus.")
+def token(read_only: bool) -> None:
+    """Print a token for the HTTP API."""
+    with failures_as_sentences():
+        if (found := config.client_token(os.environ)) is None:
+            raise CommandFailed("this user has no secret and no token; run this on a machine of the cluster")
+    click.echo(read_only_token(found) if read_only else found)
+
+
+def _read_status(client: Client) -> SecretStatus:
+    try:
+        return client.show_secret_status()
+    except RouteNotFound:
+        raise CommandFailed("the coordinator is version 0.3 or earlier; upgrade it. Nothing was changed") from None
+
+
+def _settled_status(client: Client) -> SecretStatus:
+    """The status, once every machine that may be running has had the time to report."""
+    ends_s = time.monotonic() + _REPORTS_S
+    while True:
+        status = _read_status(client)
+        is_awaited = any(is_keyless(one) or (one.kind, one.key) == ("coordinator", None) for one in status.holders)
+        if not is_awaited or time.monotonic() >= ends_s:
+            return status
+        time.sleep(POLL_S)
+
+
+def _remaining(status: SecretStatus, begun: Rotation, own_key: str, names: Sequence[str]) -> tuple[Recipient, ...]:
+    """The recipients of an interrupted rotation, without those that the operator has given up since."""
+    click.echo("completing the interrupted rotation")
+    keys = named_keys(status.holders, names) | {own_key} if names else {one.key for one in begun.recipients}
+    removed = {one.name for one in status.holders if one.status == "removed"}
+    kept = tuple(one for one in begun.recipients if one.key in keys and one.node_id not in removed)
+    if kept != begun.recipients:
+        click.echo("Machines that are left out now may have the new secret already. To lock them out, rotate again.")
+    return kept
+
+
+def _show_plan(status: SecretStatus, recipients: Collection[Recipient], *, is_encrypted: bool) -> None:
+    click.echo("These get the new secret:")
+    _print_holders([one for one in status.holders if as_recipient(one) in recipients])
+    if others := [one for one in status.holders if as_recipient(one) not in recipients]:
+        click.echo("These do not:")
+        _print_holders(others)
+    for warning in warnings(status, recipients):
+        click.echo(warning)
+    if not is_encrypted:
+        click.echo("The cluster is not encrypted, so an eavesdropper can read the new token: see `weft encryption`.")
+
+
+def _confirm() -> None:
+    if not sys.stdin.isatty():
+        raise CommandFailed("nothing was changed; list the machines that you trust with --to, or pass --yes for all")
+    click.echo("Anyone with the old secret can have joined. `weft secret status` on a machine prints its key.")
+    if not click.confirm("Do you trust every recipient?"):
+        raise CommandFailed("nothing was changed; list the machines that you trust with --to")
+
+
+def _print_holders(holders: Sequence[Holder]) -> None:
+    table = new_table("holder", "status", "address", "key", "key since")
+    for one in holders:
+        since = "-" if one.since_ms is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(one.since_ms / 1_000))
+        table.add_row(title(one), one.status, one.address or "-", fingerprint(one.key) if one.key else "-", since)
+    console().print(table)

@@ -1,0 +1,52 @@
+"""What a coordinator derives from the cluster's secret. Its parts share these keys, which change in a rotation."""
+
+from collections.abc import Callable
+
+from weft.core.access import access_of
+from weft.core.state import View
+from weft.model.errors import Misconfigured
+from weft.model.grant import Grant, grant_key, mint
+from weft.model.keyring import Keyring, serial_of
+from weft.receipts.publisher_key import PublisherKey
+
+
+class ClusterKeys:
+    """The keyring that is in effect: the stored one, in the phase that the log has reached.
+
+    Following the log makes all coordinators change the log's key at the same position, whichever of them writes.
+    """
+
+    def __init__(self, keyring: Keyring) -> None:
+        self.keyring = keyring
+        self.publisher = PublisherKey(keyring)
+        self._grant_key = grant_key(keyring.current)
+        self._listeners: list[Callable[[Keyring], None]] = []
+
+    def listen(self, listener: Callable[[Keyring], None]) -> None:
+        """Call `listener` now, and after each change."""
+        self._listeners.append(listener)
+        listener(self.keyring)
+
+    def follow(self, view: View, stored: Keyring | None = None) -> None:
+        """Take a new state of the log, or a new `stored` keyring."""
+        keyring = stored or self.keyring
+        if (rotation := access_of(view).rotation) is not None:
+            keyring = keyring.advanced(rotation.secret_id, rotation.phase)
+        if keyring != self.keyring:
+            self.keyring, self._grant_key = keyring, grant_key(keyring.current)
+            self.publisher.use(keyring)
+            for listener in self._listeners:
+                listener(keyring)
+
+    def check(self, view: View) -> None:
+        """Raise `Misconfigured` if this coordinator has missed a rotation. It would let the old secret back in."""
+        if serial_of(self.keyring.newest) < access_of(view).serial_min:
+            raise Misconfigured(
+                "the log shows that the cluster's secret was rotated, and this coordinator has an earlier one; run "
+                "`weft secret set` with what `weft secret show` prints on another machine, and start it again",
+                variable="WEFT_SECRET",
+            )
+
+    def mint(self, grant: Grant) -> bytes:
+        """Sign a grant."""
+        return mint(grant, self._grant_key)

@@ -1,0 +1,82 @@
+"""A coordinator's part in a rotation of the secret: it reports its keyring to the writer, which may be itself."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from weft import config
+from weft.api.secret import KeyringReport, KeyringTarget
+from weft.coordinator.app import Coordinator
+from weft.coordinator_client.call import ApiCall, as_request, parse
+from weft.coordinator_client.encryption import CoordinatorEncryption
+from weft.coordinator_client.interfaces import AsyncHttp
+from weft.keys.keeper import KeyringKeeper
+from weft.model.errors import BadMessage, Misconfigured, Unreachable, WeftError
+from weft.model.grant import http_token
+from weft.receipts import SigningKey
+from weft.telemetry import Log
+
+_REPORT_S: Final = 0.5
+"""The pause between reports, which also tell the writer that this coordinator is online."""
+_REQUEST_S: Final = 2.0
+
+
+class KeyringTask:
+    """Connects a coordinator's keys to its data directory and to the writer."""
+
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        settings: config.CoordinatorSettings,
+        key: SigningKey | None,
+        env: Mapping[str, str],
+        log: Log,
+    ) -> None:
+        self._coordinator, self._log = coordinator, log
+        self._env = {**env, "WEFT_DATA_DIR": str(settings.data_dir)}
+        self._writer: tuple[str, AsyncHttp] | None = None
+        self._keeper = KeyringKeeper(
+            directory=settings.data_dir,
+            keyring=settings.keyring,
+            key=key,
+            apply=lambda stored: coordinator.keys.follow(coordinator.writer.state, stored),
+            from_environment=not settings.is_secret_kept,
+            address=coordinator.coordinators.address,
+        )
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        try:
+            while True:
+                try:
+                    await self._keeper.reload()
+                    await self._keeper.report(self._send)
+                except (Misconfigured, BadMessage) as error:
+                    self._log.limited_warning("cannot follow a rotation of the secret", reason=error.message)
+                except WeftError:
+                    pass  # The writer is down or of an earlier version. `FailoverNotice` reports a wrong address.
+                await asyncio.sleep(_REPORT_S)
+        finally:
+            await self._disconnect()
+
+    async def _send(self, report: KeyringReport) -> KeyringTarget:
+        if self._coordinator.writer.is_leader:
+            return self._coordinator.rotation.take_report(report)
+        token = http_token(self._coordinator.keys.keyring.current)
+        call = ApiCall(operation="report_keyring", reply=KeyringTarget, body=report, token=token)
+        return parse(call, await (await self._connect()).send(as_request(call, "keyring"), _REQUEST_S))
+
+    async def _connect(self) -> AsyncHttp:
+        from weft.coordinator_client.http import AsyncHttpxHttp  # Only a follower needs it, and it is slow to import.
+
+        if not config.is_base_url(url := self._coordinator.coordinators.writer_address):
+            raise Unreachable("the writer has named no address")
+        if self._writer is None or self._writer[0] != url:
+            await self._disconnect()
+            encryption = CoordinatorEncryption(url, keyring=lambda: self._coordinator.keys.keyring, env=self._env)
+            self._writer = url, AsyncHttpxHttp(url, encryption=encryption, fails_over=False)
+        return self._writer[1]
+
+    async def _disconnect(self) -> None:
+        if self._writer is not None:
+            await self._writer[1].close()

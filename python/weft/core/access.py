@@ -1,0 +1,104 @@
+"""The rules for machine keys, removed machines and rotations of the secret."""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from weft.core.decision_context import DecisionContext
+from weft.core.state import Draft, View
+from weft.model.access import KEYS_PER_NAME_MAX, WRITER_KEYS_MAX, Access, KnownKey, MachineRecord, Recipient
+from weft.model.commands import AdvanceRotation
+from weft.model.errors import NodeBanned, RotationRefused
+from weft.model.events import Event, MachineBanned, MachineReadmitted, RotationAdvanced
+from weft.model.ids import NodeId
+from weft.model.keyring import Phase
+
+
+def access_of(view: View) -> Access:
+    """The log's record; an empty one in a log of an earlier version."""
+    return Access() if view.ledger is None or view.ledger.access is UNSET else view.ledger.access
+
+
+def machine_of(view: View, node_id: NodeId) -> MachineRecord:
+    """The record of a name; an empty one if it is unknown."""
+    return view.machines.get(node_id) or MachineRecord()
+
+
+def check_admitted(view: View, node_id: NodeId) -> None:
+    """Raise `NodeBanned` if an operator has removed this machine."""
+    if machine_of(view, node_id).is_banned:
+        raise NodeBanned(
+            f"an operator has removed node {node_id}; it stays out until `weft up --join` runs on its machine, or "
+            f"`weft node resume {node_id}` on any",
+            node_id=node_id,
+        )
+
+
+def decide_advance_rotation(view: View, command: AdvanceRotation, _: DecisionContext) -> tuple[Event, ...]:
+    """Begin or continue a rotation. A repeated or earlier step changes nothing, and no step adds a recipient."""
+    access, new = access_of(view), command.rotation
+    if command.key not in access.writer_keys:
+        raise RotationRefused("only the machine of a coordinator that has been the writer can rotate the secret")
+    if (old := access.rotation) is None or new.serial > old.serial:
+        if new.phase is not Phase.ACCEPT or new.is_complete:
+            raise RotationRefused("the log does not have the start of this rotation; run the command again")
+        return (RotationAdvanced(rotation=new),)
+    if (new.serial, new.secret_id) != (old.serial, old.secret_id):
+        raise RotationRefused("another rotation has begun meanwhile; `weft secret status` shows it")
+    if old.is_complete or new == old or not new.phase.has_reached(old.phase):
+        return ()
+    if not set(new.recipients) <= set(old.recipients):
+        raise RotationRefused("the recipients of this rotation have changed meanwhile; run the command again")
+    return (RotationAdvanced(rotation=new),)
+
+
+def apply_rotation_advanced(draft: Draft, event: RotationAdvanced) -> None:
+    """Record the step. The last one forgets the keys that were left out, since they have lost access."""
+    rotation = event.rotation
+    access = replace(access_of(draft), rotation=rotation)
+    if rotation.phase.has_reached(Phase.PRESENT):
+        access = replace(access, serial_min=rotation.serial)
+    if rotation.is_complete:
+        recipients = set(rotation.recipients)
+        writer_keys = tuple(key for key in access.writer_keys if Recipient(node_id=None, key=key) in recipients)
+        access = replace(access, writer_keys=writer_keys)
+        for node_id in list(draft.machines.keys()):
+            record = machine_of(draft, node_id)
+            kept = tuple(one for one in record.keys if Recipient(node_id=node_id, key=one.key) in recipients)
+            _put_machine(draft, node_id, replace(record, keys=kept))
+    _put_access(draft, access)
+
+
+def apply_machine_banned(draft: Draft, event: MachineBanned) -> None:
+    """Keep the machine out. Its keys stay, so that another one under its name is still noticed."""
+    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=True))
+
+
+def apply_machine_readmitted(draft: Draft, event: MachineReadmitted) -> None:
+    """Let the machine join again."""
+    _put_machine(draft, event.node_id, replace(machine_of(draft, event.node_id), is_banned=False))
+
+
+def record_node_key(draft: Draft, node_id: NodeId, key: KnownKey) -> None:
+    """Add a key to a name."""
+    record = machine_of(draft, node_id)
+    first, *later = (*record.keys, key)
+    _put_machine(draft, node_id, replace(record, keys=(first, *later[1 - KEYS_PER_NAME_MAX :])))
+
+
+def record_writer_key(draft: Draft, key: str) -> None:
+    """Note that the holder of this key has begun a term."""
+    access = access_of(draft)
+    keys = (*(known for known in access.writer_keys if known != key), key)
+    _put_access(draft, replace(access, writer_keys=keys[-WRITER_KEYS_MAX:]))
+
+
+def _put_access(draft: Draft, access: Access) -> None:
+    assert draft.ledger is not None, "a ledger is opened before anything else"
+    draft.ledger = replace(draft.ledger, access=access)
+
+
+def _put_machine(draft: Draft, node_id: NodeId, record: MachineRecord) -> None:
+    if record == MachineRecord():
+        draft.machines.remove(node_id)
+    else:
+        draft.machines.put(node_id, record)

@@ -1,0 +1,39 @@
+"""The Ed25519 key of a data directory. It is random, so the cluster's secret does not reveal it."""
+
+import secrets
+import stat
+from pathlib import Path
+from typing import Final
+
+from weft import config
+from weft.model.errors import Misconfigured
+from weft.receipts import SEED_BYTES, Domain, SigningKey
+
+KEY_FILE: Final = "machine.key"
+_VARIABLE: Final = "WEFT_DATA_DIR"
+
+
+def read_machine_key(directory: Path) -> SigningKey | None:
+    """The key, if there is one. Raises `Misconfigured`."""
+    path = directory / KEY_FILE
+    if not path.exists():
+        return None
+    try:
+        return SigningKey(bytes.fromhex(config.read_text(path, _VARIABLE, is_private=True)), Domain.MACHINE)
+    except ValueError:
+        raise Misconfigured(f"{path} is damaged; delete it, and restart Weft", variable=_VARIABLE) from None
+
+
+def open_machine_key(directory: Path) -> SigningKey | None:
+    """The key, which is created if it is missing. Raises `Misconfigured`.
+
+    A directory that all users share, as `weft job` uses /tmp, gets none: anyone could have put a key there.
+    """
+    if config.make_directory(directory).stat().st_mode & stat.S_ISVTX:
+        return None
+    if not (directory / KEY_FILE).exists():
+        with config.locked_directory(directory):
+            if not (directory / KEY_FILE).exists():
+                content = secrets.token_hex(SEED_BYTES).encode() + b"\n"
+                config.replace_private_file(directory / KEY_FILE, content, owner=config.service_user(directory))
+    return read_machine_key(directory)

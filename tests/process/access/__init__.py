@@ -1,0 +1,1 @@
+"""Rotating the secret, and removing machines."""

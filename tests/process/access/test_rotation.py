@@ -1,0 +1,181 @@
+"""`weft secret rotate`: members continue, and the old secret opens nothing."""
+
+import signal
+import socket
+import ssl
+import struct
+from pathlib import Path
+
+import httpx
+import pytest
+
+import weft
+from tests.process.conftest import DEADLINE_S, PROGRAMS, stop
+from tests.process.releases import python_of
+from tests.process.rotation_run import run
+from tests.waiting import wait_until
+from weft.dataplane.encryption import coordinator_authority
+from weft.model.errors import BadToken, WeftError, WrongSecret
+from weft.model.grant import http_token, read_only_token
+from weft.model.keyring import serial_of
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(240, func_only=True)]
+
+REPLACE_PYTHON = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
+
+
+def status_with(site, token):
+    return httpx.get(f"{site.url}/regions", headers={"authorization": f"Bearer {token}"}, trust_env=False).status_code
+
+
+def is_shared(node, grant, incarnation):
+    """Whether a lender hands out the memory of extent 0 for this grant, on the socket that any local user can see."""
+    inodes = {path.readlink().name for path in Path(f"/proc/{node.child.pid}/fd").iterdir() if path.exists()}
+    rows = [line.split() for line in Path("/proc/net/unix").read_text().splitlines() if "@weft-near-" in line]
+    (name,) = {row[-1] for row in rows if f"socket:[{row[6]}]" in inodes and row[5] == "01"}
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
+        connection.settimeout(DEADLINE_S)
+        connection.connect("\0" + name[1:])
+        connection.recv(4096)
+        connection.send(struct.pack("<IQQQ", 0, incarnation, 1, 1) + grant)
+        return connection.recv(4096)[0] == 0
+
+
+@pytest.mark.parametrize("encryption", ["on", "off"])
+def test_old_secret_is_refused_by_every_listener(site, encryption):
+    site.settings["WEFT_ENCRYPTION"] = encryption
+    site.coordinate(WEFT_TOKENS="my-own-token")
+    node, token = site.lend("bob"), http_token(site.old.encode())
+    program = site.start("bob", str(PROGRAMS / "across_rotation.py"), "member")
+    metadata = bytes.fromhex(program.line_with("listening at", DEADLINE_S).split()[-1])
+    with (
+        weft.connect(site.url, secret=site.old, timeout=5) as outsider,
+        weft.Client(site.url, token="my-own-token") as operator,
+        weft.Endpoint(secret=site.old) as endpoint,
+        httpx.stream("GET", f"{site.url}/events", headers={"authorization": f"Bearer {token}"}) as stream,
+    ):
+        array, cache = outsider.array("x", data=[1, 2]), outsider.cache("c")
+        cache.write("key", b"value")
+        grant = operator.grant_array("x", holder="outsider").grant
+        incarnation = int(outsider.describe().members[0].incarnation, 16)
+        assert (array[0], cache.read("key"), is_shared(node, grant, incarnation)) == (1, b"value", True)
+        assert [status_with(site, one) for one in (token, read_only_token(token))] == [200, 200]
+        endpoint.connect(metadata).close()
+        connector = outsider.connector()
+
+        site.rotate()
+
+        new = http_token(site.secret().encode())
+        tokens = (token, read_only_token(token), new, "my-own-token")
+        assert [status_with(site, one) for one in tokens] == [401, 401, 200, 200]
+        with pytest.raises((httpx.ReadError, httpx.RemoteProtocolError)):
+            stream.read()
+        trusting = ssl.create_default_context(cadata=coordinator_authority(site.old.encode()))
+        trusting.check_hostname = False
+        with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
+            httpx.get(site.url.replace("http", "https") + "/health", verify=trusting)
+        with pytest.raises(BadToken, match="weft secret set"):
+            outsider.regions()
+        for use in (lambda: array[0], lambda: array.__setitem__(0, 7)):
+            with pytest.raises(WeftError, match="secret"):
+                use()
+        assert cache.read("key") is None
+        for connect in (lambda: connector.connect("bob"), lambda: endpoint.connect(metadata)):
+            with pytest.raises(WrongSecret):
+                connect()
+        assert not is_shared(node, grant, incarnation)
+        assert is_shared(node, operator.grant_array("x", holder="member").grant, incarnation)
+    with weft.connect(site.url, secret=site.secret()) as member:
+        assert (list(member.array("x")), member.cache("c").read("key")) == ([1, 2], b"value")
+
+
+def test_programs_follow_two_rotations_however_they_got_the_secret(site):
+    site.coordinate(WEFT_SECRET=site.old)
+    site.lend("bob")
+    path = str(PROGRAMS / "across_rotation.py")
+    programs = [
+        site.start("bob", path, "stopped", WEFT_TRANSPORT="tcp"),
+        site.start("bob", path, "argument", site.old),
+        site.start("ada", path, "variable", WEFT_SECRET=site.old, WEFT_TRANSPORT="tcp"),
+    ]
+
+    def use_everything():
+        for program in programs:
+            program.say("")
+            program.line_with("round", DEADLINE_S)
+
+    use_everything()
+    for serial in (1, 2):
+        stop(programs[0])
+        assert f"coordinator {site.url}: put the new secret into WEFT_SECRET" in site.rotate()
+        assert serial_of((site.directory("bob") / "secret").read_bytes().strip()) == serial
+        programs[0].process.send_signal(signal.SIGCONT)
+        use_everything()
+    site.coordinator.kill()
+    site.coordinate(WEFT_SECRET=site.old)
+    assert status_with(site, http_token(site.old.encode())) == 401
+    use_everything()
+
+
+def test_impostors_neither_get_nor_rotate_the_secret(site):
+    site.coordinate()
+    site.lend("bob").child.end()
+    site.lend("cyd")
+    site.lend("thief", name="bob")
+    site.lend("eve")
+    assert "run this on the machine of the coordinator" in site.weft("eve", "secret rotate --yes", status=1)
+    for flags in ("--yes", "--to bob,cyd"):
+        assert "bob has presented several keys" in site.rotate(flags, status=1)
+    assert site.secret() == site.old
+    receiving, _, others = site.rotate(f"--to {site.key('bob')},cyd").partition("These do not:")
+    assert site.key("cyd") in receiving
+    assert site.key("thief") in others
+    assert site.secret("cyd") == site.secret() != site.old
+    assert [path for machine in ("thief", "eve") for path in site.directory(machine).glob("*.keyring")] == []
+    published = site.weft("ada", "events --json") + site.weft("ada", "secret status --json")
+    assert site.secret()[:64] not in published + "".join(site.coordinator.lines)
+
+
+def test_machine_that_is_left_behind_catches_up_with_its_memory(site):
+    site.coordinate()
+    node = site.lend("bob")
+    with weft.connect(site.url, secret=site.old) as cluster:
+        cluster.array("x", data=[1, 2])
+    assert "list the machines that you trust" in site.rotate("", status=1)
+    assert "regions have memory on bob" in site.rotate(f"--to {site.url}", status=1)
+    command = site.start("ada", "-m", "weft.cli", "secret", "rotate", "--yes", "--timeout", "5")
+    wait_until(lambda: any(site.directory("bob").glob("*.keyring")))
+    stop(node.child)
+    assert command.wait(DEADLINE_S) == 1
+    assert "node bob did not confirm" in command.last_line
+    assert "node bob: locked out; to let it back in, run `weft secret set`" in site.rotate(f"--to {site.url}")
+    node.child.process.send_signal(signal.SIGCONT)
+    for wrong in (site.old, site.secret()[:-1], site.secret()[:64], ""):
+        assert "not a newer secret" in site.weft("bob", "secret set", typed=wrong, status=1)
+    site.weft("bob", "secret set", typed=site.weft("ada", "secret show"))
+    with weft.connect(site.url, secret=site.secret()) as cluster:
+        wait_until(lambda: cluster.describe().members[0].last_beat_ms_ago < 1_000)
+        assert list(cluster.array("x")) == [1, 2]
+
+
+@pytest.fixture(params=["02248c6c", pytest.param("222fa45c", marks=pytest.mark.long)])
+def earlier_python(request):
+    return python_of(request.param)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("lend", ["0", "8MiB"])
+def test_member_of_an_earlier_version_is_named_and_nothing_changes(site, earlier_python, lend):
+    site.settings["WEFT_ENCRYPTION"] = "off"
+    site.coordinate()
+    flags = ("-u", "-m", "weft.agent", "--name", "old", "--lend", lend, *site.crew.ports.flags())
+    site.start("old", "-c", REPLACE_PYTHON, str(earlier_python), *flags).line_with("lending", DEADLINE_S)
+    assert "node old cannot receive a secret" in site.rotate(status=1)
+    assert not any(site.directory("ada").glob("*.keyring"))
+    assert "Rotation" not in site.weft("ada", "events")
+
+
+@pytest.mark.timeout(600)
+def test_rotation_with_three_coordinators_survives_kills():
+    """The short form of `make chaos`."""
+    run(seed=1, rotations=1)
