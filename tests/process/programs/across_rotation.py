@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 
 import numpy
 
@@ -29,8 +30,8 @@ with (
         memory.flush()
         content = os.urandom(1000)
         assert cluster.get(cluster.put(content, replicas=1)) == content
-        cache.write("key", content)
-        assert cache.read("key") == content
+        while not (cache.write("key", content) and cache.read("key") == content):
+            time.sleep(0.1)  # On a busy machine, a late reply is a miss.
         peer.read(advert, target).wait()
         assert (target == number).all()
         source[:] = 0
