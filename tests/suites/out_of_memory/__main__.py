@@ -17,8 +17,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 
-import msgspec
-
 from tests.process.ordinary_user import HOME
 from tests.suites.out_of_memory.confined_run import Outcome, run_confined
 from tests.suites.out_of_memory.jobs import Job, prepare, read_jobs
@@ -32,7 +30,8 @@ _PEAK_BYTES_MIN = 1 << 30
 _NATIVE_TIMEOUT_S = 300
 _LENT_BYTES = 6 << 30
 _ROUTINE = re.compile("weft: (using the LD_PRELOAD|no other machine lends)")
-_CAUSE = re.compile(r"weft: .*(OOM-killed|stays local|limit is exceeded|stalled on memory for ([5-9]\d|100)%)")
+_CAUSE = re.compile(r"weft: .*(OOM-killed|stays local|limit is exceeded|stalled on memory for \d+% of the last)")
+"""Warnings that a user gets without -v."""
 
 
 class Verdict(StrEnum):
@@ -42,17 +41,14 @@ class Verdict(StrEnum):
     WRONG = "WRONG OUTPUT"
 
 
-def run_native(job: Job, *, may_be_cached: bool) -> Outcome:
+def run_native(job: Job) -> Outcome:
+    """Right before each paged run, because the speed of a shared machine varies from hour to hour."""
     prepare(job)
-    cache = job.folder / "native.json"
-    if may_be_cached and cache.exists():
-        return msgspec.json.decode(cache.read_bytes(), type=Outcome)
     native = run_confined(job, _NATIVE_TIMEOUT_S)
     if native.status != 0:
         raise SystemExit("\n".join([f"{job.name} fails without Weft, status {native.status}", *native.messages[-5:]]))
     small = ", which is BELOW 1 GiB" if native.peak_bytes < _PEAK_BYTES_MIN else ""
     print(f"{job.name}: native {native.seconds:.1f} s, peak {native.peak_bytes >> 20} MiB{small}", flush=True)
-    cache.write_bytes(msgspec.json.encode(native))
     return native
 
 
@@ -94,7 +90,7 @@ def main() -> int:
     jobs = read_jobs()
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(jobs))
-    parser.add_argument("--native", action="store_true", help="only run natively, and replace the cached results")
+    parser.add_argument("--native", action="store_true", help="only run natively")
     options = parser.parse_args()
     if unknown := set(options.names) - set(jobs):
         parser.error(f"no such job: {', '.join(sorted(unknown))}")
@@ -103,7 +99,7 @@ def main() -> int:
     os.umask(0o022)
     verdicts = Counter[Verdict]()
     for name in options.names or jobs:
-        native = run_native(jobs[name], may_be_cached=not options.native)
+        native = run_native(jobs[name])
         if not options.native:
             verdicts[run_paged(jobs[name], native)] += 1
     if verdicts:

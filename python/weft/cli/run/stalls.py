@@ -5,8 +5,10 @@ from typing import Final
 from weft.model.sizes import format_size
 
 WINDOW_S: Final = 30.0
-"""How long a job may be stalled most of the time before `weft run` says so."""
-STALLED_PART_MIN: Final = 0.5
+"""How long a job may be stalled for a large part of the time before `weft run` says so."""
+STALLED_PART_MIN: Final = 1 / 3
+"""The pager does not see how long a fault waits to be read, or its thread for a CPU. So jobs that run ten times slower
+than natively have measured as little as 40%."""
 _RECENT_S: Final = 5.0
 """The window of `weft top`, which is updated that often."""
 _MIB: Final = 1 << 20

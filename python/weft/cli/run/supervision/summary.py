@@ -27,7 +27,7 @@ class Summary:
         return self._last.evicted_pages > 0 or self._most_evicted.evicted_bytes > 0
 
     def note(self, use: Use, now_s: float) -> None:
-        """Take a report. Warns once if the job is stalled most of the time."""
+        """Take a report. Warns once if the job is stalled much of the time."""
         self._last, self.peak_bytes = use, max(self.peak_bytes, use.peak_bytes)
         self._most_evicted = max(self._most_evicted, use, key=lambda one: (one.evicted_bytes, one.here_bytes))
         part = self.stalls.note(use.stalled_us / 1e6, now_s)
@@ -45,7 +45,7 @@ class Summary:
             self._name, self._evicted_pages_max = name or self._name, evicted_pages
 
     def conclude(self, now_s: float, *, is_verbose: bool) -> None:
-        """Print the summary if it was asked for, and the advice also after a long job that was mostly stalled."""
+        """Print the summary if it was asked for, and the advice also after a long job that was often stalled."""
         wall_s, part = self.stalls.whole(now_s)
         is_wanted = is_verbose and self.has_evicted
         if is_wanted:
